@@ -32,10 +32,11 @@ from strandline_broker.seams.local_disk import LocalDisk
 from strandline_broker.seams.local_network import LocalNetwork
 from strandline_broker.seams.loop_time import TimedSelector
 from strandline_broker.seams.randomness import system_random
+from strandline_broker.seams.system import read_boot_id
 from strandline_broker.seams.threads import SystemThreads, quick_switches
 from strandline_broker.server import reclaimer
 from strandline_broker.server.broker import Broker
-from strandline_broker.server.volume import read_boot_id, write_exit_reason
+from strandline_broker.server.volume import write_exit_reason
 from strandline_broker.wire import cold
 from strandline_cluster.sqlite_store import SqliteStore
 from strandline_cluster.store import StoreError

@@ -38,6 +38,7 @@ All code here runs on the event loop's thread.
 
 from __future__ import annotations
 
+import errno
 import mmap
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -592,6 +593,8 @@ def _send_file(stream: Stream, part: FileSlice) -> int:
     except (BlockingIOError, ConnectionError, TimeoutError):
         raise
     except OSError as error:
+        if error.errno == errno.ENOTCONN:  # how macOS reports a client that has disconnected
+            raise ConnectionResetError(*error.args) from error
         raise BrokenSliceError(f"cannot send from {part.file.path}: {error}") from error
     if sent <= 0:
         raise BrokenSliceError(f"{part.file.path} ends before offset {part.offset + part.length}")

@@ -174,12 +174,28 @@ def private_file(content: bytes) -> Iterator[str]:
 # -- processes and sockets -----------------------------------------------------------------------------------
 
 _prctl = _c_function("prctl", c_int, c_int, c_long, c_long, c_long, c_long)
+_sysctlbyname = _c_function("sysctlbyname", c_int, c_char_p, c_char_p, c_void_p, c_void_p, c_size_t)
+_BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 _PR_SET_PDEATHSIG: Final = 1
 _PARENT_POLL_S: Final = 0.2
 
 # Each is None if the system lacks it. Brokers then use asyncio's own event loop.
 epoll: Final[Any] = getattr(select, "epoll", None)
 eventfd: Final[Any] = getattr(os, "eventfd", None)
+
+
+def read_boot_id() -> str:
+    """Return the id of the current kernel boot, or an empty string if it is unavailable."""
+    with suppress(OSError):
+        return _BOOT_ID.read_text(encoding="ascii").strip()
+    text = ctypes.create_string_buffer(64)
+    size = c_size_t(len(text))
+    if (
+        _sysctlbyname is None
+        or _sysctlbyname(b"kern.bootsessionuuid", text, ctypes.byref(size), None, 0) != 0
+    ):
+        return ""
+    return text.value.decode("ascii")
 
 
 def terminate_with_parent(parent_pid: int) -> None:

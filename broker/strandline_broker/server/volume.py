@@ -61,7 +61,6 @@ VERSION = 1
 
 STATE_FILE = "cluster-state.json"
 CLEAN_STOP_FILE = "clean-stop.json"
-_BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 _LEASE_TIMEOUT_S = 1.0
 _APPENDED_MIN_BYTES = 1 << 16
 
@@ -318,14 +317,6 @@ def _disown_history(disk: Disk, identity: Identity, rng: random.Random) -> Ident
         renewed.generation,
     )
     return renewed
-
-
-def read_boot_id() -> str:
-    """Return the id of the current kernel boot, or an empty string if it is unavailable."""
-    try:
-        return _BOOT_ID.read_text(encoding="ascii").strip()
-    except OSError:
-        return ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,9 +7,11 @@ import fcntl
 import os
 from contextlib import closing, nullcontext
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
+from strandline_broker.net.buffers import BrokenSliceError, _send_file
 from strandline_broker.seams import system
 from strandline_broker.seams.local_disk import LocalDisk
 
@@ -50,3 +52,24 @@ def test_written_pages_are_cached_and_an_unread_hole_is_not(tmp_path):
         assert file.is_cached(5, 9995)
         assert not file.is_cached(5, 8 << 20)
         assert file.is_cached(8 << 20, 1)
+
+
+@pytest.mark.parametrize(("result", "expected"), [(0, "boot-1"), (-1, "")])
+def test_without_proc_the_boot_id_comes_from_sysctl(tmp_path, monkeypatch, result, expected):
+    def sysctlbyname(name, text, *_):
+        assert name == b"kern.bootsessionuuid"
+        text.value = b"boot-1"
+        return result
+
+    monkeypatch.setattr(system, "_BOOT_ID", tmp_path / "missing")
+    monkeypatch.setattr(system, "_sysctlbyname", sysctlbyname)
+    assert system.read_boot_id() == expected
+
+
+@pytest.mark.parametrize(
+    ("code", "error"), [(errno.ENOTCONN, ConnectionError), (errno.EIO, BrokenSliceError)]
+)
+def test_sendfile_does_not_blame_the_file_for_a_disconnected_client(code, error):
+    stream = Mock(sendfile=Mock(side_effect=OSError(code, os.strerror(code))))
+    with pytest.raises(error):
+        _send_file(stream, Mock())
