@@ -71,6 +71,13 @@ class Authority:
         """The certificates for clients. They are encoded again, so a key in the same file is never published."""
         return _encode_certificates(self.trusted)
 
+    def trusts(self, root: x509.Certificate) -> bool:
+        """Return whether `trusted` has this root. A root that was renewed with the same name and key counts."""
+        return any(
+            (trusted.subject, trusted.public_key()) == (root.subject, root.public_key())
+            for trusted in self.trusted
+        )
+
     def issue(self, names: Iterable[x509.GeneralName], now: datetime, lifetime: timedelta) -> Files:
         """Return a new key and a certificate that is valid only for servers, and no longer than the CA."""
         key = ec.generate_private_key(ec.SECP256R1())

@@ -3,14 +3,15 @@
 The CA is in the Secret `<cluster>-ca`, unless the spec supplies another. The ConfigMap `<cluster>-ca` publishes its
 certificate. The Secrets have no owner, because clients still trust the CA when a deleted Cluster is applied again.
 
-The operator never replaces a CA, because it cannot know when clients trust the new one.
+The operator never replaces a CA, because it cannot know when clients trust the new one. If it finds another CA
+whose `ca.crt` lacks the root that a listener uses, it publishes both roots and keeps that listener's certificate.
 """
 
 from __future__ import annotations
 
 import base64
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from typing import Final
 
@@ -68,6 +69,8 @@ def plan_certificates(
         files = create_authority(now)
         result.secrets.append(_secret(blueprint, blueprint.ca_secret, _AUTHORITY, files, None))
         authority = Authority.load(files, now)
+    former_roots = _former_roots(blueprint, authority, stored, now)
+    authority = replace(authority, trusted=[*authority.trusted, *dict.fromkeys(former_roots.values())])
     for name, needed in hosts.items():
         secret = stored.get(("Secret", name))
         if secret is not None and not _has_role(blueprint, secret, _LISTENER):
@@ -77,10 +80,14 @@ def plan_certificates(
             )
             result.problems.append(Problem(Reason.CERTIFICATE_NOT_ISSUED, message))
             continue
-        files = _listener_files(blueprint, authority, _files_of(secret), needed, now)
+        if name in former_roots:
+            files: Files = {**_files_of(secret), ROOTS_FILE: authority.trusted_pem}
+            result.problems.append(_unplanned_ca_problem(blueprint, name))
+        else:
+            files = _listener_files(blueprint, authority, _files_of(secret), needed, now)
+            result.renewals.append(_renewal_time(_chain_of(files)[0], authority))
         if files != _files_of(secret):
             result.secrets.append(_secret(blueprint, name, _LISTENER, files, secret))
-        result.renewals.append(_renewal_time(_chain_of(files)[0], authority))
     roots = {ROOTS_FILE: authority.trusted_pem.decode()}
     config_map = blueprint.object("v1", "ConfigMap", blueprint.ca_config_map, data=roots)
     for step in plan([config_map], stored, blueprint.cluster.uid):
@@ -131,6 +138,27 @@ def _load_authority(blueprint: Blueprint, stored: Mapping[Key, Object], now: dat
             f"the CA in Secret {name} cannot sign: {error}; correct the Secret, or name another CA in "
             "spec.certificateAuthority.secretName"
         ) from None
+
+
+def _former_roots(
+    blueprint: Blueprint, authority: Authority, stored: Mapping[Key, Object], now: datetime
+) -> dict[str, x509.Certificate]:
+    """Return, by listener Secret, the root of each unexpired certificate that the CA's `ca.crt` does not cover."""
+    roots = {}
+    for (_, name), obj in stored.items():
+        chain = _chain_of(_files_of(obj)) if _has_role(blueprint, obj, _LISTENER) else []
+        if chain and now < chain[0].not_valid_after_utc and not authority.trusts(chain[-1]):
+            roots[name] = chain[-1]
+    return roots
+
+
+def _unplanned_ca_problem(blueprint: Blueprint, listener_secret: str) -> Problem:
+    return Problem(
+        Reason.CERTIFICATE_NOT_ISSUED,
+        f"Secret {blueprint.ca_secret} has a new CA that clients may not trust, so Secret {listener_secret} keeps its "
+        f"certificate; restart all clients with both CAs from ConfigMap {blueprint.ca_config_map} or their User's "
+        f"Secret, and then run: kubectl delete --namespace {blueprint.namespace} secret/{listener_secret}",
+    )
 
 
 def _listener_files(

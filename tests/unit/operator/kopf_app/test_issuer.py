@@ -9,6 +9,8 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 from cryptography import x509
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.oid import ExtendedKeyUsageOID
 from cryptography.x509.verification import PolicyBuilder, Store, VerificationError
 from tests.harness import virtual_run
@@ -24,6 +26,7 @@ from strandline_operator.kopf_app.issuer import issue_certificates
 from strandline_operator.kubernetes.addresses import hosts_to_certify
 from strandline_operator.kubernetes.authority import (
     Authority,
+    _builder,
     _encode_key,
     alternative_name,
     create_authority,
@@ -206,6 +209,38 @@ def test_a_ca_is_rotated_through_a_bundle_of_two(site):
     site.spec["certificateAuthority"] = SUPPLIED
     assert site.reconcile() == [TLS]
     assert site.accepts(roots=successor["tls.crt"])
+
+
+@pytest.mark.parametrize("has_expired", [False, True])
+def test_an_overwritten_ca_signs_only_after_the_advised_command_or_the_expiry(has_expired):
+    site, old, new = Site(certificateAuthority=SUPPLIED), create_authority(START), create_authority(START)
+    for files in (old, new):
+        site.put("own", files)
+        assert site.reconcile() == [TLS, PUBLISHED]
+    site.now += 300 * DAY
+    assert site.reconcile() == []
+    assert site.accepts(roots=old["ca.crt"])
+    assert site.accepts()
+    assert site.file("ca.crt") == new["ca.crt"] + old["ca.crt"]
+    assert site.problem.endswith("kubectl delete --namespace shop secret/demo-tls")
+    if has_expired:
+        site.now += 65 * DAY
+    else:
+        del site.api.objects[TLS]
+    site.reconcile()
+    assert site.accepts(roots=new["ca.crt"])
+    assert (site.file("ca.crt"), site.problem) == (new["ca.crt"], "")
+
+
+def test_a_ca_that_is_renewed_with_its_key_signs_at_once(site):
+    ca = Authority.load({name: site.file(name, CA) for name in ("tls.crt", "tls.key")}, START)
+    name = ca.chain[0].subject
+    builder = _builder(ca.key, START, 5000 * DAY, is_ca=True).subject_name(name).issuer_name(name)
+    renewed = builder.sign(ca.key, SHA256()).public_bytes(Encoding.PEM)
+    site.api.objects[CA]["data"] |= encoded({"tls.crt": renewed, "ca.crt": renewed})
+    site.reconcile()
+    assert site.file("tls.crt").endswith(renewed)
+    assert site.accepts(roots=ca.trusted_pem)
 
 
 def test_a_supplied_ca_is_awaited_and_its_key_is_never_copied():
