@@ -28,6 +28,7 @@ from strandline_broker.security.users import (
     ScramMechanism,
     check_password,
     derive,
+    stored_users,
 )
 from strandline_cluster.model import User
 from strandline_cluster.model.user import SecretKey
@@ -53,7 +54,8 @@ class Connection(NamedTuple):
     """How clients with a password reach the brokers; `bootstrap` is empty while there is no address.
 
     `tls_secret` names the listener's certificate. `ca_certificate` is the PEM text that verifies it, if that is known.
-    `ca_error` is set if the Secret could not be read. `offers_sha_256` is set if any listener offers SCRAM-SHA-256.
+    `needs_ca` is set if the operator issues the certificate. `offers_sha_256` is set if any listener offers SCRAM-SHA-256.
+    `obstacle` is set while the address or the CA is unknown. Client settings are then kept, but passwords still change.
     `reserved_secrets` are the names of the Cluster's own Secrets, which need not exist yet.
     """
 
@@ -61,7 +63,8 @@ class Connection(NamedTuple):
     security_protocol: str
     tls_secret: str = ""
     ca_certificate: str = ""
-    ca_error: StoreError | None = None
+    needs_ca: bool = False
+    obstacle: Problem | None = None
     offers_sha_256: bool = False
     reserved_secrets: frozenset[str] = frozenset()
 
@@ -200,9 +203,7 @@ async def sync_password(
         stored = await _own_secret(passwords, user, connection)
         if stored is None:
             current = None
-        if connection.ca_error is not None:  # a write now would remove the CA that clients use
-            return Login(current, store_problem(f"Secret {connection.tls_secret}", connection.ca_error))
-        return Login(await _credential(passwords, user, connection, stored, current))
+        return Login(await _credential(passwords, user, connection, stored, current), connection.obstacle)
     except ForeignSecretError as error:
         return Login(None, Problem(Reason.RESOURCE_CONFLICT, str(error)))
     except ValueError as error:
@@ -218,22 +219,38 @@ async def _credential(
     connection: Connection,
     stored: StoredPassword | None,
     current: UserEntry | None,
-) -> UserEntry:
-    settings = _settings_id(user, connection)
-    if stored is None or current is None or stored != (password_version(current), settings):
-        current = None
-    elif _has_all_keys(current, connection):
-        return await _derive(user, connection, stored.version, "", current)
+) -> UserEntry | None:
+    may_write = connection.obstacle is None
+    settings = _settings_id(user, connection) if may_write or stored is None else stored.settings
+    reusable = None
+    if stored is not None and current is not None and stored == (password_version(current), settings):
+        if _has_all_keys(current, connection):
+            return await _derive(user, connection, stored.version, "", current)
+        reusable = current
     password = await passwords.read(user) if stored is not None else ""
     if password:
         check_password(password)
+        if current is not None and await _is_outdated_copy(password, current):
+            if not may_write:
+                return current
+            password = ""
     if stored is None or not password or stored.settings != settings:
+        if not may_write:
+            return None
         password = password or "".join(secrets.choice(_ALPHABET) for _ in range(_PASSWORD_CHARACTERS))
-        current = None
+        reusable = None
         stored = await passwords.write(
             user, client_settings(user.username, password, connection), settings, stored
         )
-    return await _derive(user, connection, stored.version, password, current)
+    return await _derive(user, connection, stored.version, password, reusable)
+
+
+async def _is_outdated_copy(password: str, current: UserEntry) -> bool:
+    """Return whether the User's former source replaced `password` while the copy could not be written."""
+    if not password_version(current).endswith("/"):  # `_SuppliedPassword` describes the version.
+        return False
+    users, _ = stored_users([(current.name, current.credentials)], secrets.token_bytes())
+    return not await asyncio.to_thread(users.find(current.name, _MECHANISM).credential.verifies, password)
 
 
 async def _own_secret(passwords: Passwords, user: User, connection: Connection) -> StoredPassword | None:
@@ -385,23 +402,23 @@ class _SuppliedPassword:
             message = f"{self._user.username} may log in, but no client settings are written: {error}"
             self._copy_problem = Problem(Reason.RESOURCE_CONFLICT, message, Effect.WARNING)
         except StoreError as error:
-            self._skip_copy(self._user.name, error)
+            self._skip_copy(store_problem(f"Secret {self._user.name}", error))
         else:
             self._may_write_copy = True
 
     async def _write_copy(self, password: str) -> None:
-        if self._connection.ca_error is not None:  # A write now would remove the CA that clients use.
-            self._skip_copy(self._connection.tls_secret, self._connection.ca_error)
+        if self._connection.obstacle is not None:
+            self._skip_copy(self._connection.obstacle)
             return
         values = client_settings(self._user.username, password, self._connection)
         try:
             self._copy = await self._passwords.write(self._user, values, self._settings, self._copy)
         except StoreError as error:
-            self._skip_copy(self._user.name, error)
+            self._skip_copy(store_problem(f"Secret {self._user.name}", error))
 
-    def _skip_copy(self, secret_name: str, error: StoreError) -> None:
+    def _skip_copy(self, problem: Problem) -> None:
         self._may_write_copy = False
-        self._copy_problem = store_problem(f"Secret {secret_name}", error)
+        self._copy_problem = problem
 
     async def _revoke(self, message: str, reason: Reason = Reason.SECRET_NOT_FOUND) -> Login:
         """Also clear the copy, because its password would be valid again if the User stopped naming a source."""

@@ -273,7 +273,14 @@ def _keep_last_valid(owner: str, user: User, stored: Stored, problem: Problem | 
     if rules is not None and rules.username not in (None, login):
         login = None  # a rename reached the ACLs, so the old name's credential is already revoked
     if problem is not None and (login is not None or rules is not None):
-        problem = replace(problem, message=f"{problem.message}; the last valid spec stays in effect")
+        # Deleted AccessRules cannot be written again from an invalid spec.
+        lacks_acls = bool(user.acls) and rules is None and stored.rules is not None
+        effect = (
+            "the password stays valid, but the User has no ACLs"
+            if lacks_acls
+            else "the last valid spec stays in effect"
+        )
+        problem = replace(problem, message=f"{problem.message}; {effect}")
     return Plan(owner, user, login, rules=None if rules is not None else (), problem=problem)
 
 

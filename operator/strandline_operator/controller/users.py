@@ -49,6 +49,7 @@ from strandline_operator.controller.conditions import (
 )
 from strandline_operator.controller.user_hold import UserHold
 from strandline_operator.controller.user_passwords import (
+    SCRAM_SHA_256,
     Connection,
     Login,
     Passwords,
@@ -61,6 +62,7 @@ from strandline_operator.controller.user_plans import (
     Plan,
     key_of,
     may_issue_credential,
+    store_problem,
 )
 from strandline_operator.controller.user_writes import Enforcement, for_each, in_background, is_done_before
 from strandline_operator.controller.work_queue import Key, Result, WorkQueue
@@ -372,27 +374,40 @@ class UserController:
     async def _logins(self, enforcement: Enforcement, keys: list[str], cluster: Cluster) -> dict[str, Login]:
         connection = self._connection_of(cluster)
         if keys and isinstance(connection, Connection) and connection.tls_secret:
-            try:
-                certificate = await self._passwords.ca_certificate(
-                    cluster.meta.namespace, connection.tls_secret
-                )
-                connection = connection._replace(ca_certificate=certificate)
-            except StoreError as error:
-                connection = connection._replace(ca_error=error)
+            connection = await self._with_ca(connection, cluster.meta.namespace)
         return await for_each(keys, lambda key: self._login(enforcement, key, connection))
+
+    async def _with_ca(self, connection: Connection, namespace: str) -> Connection:
+        place = f"Secret {connection.tls_secret}"
+        try:
+            certificate = await self._passwords.ca_certificate(namespace, connection.tls_secret)
+        except StoreError as error:
+            return connection._replace(obstacle=store_problem(place, error))
+        if connection.needs_ca and not certificate:
+            message = f"waiting for the certificate in {place}; see the status of Cluster {self._cluster}"
+            return connection._replace(
+                obstacle=Problem(Reason.APPLYING, message, listing=Listing.OWN_CONDITION)
+            )
+        return connection._replace(ca_certificate=certificate)
 
     async def _login(self, enforcement: Enforcement, key: str, connection: Connection | Problem) -> Login:
         plan = enforcement.plans[key]
         assert plan.user is not None, "only an existing User may have a credential"
         current = enforcement.stored.credential_of(key, plan.user.uid)
+        listener_problem = None
         if isinstance(connection, Problem):
-            return Login(current, connection)
+            if current is None:
+                return Login(None, connection)
+            # Brokers may still accept logins, so a revoked or replaced password must not wait for the listener.
+            listener_problem, has_sha_256 = connection, SCRAM_SHA_256 in current.credentials
+            connection = Connection("", "", obstacle=listener_problem, offers_sha_256=has_sha_256)
         user = dataclasses.replace(plan.user, username=plan.login or plan.user.username)
         try:
-            return await sync_password(self._passwords, user, connection, current)
+            login = await sync_password(self._passwords, user, connection, current)
         except Exception as error:
             logger.exception("cannot reconcile the password of User %s", plan.owner)
             return Login(current, internal_error(error))
+        return Login(login.credential, listener_problem or login.problem)
 
     async def _report(self, plan: Plan, problem: Problem | None) -> bool:
         """Write the status of a User. Return False if the write failed."""

@@ -278,7 +278,7 @@ class ResourceLoop:
         if is_paused(cluster.meta):
             return await self._paused_pass(blueprint, observed, state)
         await self._attempt(f"Secret {blueprint.token_secret}", self._ensure_token(blueprint), default=None)
-        if blueprint.has_users and not self._credentials_tried:
+        if blueprint.has_users:
             what = "the Secret for the credentials of users"
             await self._attempt(what, self._ensure_credentials(blueprint), default=None)
         if (state.restoring and not blueprint.writes_back) or authorization_problems(
@@ -579,7 +579,14 @@ class ResourceLoop:
 
     async def _ensure_credentials(self, blueprint: Blueprint) -> None:
         """Create the Secret for user credentials if it is missing, because brokers may only update it."""
-        if await self._client.create(credentials_secret(blueprint)) is not None:
+        secret = credentials_secret(blueprint)
+        if self._credentials_tried:
+            # A deleted Secret waits for the next pass, so that the users controller can create it with its entries first.
+            with contextlib.suppress(Denied):  # An installation may deny all reads of Secrets.
+                stored = await self._client.metadata("Secret", self._namespace, secret["metadata"]["name"])
+                self._credentials_tried = stored is not None
+            return
+        if await self._client.create(secret) is not None:
             logger.info("created the Secret for the credentials of users of %s", blueprint.name)
         self._credentials_tried = True
 

@@ -58,6 +58,7 @@ def login_connection(cluster: Cluster) -> Connection | None:
         addresses.get(found[0].name, ""),
         found[0].security_protocol,
         found[0].tls_secret or "",
+        needs_ca=found[0].operator_issues,
         offers_sha_256=any(SCRAM_SHA_256 in listener.additional_mechanisms for listener in found),
         reserved_secrets=_reserved_secrets(cluster),
     )

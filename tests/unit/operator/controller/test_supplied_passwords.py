@@ -91,6 +91,49 @@ def test_a_rotation_applies_even_if_the_copy_cannot_be_written():
     play(scenario)
 
 
+@pytest.mark.parametrize("path", [SOURCE, COPY], ids=["supplied", "generated"])
+@pytest.mark.parametrize(
+    "connection",
+    [None, CONNECTION._replace(bootstrap=""), CONNECTION._replace(tls_secret="tls", needs_ca=True)],
+    ids=["no listener", "no address", "no CA"],
+)
+def test_a_password_is_replaced_and_revoked_while_the_client_settings_are_unknown(connection, path):
+    async def scenario(bench):
+        await start(bench)
+        if path == COPY:
+            await change_authentication(bench, {"type": "scram-sha-512"})
+        settings = bench.secret("alice")
+        bench.connection = connection
+        await asyncio.sleep(MINUTE_S)
+        assert await bench.knows("alice", OLD)
+        assert bench.secret("alice") == settings
+        data = {"password": base64.b64encode(NEW.encode()).decode()}
+        await bench.api.put(path, bench.api.objects[path] | {"data": data})
+        await asyncio.sleep(MINUTE_S)
+        assert await bench.knows("alice", NEW)
+        await bench.api.remove(path)
+        await asyncio.sleep(MINUTE_S)
+        assert await bench.names() == {}
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("password", [OLD, NEW])
+def test_a_replaced_password_does_not_return_from_a_copy_that_could_not_be_written(password):
+    async def scenario(bench):
+        await start(bench)
+        bench.api.refusals[COPY] = Denied(403, "forbidden")
+        await put(bench, password=password)
+        await asyncio.sleep(MINUTE_S)
+        await change_authentication(bench, {"type": "scram-sha-512"})
+        bench.api.refusals.clear()
+        await asyncio.sleep(MINUTE_S)
+        assert await bench.knows("alice", OLD) == (password == OLD)
+        assert await bench.knows("alice", bench.secret("alice")["password"])
+
+    play(scenario)
+
+
 async def delete_with_finalizer(bench):
     bench.api.objects[SOURCE]["metadata"]["deletionTimestamp"] = "2024-01-01T00:00:00Z"
 

@@ -10,7 +10,7 @@ import pytest
 from tests.harness.operator.user_bench import ORDERS, play
 
 from strandline_broker.authentication.sasl import RELOAD_INTERVAL_S, UserDirectory
-from strandline_cluster.model import ACCESS_RULES, CLUSTER_STATE, SECRET
+from strandline_cluster.model import ACCESS_RULES, CLUSTER_STATE, SECRET, USER
 from strandline_cluster.store import NotFound
 from strandline_cluster.view import ClusterView
 from strandline_operator.controller.user_writes import in_background
@@ -66,5 +66,21 @@ def test_deleted_credentials_disconnect_only_a_user_that_no_longer_exists(is_rev
                 assert await bench.knows("alice", bench.secret("alice")["password"]) != is_revoked
                 await asyncio.sleep(RELOAD_INTERVAL_S)
         assert removed == ({"alice"} if is_revoked else set())
+
+    play(scenario)
+
+
+def test_an_invalid_user_reports_that_its_access_rules_are_gone():
+    async def scenario(bench):
+        await bench.declare("bob")
+        user = await bench.declare("alice", authorization={"type": "simple", "acls": [ORDERS]})
+        await asyncio.sleep(1)
+        rename = {"op": "add", "path": "/spec/username", "value": "bob"}
+        await bench.store.patch_if(USER, "alice", uid=user["metadata"]["uid"], tests=[], operations=[rename])
+        await bench.until_said("alice", "the last valid spec stays in effect")
+        (obj,), _ = await bench.store.list(ACCESS_RULES)
+        await bench.store.delete_if(ACCESS_RULES, obj["metadata"]["name"], uid=obj["metadata"]["uid"])
+        await asyncio.sleep(1)
+        assert (await bench.said("alice")).endswith("the User has no ACLs")
 
     play(scenario)

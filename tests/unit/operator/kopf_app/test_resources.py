@@ -328,6 +328,9 @@ def test_where_clients_log_in_there_is_a_secret_for_their_credentials() -> None:
             )
             assert list(secret["data"]) == ["salt-secret"]
             await b.until_said("SecretNotFound", "there is no Secret partners (listener B)")
+            await b.api.remove(path)
+            await asyncio.sleep(11)
+            assert path in b.api.objects
 
     virtual_run.run(scenario())
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import base64
 from pathlib import Path
 
@@ -9,11 +10,13 @@ from tests.harness import virtual_run
 from tests.harness.net.certificates import Authority
 from tests.harness.operator.kopf_app.fake_api import FakeApi
 from tests.harness.operator.kubernetes.builders import cluster_of
+from tests.harness.operator.user_bench import play
 
 from strandline_cli.client import settings as client_settings
 from strandline_cluster.model import USER, User, new_object, new_secret
 from strandline_cluster.store import Invalid
 from strandline_operator.controller.user_passwords import Connection, sync_password
+from strandline_operator.controller.user_plans import store_problem
 from strandline_operator.kubernetes.client import KubernetesClient
 from strandline_operator.kubernetes.passwords import SecretPasswords, login_connection
 
@@ -83,7 +86,9 @@ def test_an_unreadable_ca_keeps_the_secret_and_does_not_delay_a_revocation():
         passwords = SecretPasswords(KubernetesClient(api))
         connection = Connection("demo:9093", "SASL_SSL", "tls", "certificate")
         credential, _ = await sync_password(passwords, alice(), connection, None)
-        failing = connection._replace(ca_certificate="", ca_error=Invalid("forbidden"))
+        failing = connection._replace(
+            ca_certificate="", obstacle=store_problem("Secret tls", Invalid("forbidden"))
+        )
         kept, problem = await sync_password(passwords, alice(), failing, credential)
         assert kept == credential
         assert "Secret tls" in problem.message
@@ -92,3 +97,23 @@ def test_an_unreadable_ca_keeps_the_secret_and_does_not_delay_a_revocation():
         assert (await sync_password(passwords, alice(), failing, credential)).credential is None
 
     virtual_run.run(scenario())
+
+
+def test_client_settings_never_lack_the_ca_of_an_issued_certificate(tmp_path):
+    ca = Authority(tmp_path).ca_path.read_bytes()
+    cluster = cluster_of({"listeners": [LISTENER | {"tls": {"secretName": "tls", "issuer": "Operator"}}]})
+
+    async def scenario(bench):
+        bench.connection = login_connection(cluster)._replace(bootstrap="demo:9093")
+        await bench.declare("alice")
+        await asyncio.sleep(1)
+        assert (await bench.said("alice")).startswith("False Applying: waiting for the certificate")
+        assert not bench.api.objects
+        await bench.api.put(f"{SECRETS}/tls", new_secret("tls", {"ca.crt": base64.b64encode(ca).decode()}))
+        await asyncio.sleep(20)
+        await bench.api.remove(f"{SECRETS}/tls")
+        await asyncio.sleep(61)
+        assert bench.secret("alice")["ca.crt"] == ca.decode()
+        assert await bench.knows("alice", bench.secret("alice")["password"])
+
+    play(scenario)
