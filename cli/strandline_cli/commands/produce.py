@@ -12,6 +12,7 @@ import codecs
 import functools
 import io
 import re
+import select
 import shlex
 import sys
 import time
@@ -19,7 +20,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import nullcontext, suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, BinaryIO, NamedTuple
 
 import click
 
@@ -67,6 +68,7 @@ _LIKE_SECONDS = range(10**9, 10**10)
 # Number of metadata requests to wait for an auto-created topic.
 _TOPIC_POLLS = 10
 _BROKER_POLL_S = 0.5
+_FIRST_INPUT_WAIT_S = 0.5
 _INVALID_TIMESTAMP = (
     'has a "timestamp" that is neither milliseconds since 1970 nor a time such as 2026-12-24T18:00:00Z'
 )
@@ -198,6 +200,13 @@ def _connect(target: Target, admin: AdminClient, topic: str, description: Any) -
         _note_creation(admin, topic)
     _check_permission(topic, description or _describe(admin, topic))
     return producer
+
+
+def _is_idle_pipe(stream: BinaryIO) -> bool:
+    if stream.isatty() or stream.seekable():
+        return False
+    readable, _, _ = select.select([stream], [], [], _FIRST_INPUT_WAIT_S)
+    return not readable
 
 
 def _is_rpk() -> bool:
@@ -355,6 +364,8 @@ class _Writer:
             click.echo(f"enter {wanted}; press Ctrl-D to finish", err=True)
             self._progress = ProgressLine(is_wanted=False)
         with nullcontext(sys.stdin.buffer) if name == _STDIN else open(name, "rb") as stream:
+            if self._connected is None and _is_idle_pipe(stream):
+                self._producer()  # A script may wait for the topic, or for an error, before it sends any input.
             number = 0
             try:
                 for number, line in split(stream):

@@ -4,12 +4,13 @@ import asyncio
 import json
 import shlex
 import shutil
+import subprocess
 import time
 
 import pytest
 from tests.crash.restore_run import in_bucket
 from tests.crash.tiering_run import TOPIC
-from tests.harness.commands import invoke, run_on_terminal, strandline
+from tests.harness.commands import PROGRAM, invoke, run_on_terminal, strandline
 from tests.harness.dev_cluster import DevCluster
 from tests.harness.waiting import wait_for
 
@@ -141,6 +142,11 @@ def test_yes_skips_the_prompt(data_dir):
         "topics", "delete", "scratch", "--yes", "--data-dir", data_dir, typed=b"n\n"
     )
     assert (exit_code, "[y/N]" in shown) == (0, False)
+
+
+def test_a_producer_on_an_idle_pipe_creates_its_topic(data_dir):
+    with subprocess.Popen([PROGRAM, "produce", "tailed", "--data-dir", data_dir], stdin=subprocess.PIPE):
+        wait_for(lambda: "tailed" in strandline("topics", "-o", "name", "--data-dir", data_dir))
 
 
 def test_an_import_reports_expired_records(data_dir):

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import contextlib
+import threading
 import time
-from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Final
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final, TypeVar
 
 import click
 
@@ -20,9 +21,10 @@ from strandline_cli.topic_losses import Cause, Hazard, LogSize, Loss, count_comp
 if TYPE_CHECKING:
     from confluent_kafka.admin import AdminClient
 
+_Result = TypeVar("_Result")
 _REQUEST_TIMEOUT_S: Final = 3.0
 _COUNTING_S: Final = 10.0
-"""No further count starts after this time, because the change may be urgent, as with a full disk."""
+"""Counts that take longer are unknown, because the change may be urgent, as with a full disk."""
 _MAX_GROUPS: Final = 1_000
 
 
@@ -38,21 +40,45 @@ def count_losses(target: Target, hazards: Sequence[Hazard]) -> list[Loss]:
     """Return a loss for each hazard."""
     if not hazards:
         return []
+    losses = _collect_in_time(_count_each(target, hazards))
+    return [*losses, *map(Loss, hazards[len(losses) :])]
+
+
+def _collect_in_time(results: Iterator[_Result]) -> list[_Result]:
+    """Return the results that arrive within `_COUNTING_S`. Calls of librdkafka cannot be cancelled, so a thread waits."""
+    collected: list[_Result] = []
     deadline = time.monotonic() + _COUNTING_S
-    try:
-        admin = replace(target, connect_timeout_s=_REQUEST_TIMEOUT_S).admin()
-        metadata = topics.read_metadata(admin, _REQUEST_TIMEOUT_S)
-    except click.ClickException:
-        return [Loss(hazard) for hazard in hazards]
-    losses = []
+
+    def collect() -> None:
+        with contextlib.suppress(click.ClickException):
+            for result in results:
+                collected.append(result)
+                if time.monotonic() >= deadline:
+                    return
+
+    thread = threading.Thread(target=collect, name="count", daemon=True)
+    thread.start()
+    thread.join(_COUNTING_S)
+    return collected.copy()
+
+
+def _connect(target: Target) -> tuple[Target, AdminClient]:
+    """Return a target that shares no clients or failures with the main thread, and its admin client."""
+    private = Target(
+        target.server, target.data_dir, target.settings, _REQUEST_TIMEOUT_S, optional=target.optional
+    )
+    return private, private.admin()
+
+
+def _count_each(target: Target, hazards: Sequence[Hazard]) -> Iterator[Loss]:
+    target, admin = _connect(target)
+    metadata = topics.read_metadata(admin, _REQUEST_TIMEOUT_S)
     for hazard in hazards:
         loss = Loss(hazard)
-        if time.monotonic() < deadline:
-            with contextlib.suppress(click.ClickException):
-                if ranges := topics.topic_ranges(admin, metadata, [hazard.topic], _REQUEST_TIMEOUT_S):
-                    loss = _count(target, admin, hazard, ranges)
-        losses.append(loss)
-    return losses
+        with contextlib.suppress(click.ClickException):
+            if ranges := topics.topic_ranges(admin, metadata, [hazard.topic], _REQUEST_TIMEOUT_S):
+                loss = _count(target, admin, hazard, ranges)
+        yield loss
 
 
 def _count(target: Target, admin: AdminClient, hazard: Hazard, ranges: Mapping[Partition, range]) -> Loss:
@@ -106,18 +132,20 @@ def _read_sizes(
 
 def read_group_offsets(target: Target, topic_names: Collection[str]) -> GroupOffsets:
     """Return the offsets that consumer groups have committed in these topics, as far as the user may see them."""
-    try:
-        admin = replace(target, connect_timeout_s=_REQUEST_TIMEOUT_S).admin()
-        # `groups.list_groups` would wait much longer for a stalled broker.
-        listed = result_of(admin.list_consumer_groups(request_timeout=_REQUEST_TIMEOUT_S))
-        names = sorted({listing.group_id for listing in listed.valid if listing.group_id})
-        committed = groups.committed_offsets(admin, names[:_MAX_GROUPS], skip_failed=True)
-    except click.ClickException:
-        return GroupOffsets({}, is_complete=False)
+    results = _collect_in_time(_read_group_offsets(target, topic_names))
+    return results[0] if results else GroupOffsets({}, is_complete=False)
+
+
+def _read_group_offsets(target: Target, topic_names: Collection[str]) -> Iterator[GroupOffsets]:
+    _, admin = _connect(target)
+    # `groups.list_groups` would wait much longer for a stalled broker.
+    listed = result_of(admin.list_consumer_groups(request_timeout=_REQUEST_TIMEOUT_S))
+    names = sorted({listing.group_id for listing in listed.valid if listing.group_id})
+    committed = groups.committed_offsets(admin, names[:_MAX_GROUPS], skip_failed=True)
     by_group = {}
     for group, offsets in committed.items():
         if selected := {
             partition: offset for partition, offset in offsets.items() if partition[0] in topic_names
         }:
             by_group[group] = selected
-    return GroupOffsets(by_group, is_complete=not listed.errors and len(committed) == len(names))
+    yield GroupOffsets(by_group, is_complete=not listed.errors and len(committed) == len(names))

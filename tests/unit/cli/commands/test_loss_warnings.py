@@ -1,7 +1,13 @@
 """Which changes put records at risk, and how commands describe the numbers."""
 
+import threading
+from pathlib import Path
+
+import click
 import pytest
 
+from strandline_cli.client.admin import loss_counts
+from strandline_cli.client.connection import Target
 from strandline_cli.commands.loss_warnings import describe_loss
 from strandline_cli.topic_losses import Cause, Hazard, LogSize, Loss, TopicChange, estimate_excess, hazards_of
 
@@ -41,3 +47,20 @@ def test_an_incomplete_count_is_never_harmless(numbers, amount):
     loss = Loss(Hazard("audit", Cause.COMPACTION), **numbers)
     assert amount in describe_loss(loss)
     assert not loss.is_harmless
+
+
+def test_a_request_that_hangs_does_not_hold_back_the_change(monkeypatch):
+    released, gave_up = threading.Event(), threading.Event()
+
+    def hang(_target):
+        released.wait(5)
+        gave_up.set()
+        raise click.ClickException("no response")
+
+    monkeypatch.setattr(Target, "admin", hang)
+    monkeypatch.setattr(loss_counts, "_COUNTING_S", 0.01)
+    target, hazard = Target(None, Path(), {}), Hazard("audit", Cause.DELETION)
+    assert loss_counts.count_losses(target, [hazard]) == [Loss(hazard)]
+    assert not loss_counts.read_group_offsets(target, ["audit"]).is_complete
+    assert not gave_up.is_set()
+    released.set()
