@@ -39,7 +39,7 @@ class StoredCluster:
 
     @property
     def is_temporary(self) -> bool:
-        """Whether it only brings back some topics beside a cluster of the same name, which it must never replace."""
+        """Whether it only brings back some topics beside its source, which it must never replace."""
         lineage = self.record.lineage if self.record is not None else None
         return lineage is not None and not lineage.supersedes
 
@@ -101,6 +101,21 @@ def successors(
                 line.append(cluster)
                 unvisited.append(cluster.cluster_id)
     return line
+
+
+def with_copies(clusters: Sequence[StoredCluster], source: UUID) -> list[StoredCluster]:
+    """Return `source` and the complete clusters of any name that descend from it, except temporary ones."""
+    related = [cluster for cluster in clusters if cluster.cluster_id == source]
+    copies_by_source: dict[UUID, list[StoredCluster]] = {}
+    for cluster in clusters:
+        if cluster.is_complete and not cluster.is_temporary and cluster.record and cluster.record.lineage:
+            copies_by_source.setdefault(cluster.record.lineage.restored_from, []).append(cluster)
+    unvisited = [source]
+    while unvisited:
+        copies = copies_by_source.pop(unvisited.pop(), [])
+        related += copies
+        unvisited += (copy.cluster_id for copy in copies)
+    return related
 
 
 def last_seen(clusters: Sequence[StoredCluster]) -> StoredCluster:

@@ -186,6 +186,7 @@ class Tiering:
         threads: Threads,
         cache_directory: str | None = None,
         restored_at_ms: Callable[[], int] = lambda: 0,
+        is_temporary: Callable[[], bool] = lambda: False,
         suspension: Callable[[], Suspension] = Suspension,
         purged_ids: Callable[[], frozenset[UUID]] = frozenset,
         may_lose_records: Callable[[UUID], bool] = lambda _: False,
@@ -209,8 +210,7 @@ class Tiering:
         """Set once the probe has succeeded."""
         self.incarnation = incarnation
         """Identifies this run of the broker. It never writes under an epoch that was assigned to another incarnation."""
-        self._clock = clock
-        self._rng = rng
+        self._clock, self._rng = clock, rng
         self._loop = asyncio.get_running_loop()
         self._executor = threads.pool("tiering")
         self._archivers: dict[TopicIdPartition, Archiver] = {}
@@ -224,7 +224,7 @@ class Tiering:
         self._restart_at: dict[TopicIdPartition, float] = {}
         self._closing: dict[asyncio.Task[None], None] = {}
         self._polls = 0
-        self._restored_at_ms = restored_at_ms
+        self._restored_at_ms, self._is_temporary = restored_at_ms, is_temporary
         self._suspension = suspension
         self._protects_compacted = False
         self._cache_executor = threads.pool("tier-cache")
@@ -292,6 +292,7 @@ class Tiering:
             threads=threads,
             cache_directory=f"{config.data_dir}/{CACHE_DIRECTORY}" if isinstance(disk, LocalDisk) else None,
             restored_at_ms=lambda: view.state.restored_at_ms if view.state is not None else 0,
+            is_temporary=lambda: view.state is not None and view.state.is_temporary,
             suspension=lambda: suspension_of(view.state),
             purged_ids=lambda: view.purged_ids,
             may_lose_records=partial(_allows_unclean_elections, view),
@@ -501,7 +502,7 @@ class Tiering:
         ):
             return
         config, tier, remote = partition.log.config, partition.tier, archiver.remote
-        if not config.delete or tier is None or remote is None:
+        if not config.delete or tier is None or remote is None or self._is_temporary():
             return
         now_ms = self._retention_time_ms(config.retention_ms)
         cutoff_ms = now_ms - config.retention_ms if config.retention_ms >= 0 else NO_TIMESTAMP

@@ -135,6 +135,12 @@ def _timestamp_ms(text: str, now_ms: int, zone: tzinfo | None) -> int:
     return round(moment.replace(tzinfo=moment.tzinfo or zone).timestamp() * 1000)
 
 
+def warn_about_months(text: str) -> None:
+    """Warn about an age such as `1M`."""
+    if re.fullmatch(r"\s*\d+M\s*", text):
+        warn(f"{text} means minutes, not months; write days instead, as in 30d")
+
+
 class PositionType(click.ParamType[Position]):
     """The type of `--from` and `--to`."""
 
@@ -147,8 +153,7 @@ class PositionType(click.ParamType[Position]):
         """Parse the option's value."""
         if isinstance(value, Position):
             return value
-        if re.fullmatch(r"\s*\d+M\s*", value):
-            warn(f"{value} means minutes, not months; write days instead, as in 30d")
+        warn_about_months(value)
         try:
             return self._parse(value, time_ns() // 1_000_000)
         except ValueError as error:

@@ -255,7 +255,8 @@ def restore(
     to that prefix, on the server if possible. If the restore is interrupted, run it again to resume. Then start the
     cluster with the same bucket. Each partition continues after its last restored record.
 
-    With --as-of and --topic, the old cluster may keep running. The new one is a temporary cluster that never replaces it.
+    With --as-of and --topic, the old cluster may keep running. A data directory then holds a temporary cluster,
+    which never replaces the old one and applies no retention.
     """
     from strandline_cluster.restore_status import RecoveryTarget
     from strandline_tiered.restore_plan import Choice

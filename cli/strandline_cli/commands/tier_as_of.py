@@ -29,6 +29,7 @@ def _parse(_context: click.Context, _option: click.Parameter, text: str | None) 
 
     if text is None:
         return None
+    positions.warn_about_months(text)
     with contextlib.suppress(ValueError, OverflowError):
         position = positions.number_as_time(positions.parse(text, time.time_ns() // 1_000_000))
         if position.kind is positions.Kind.TIME and format_time(position.number):

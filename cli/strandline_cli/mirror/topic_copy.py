@@ -31,6 +31,7 @@ from strandline_cli.mirror.errors import RequestError, Side, check, problem_of
 from strandline_cli.mirror.records import FETCH_BYTES
 from strandline_cli.mirror.spec import MirrorSpec, Selector, TopicCopy
 from strandline_cli.mirror.status import UNAVAILABLE, MirrorStatus, Reason, format_time
+from strandline_cli.text import duration
 from strandline_cluster.acl import WILDCARD, AclRule, PatternType, ResourceType
 from strandline_cluster.mirroring import MIRROR_SOURCE, checkpoint_group, is_following, mirror_source
 
@@ -46,6 +47,8 @@ _RETRIED: Final = (*UNAVAILABLE, Reason.SETTINGS_DIFFER, Reason.SOURCE_DAMAGED, 
 _RETENTION: Final = "retention.ms"
 _UPLOADS: Final = "remote.storage.enable"
 _MAX_RETENTION_MS: Final = (1 << 63) - 1
+# A source with a shorter retention may have been restored from a time after the mistake.
+_SHORT_RETENTION_MS: Final = 3_600_000
 _PERMISSIONS: Final = (
     "Read and DescribeConfigs on the source; Create, Read, Write, Delete, DescribeConfigs and AlterConfigs on the new "
     "topic; and Read on the group <new topic>.mirror"
@@ -320,7 +323,7 @@ class TopicCopier:
         )
         warning = (
             f"{self._request.source} has records older than its retention.ms, which the source cluster may delete "
-            "during the copy; to prevent that, set retention.ms=-1 there"
+            "during the copy; unless it is a temporary cluster of `tier restore`, raise retention.ms there"
         )
         return [warning] if has_expired and not self._is_one_cluster else []
 
@@ -364,6 +367,13 @@ class TopicCopier:
             expiry = format_time(max(oldest_ms + retention_ms, self._clock.now_ms()))
             warning = f"records of {name} begin to expire at {expiry}, because its retention cannot be raised: {error}"
             return plan._replace(warnings=[*plan.warnings, warning])
+        if retention_ms < _SHORT_RETENTION_MS:
+            source = self._request.source
+            warning = (
+                f"{source} has a retention of only {duration(retention_ms)}, after which the copied records begin to "
+                f"expire too; to keep them, raise retention.ms of {source} and make a new copy"
+            )
+            plan = plan._replace(warnings=[*plan.warnings, warning])
         return plan._replace(settings=raised)
 
     async def _validate(self, plan: CopyPlan, settings: Mapping[str, str]) -> None:

@@ -15,11 +15,12 @@ import orjson
 from strandline_cli.restore.source import AsOf, Source, StalledError, describe, find_by_id, source_of
 from strandline_cli.text import plural
 from strandline_cluster.validation.quantity import format_time
+from strandline_operator.controller.conditions import first_names
 from strandline_tiered.cluster_catalog import read_clusters, read_stored_cluster
 from strandline_tiered.cluster_record import Contents
 from strandline_tiered.history import AsOfStore, HasHistory, UndeletedStore
 from strandline_tiered.keys import root_prefix
-from strandline_tiered.lineage import StoredCluster, last_seen, successors
+from strandline_tiered.lineage import StoredCluster, last_seen, successors, with_copies
 from strandline_tiered.long_keys import LongKeyStore
 from strandline_tiered.object_store import ObjectStore, Rejected
 
@@ -113,6 +114,7 @@ class Past:
                 f"access is restored as of {format_time(newest.written_at_ms)}, with these changes since {self._time}: "
                 f"{changes}"
             )
+        warnings += _unused_access_warnings(clusters, cluster_id, latest, newest.contents)
         record = replace(
             newest,
             contents=_with_access(stored.record.contents, newest.contents),
@@ -123,6 +125,35 @@ class Past:
         as_of = AsOf(self._time, self._present, clusters, warnings)
         return Source(
             self.bucket, replace(stored, is_inherited=latest.is_inherited), record, is_elsewhere, as_of
+        )
+
+
+def _unused_access_warnings(
+    clusters: Sequence[StoredCluster], source_id: UUID, chosen: StoredCluster, restored: Contents
+) -> Iterator[str]:
+    """Name the clusters besides `chosen` in which users may have revoked access.
+
+    The bucket does not show whether a copy of the source is a drill, or has taken over the applications.
+    """
+    assert chosen.record is not None
+    began_ms = chosen.record.lineage.restored_at_ms if chosen.record.lineage else 0
+    differing = []
+    for cluster in with_copies(clusters, source_id):
+        record = cluster.record
+        # A cluster that had stopped before `chosen` began has no later revocations.
+        if record is None or record.contents is None or record.written_at_ms < began_ms:
+            continue
+        if changes := ", ".join(_access_changes(restored, record.contents)):
+            differing.append(f"{describe(cluster)} has {changes}")
+    if differing:
+        yield (
+            "revoked access may return, because these changes in related clusters are not restored: "
+            f"{first_names(differing)}. If such a cluster served your applications, repeat its changes"
+        )
+    if damaged := [str(cluster.cluster_id) for cluster in clusters if cluster.damage]:
+        yield (
+            "revoked access may return if the source was replaced by one of these clusters, whose records are "
+            f"unreadable: {first_names(damaged)}"
         )
 
 

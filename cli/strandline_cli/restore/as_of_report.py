@@ -16,7 +16,7 @@ _HORIZON_MS = 100 * 365 * 86_400_000
 """A later expiry means never, and may not fit into a date."""
 
 
-def as_of_warnings(copy: Copy) -> Iterator[str]:
+def as_of_warnings(copy: Copy, *, is_temporary: bool) -> Iterator[str]:
     """Yield nothing for a restore of the present."""
     if copy.source.as_of is None:
         return
@@ -27,7 +27,9 @@ def as_of_warnings(copy: Copy) -> Iterator[str]:
         for topic in topics
         if (expiry_ms := _first_expiry_ms(topic, now_ms)) is not None and expiry_ms < now_ms + _HORIZON_MS
     )
-    if expiries:
+    if is_temporary:
+        yield "this cluster is temporary and applies no retention; copy its topics, and then remove it"
+    elif expiries:
         times = [f"{name} at {format_time(expiry_ms)}" for expiry_ms, name in expiries]
         yield f"retention.ms begins to delete the restored records of {first_names(times)}"
     restored = {topic.keys.topic for topic in topics}

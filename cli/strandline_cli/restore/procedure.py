@@ -19,7 +19,11 @@ from strandline_cli.restore.report import Report
 from strandline_cli.restore.source import StalledError
 from strandline_cluster.json_patch import pointer
 from strandline_cluster.model import ALL_BROKERS, ANNOTATION_RESTORED_FROM, Cluster, ClusterState
-from strandline_cluster.restore_status import ANNOTATION_NEEDS_AUTHORIZATION, ANNOTATION_RESTORED_AT
+from strandline_cluster.restore_status import (
+    ANNOTATION_NEEDS_AUTHORIZATION,
+    ANNOTATION_RESTORED_AT,
+    ANNOTATION_TEMPORARY,
+)
 from strandline_cluster.store import ClusterStore, Operation
 from strandline_cluster.topic_config import InvalidTopicConfig
 from strandline_cluster.validation.quantity import format_time
@@ -67,17 +71,21 @@ class Restore:
         """Check everything that can be checked before the copy."""
         self.check_target(self._target)
         clusters, identity = await self._check_never_ran(), (self._target.namespace, self._target.name)
-        if not self._is_temporary(identity):
+        if not self._is_temporary:
             self._supersedes = superseded_by_restore(clusters, identity, self._source.cluster_id)
         await self.copy.prepare()
         self.planned_objects()
         self._contents()
 
-    def _is_temporary(self, identity: tuple[str, str]) -> bool:
-        """Whether the new cluster brings back single topics under the name of a cluster that it must not replace."""
+    @property
+    def _is_temporary(self) -> bool:
+        """Whether the new cluster brings back single topics, in a data directory or under another cluster's name."""
         as_of = self._source.as_of
         if as_of is None or not self.copy.choice.topics:
             return False
+        if not self._target.namespace:
+            return True
+        identity = (self._target.namespace, self._target.name)
         return any(cluster.is_complete and cluster.identity == identity for cluster in as_of.clusters)
 
     async def _check_never_ran(self) -> list[StoredCluster]:
@@ -185,10 +193,14 @@ class Restore:
             ("spec", "brokerConfigs"): {**state.broker_configs, **defaults},
             ("spec", "groupConfigs"): {**state.group_configs, **contents.group_configs},
         }
+        if self._is_temporary or state.is_temporary:
+            values["metadata", "annotations", ANNOTATION_TEMPORARY] = str(self._is_temporary).lower()
         if contents.authorization:
             values["metadata", "annotations", ANNOTATION_NEEDS_AUTHORIZATION] = "true"
         return [{"op": "add", "path": pointer(*path), "value": value} for path, value in values.items()]
 
     def report(self, *, is_done: bool = True) -> Report:
         """Return what was restored, or what would be."""
-        return Report(self.copy, access.count(self._contents()), self.brokers, is_done)
+        return Report(
+            self.copy, access.count(self._contents()), self.brokers, is_done, is_temporary=self._is_temporary
+        )

@@ -45,7 +45,9 @@ class Report:
     `warnings` has a limited number of sentences. `notes` has a line for each topic that changed. Callers may add to both.
     """
 
-    def __init__(self, copy: Copy, access: RestoredAccess, brokers: int, is_done: bool) -> None:
+    def __init__(
+        self, copy: Copy, access: RestoredAccess, brokers: int, is_done: bool, *, is_temporary: bool = False
+    ) -> None:
         self.copy, self.access, self.brokers, self.is_done = copy, access, brokers, is_done
         self._source, self._topics = copy.source, copy.topics.topics
         self._record = copy.source.stored.record
@@ -76,7 +78,7 @@ class Report:
             *self._record_warnings(),
             *self._topic_warnings(),
             *self._access_warnings(),
-            *as_of_warnings(copy),
+            *as_of_warnings(copy, is_temporary=is_temporary),
         ]
         self.notes = [*copy.topics.notes]
         self.notes += (

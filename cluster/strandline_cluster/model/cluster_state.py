@@ -19,6 +19,7 @@ from strandline_cluster.restore_status import (
     ANNOTATION_RESTORE,
     ANNOTATION_RESTORED_AS_OF,
     ANNOTATION_RESTORED_AT,
+    ANNOTATION_TEMPORARY,
     RestoreStatus,
 )
 
@@ -114,6 +115,8 @@ class ClusterState:
     restored_at_ms: int = 0
     # The earlier time to which the cluster was restored, if any (design 7.9).
     restored_as_of: str = ""
+    # A temporary cluster applies no retention, because its records may have expired before they are copied.
+    is_temporary: bool = False
     needs_authorization: bool = False
     # The current or last recovery from an older store, and the newest bucket stamp (design section 11). Annotations.
     recovery: Recovery = field(default_factory=Recovery)
@@ -167,6 +170,7 @@ class ClusterState:
             restored_at_ms=_time_ms(annotations.get(ANNOTATION_RESTORED_AT, "")),
             restored_as_of=annotations.get(ANNOTATION_RESTORED_AS_OF)
             or RestoreStatus(annotations.get(ANNOTATION_RESTORE, "")).as_of,
+            is_temporary=annotations.get(ANNOTATION_TEMPORARY) == "true",
             recovery=Recovery.parse(annotations.get(ANNOTATION_RECOVERY, "")),
             bucket_conflict=annotations.get(ANNOTATION_BUCKET_CONFLICT, ""),
             bucket_stamp=BucketStamp.parse(annotations.get(ANNOTATION_BUCKET_STAMP, "")),
@@ -207,6 +211,8 @@ class ClusterState:
             annotations[ANNOTATION_USES_TRANSACTIONS] = "true"
         if self.uses_share_groups:
             annotations[ANNOTATION_USES_SHARE_GROUPS] = "true"
+        if self.is_temporary:
+            annotations[ANNOTATION_TEMPORARY] = "true"
         if self.restored_as_of:
             annotations[ANNOTATION_RESTORED_AS_OF] = self.restored_as_of
         if self.restore is not None:

@@ -75,3 +75,14 @@ def test_the_copy_takes_over_neither_its_source_nor_a_standby(tmp_path):
             assert await both.target.produce(ORDERS, b"second") == ErrorCode.POLICY_VIOLATION
 
     run(scenario())
+
+
+def test_a_copy_that_inherits_a_mistaken_retention_says_so(tmp_path, capsys):
+    async def scenario():
+        async with pair(tmp_path) as both:
+            await both.source.create(ORDERS, settings={"retention.ms": "30000"})
+            await both.source.produce(ORDERS, b"first")
+            await copy(both)
+            assert "a retention of only 30 seconds" in capsys.readouterr().err
+
+    run(scenario())

@@ -29,7 +29,8 @@ from strandline_cluster.model import (
     cluster_state_name,
     new_object,
 )
-from strandline_cluster.restore_status import ANNOTATION_ACCEPT_RETENTION
+from strandline_cluster.patches import annotate_state
+from strandline_cluster.restore_status import ANNOTATION_ACCEPT_RETENTION, ANNOTATION_TEMPORARY
 from strandline_cluster.validation.quantity import format_time, parse_time_ms
 from strandline_tiered.cluster_record import decode_record, encode_record
 from strandline_tiered.history import AsOfStore
@@ -332,5 +333,21 @@ def test_a_manifest_repeats_the_mistake_only_if_it_is_accepted(mistake, arrives_
             assert place.view.topics["t"].slices[0].config["retention.ms"] == MONTH_MS
             await accept(place.store, mistake.time)
             await until(lambda: place.view.topics["t"].slices[0].config["retention.ms"] == "30")
+
+    two_days_later(test())
+
+
+@pytest.mark.parametrize(("is_temporary", "log_start"), [("true", 0), ("false", 2)])
+def test_a_temporary_cluster_keeps_expired_records(mistake, is_temporary, log_start):
+    async def test():
+        # The wrong retention already applied at this time, but no point had followed it.
+        after_mistake = format_time(parse_time_ms(mistake.time) + 3000)
+        async with mistake.site(asOf=after_mistake) as place:
+            await place.reaches("Completed")
+            await annotate_state(place.store, "test", ANNOTATION_TEMPORARY, is_temporary)
+            broker = await place.start_broker(log_retention_check_interval_ms="1000")
+            await asyncio.sleep(20)
+            assert place.view.topics["t"].slices[0].config["retention.ms"] == "30"
+            assert broker.replicas.partition("t", 0).log_start_offset == log_start
 
     two_days_later(test())

@@ -13,10 +13,11 @@ from tests.harness.tiered.bucket_support import OLD, ORDERS, put_partition, put_
 
 from strandline_broker.tiering.successor_watch import running_successor
 from strandline_cli.store.layout import CLUSTER_NAME
+from strandline_cli.store.stored_cluster import read_local_world
 from strandline_cluster.validation.quantity import parse_time_ms
 from strandline_tiered import open_store
 from strandline_tiered.cluster_catalog import read_clusters
-from strandline_tiered.cluster_record import ClusterRecord, Contents, encode_record
+from strandline_tiered.cluster_record import ClusterRecord, Contents, Lineage, encode_record
 from strandline_tiered.history import AsOfStore
 from strandline_tiered.keys import ManifestName, OffsetsName, PointName, RecordName, TopicKeys
 from strandline_tiered.lineage import predecessor, successors
@@ -116,6 +117,36 @@ def test_a_share_group_without_its_dead_letter_topic_is_named(bucket, tmp_path, 
     output = restore(tmp_path, "--dry-run", "--recovery-target", "newest", *options).output
     assert "SHARE-GROUP" in output
     assert ("dead-letter topics exist: workers" in output) == warns
+
+
+def test_a_local_copy_of_a_topic_from_kubernetes_is_temporary(bucket, tmp_path):
+    asyncio.run(bucket.put(RecordName(1, 2).key(OLD), (encode_record(replace(RECORD, namespace="shop")),)))
+    report = restore(tmp_path, "--topic", "orders").stdout
+    started = [replace(cluster, is_complete=True) for cluster in asyncio.run(read_clusters(bucket))]
+    assert predecessor(started, ("recovery", CLUSTER_NAME), any_name=True).cluster_id == OLD
+    assert "applies no retention" in report
+    assert read_local_world(tmp_path).state.is_temporary
+    # A second run that adds the other topics makes the cluster permanent.
+    assert restore(tmp_path).exit_code == 0
+    assert not read_local_world(tmp_path).state.is_temporary
+
+
+@pytest.mark.parametrize(
+    ("contents", "warning"),
+    [(Contents(), ""), (Contents(authorization=True), "has authorization enabled"), (None, "unreadable")],
+)
+def test_a_copy_with_other_access_is_named(bucket, tmp_path, contents, warning):
+    lineage = Lineage(OLD, TIME_MS, (OLD,))
+    record = ClusterRecord(UUID(int=9), "shop-restored", CLUSTER_NAME, TIME_MS, contents, lineage=lineage)
+    data = encode_record(record) if contents else b"damaged"
+    asyncio.run(bucket.put(RecordName(1, 1).key(record.cluster_id), (data,)))
+    report = restore(tmp_path, "--dry-run").stdout
+    assert ("revoked access may return" in report) == bool(warning)
+    assert warning in report
+
+
+def test_a_capital_m_is_not_a_month(bucket):
+    assert "1M means minutes" in tier("ls", time="1M").stderr
 
 
 def test_a_restore_resumes_only_with_its_time(bucket, tmp_path):
