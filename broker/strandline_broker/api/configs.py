@@ -53,6 +53,7 @@ from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_cluster import broker_config, group_config, tenancy, topic_config
 from strandline_cluster.acl import normal_host
 from strandline_cluster.cluster_settings import ConfigDefaults, config_defaults, has_tiering
+from strandline_cluster.config_losses import held_retention
 from strandline_cluster.formats import FORMAT_6, FORMAT_7
 from strandline_cluster.group_config import DEAD_LETTER_COPY, DEAD_LETTER_TOPIC, GROUP_CONFIGS
 from strandline_cluster.json_patch import pointer
@@ -316,6 +317,11 @@ async def alter_topic(broker: BrokerApi, change: ConfigChange, *, validate_only:
         )
         changed = {name: new[name] for name in names if name in new}
         topics.check_tenant_limits(broker.view, topic.topic_name, config=changed)
+        # The controller would hold this change, and apply it later although the client got an error.
+        stored, wanted = topic.slices[0], topic_config.effective(defaults.merged | changed)
+        config = {**stored.config, **{name: wanted[name] for name in names if name in wanted}}
+        if message := held_retention(broker.view.state, broker.view.cluster, found, stored, config):
+            raise KafkaError(ErrorCode.POLICY_VIOLATION, message)
         touched[:] = names
         return _operations(found.config, new, names)
 

@@ -539,7 +539,7 @@ def _warn_about_changes(target: Target, changes: Sequence[TopicChange]) -> None:
     """Name the settings that reduce a topic's protection, and the manifests that will undo the changes."""
     from strandline_cli.store.apply_plan import manifest_warning
     from strandline_cli.store.stored_cluster import read_local_world
-    from strandline_operator.controller.losses import config_losses
+    from strandline_cluster.config_losses import config_losses
 
     world = None if target.server else read_local_world(target.data_dir)
     for change in changes:

@@ -26,6 +26,7 @@ from strandline_cli.store.stored_cluster import read_world
 from strandline_cli.topic_losses import TopicChange
 from strandline_cluster import tenancy, topic_config
 from strandline_cluster.cluster_settings import has_tiering
+from strandline_cluster.config_losses import config_losses
 from strandline_cluster.formats import FORMAT_VERSION
 from strandline_cluster.internal_topics import INTERNAL_TOPICS
 from strandline_cluster.json_patch import apply as apply_patch
@@ -51,7 +52,7 @@ from strandline_operator.controller.adoption import (
     current_replicas,
 )
 from strandline_operator.controller.conditions import first_names
-from strandline_operator.controller.losses import ambiguous_settings, cluster_losses, config_losses
+from strandline_operator.controller.losses import ambiguous_settings, cluster_losses
 from strandline_operator.controller.topics import undelete_target
 from strandline_operator.controller.world import ANNOTATION_PAUSED, TopicSets, World
 

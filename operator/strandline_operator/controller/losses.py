@@ -1,4 +1,4 @@
-"""Describes what a change of settings gives up: records, durability, brokers or access control. Pure."""
+"""Describes ambiguous settings, and what a change of a Cluster gives up: records, brokers or access control. Pure."""
 
 from __future__ import annotations
 
@@ -11,33 +11,6 @@ from strandline_cluster.model import Cluster
 
 _KAFKA_ADMIN = ("None", "CreatedByKafka", "All")
 """The values of `spec.kafkaAdmin`, the strictest first."""
-
-
-def config_losses(old: Mapping[str, str], new: Mapping[str, str]) -> Iterator[str]:
-    """Yield a sentence for each change of a topic's configuration that deletes records or lowers durability.
-
-    Values are in canonical spelling. An unset key has Kafka's default.
-    """
-    before, after = topic_config.effective(old), topic_config.effective(new)
-
-    def change(name: str, effect: str) -> str:
-        return f"{name} changes from {before[name] or 'empty'} to {after[name]}, so {effect}"
-
-    policies = set(after["cleanup.policy"].split(","))
-    added = policies.difference(before["cleanup.policy"].split(","))
-    if "delete" in added:
-        yield change("cleanup.policy", "records beyond retention.ms or retention.bytes are deleted")
-    if "compact" in added:
-        yield change("cleanup.policy", "only the latest record of each key is kept")
-    for name in ("retention.ms", "retention.bytes") if "delete" in policies else ():
-        was, limit = int(before[name]), int(after[name])
-        if limit >= 0 and (was < 0 or limit < was):
-            yield change(name, "records beyond the new limit are deleted")
-    if int(after["min.insync.replicas"]) < int(before["min.insync.replicas"]):
-        yield change("min.insync.replicas", "acks=all requires fewer copies")
-    unclean = "unclean.leader.election.enable"
-    if (before[unclean], after[unclean]) == ("false", "true"):
-        yield change(unclean, "an election may lose acknowledged records")
 
 
 def ambiguous_settings(config: Mapping[str, str]) -> Iterator[str]:

@@ -11,11 +11,11 @@ from dataclasses import replace
 from typing import Any, Final
 
 from strandline_cluster import tenancy
+from strandline_cluster.config_losses import config_losses
 from strandline_cluster.model import GROUP, TOPIC, TOPIC_FINALIZER, Topic
 from strandline_operator.controller.actions import Action, Delete, Patch
 from strandline_operator.controller.adoption import current_replicas
 from strandline_operator.controller.hold import describe_change, held_problem
-from strandline_operator.controller.losses import config_losses
 from strandline_operator.controller.topics import (
     Outcome,
     desired_config,

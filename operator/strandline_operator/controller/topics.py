@@ -25,6 +25,7 @@ from typing import Final
 from uuid import UUID
 
 from strandline_cluster import cluster_settings, internal_topics, tenancy, topic_config, transitions
+from strandline_cluster.config_losses import config_losses
 from strandline_cluster.mirroring import MIRROR_SETTINGS, mirror_rejection, mirror_settings
 from strandline_cluster.model import (
     ANNOTATION_RESTORED_FROM,
@@ -45,7 +46,6 @@ from strandline_cluster.validation.quantity import format_time, parse_duration_m
 from strandline_operator.controller.actions import Action, Delete, Notice, Patch, Priority
 from strandline_operator.controller.adoption import adoption_patch, current_replicas
 from strandline_operator.controller.conditions import Problem, first_names, plural
-from strandline_operator.controller.losses import config_losses
 from strandline_operator.controller.restore_as_of import retention_problem
 from strandline_operator.controller.slices import Placer, patch_slice, place, replication_factor
 from strandline_operator.controller.tenants import admission_problem, remove_superseded

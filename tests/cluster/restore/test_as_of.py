@@ -17,6 +17,8 @@ from tests.harness.trio import patch_spec
 from tests.harness.virtual_run import run_with_processes
 from tests.simulation.loop import VirtualLoop
 
+from strandline_broker.errors import ErrorCode
+from strandline_broker.wire.apis import ApiKey
 from strandline_cluster.acl import AclRule
 from strandline_cluster.json_patch import pointer
 from strandline_cluster.model import (
@@ -117,6 +119,13 @@ def two_days_later(test):
     loop = VirtualLoop(limit_s=2 * 86_400 + 3600)
     loop.run_until_complete(asyncio.sleep(2 * 86_400))
     run_with_processes(lambda _: test, loop)
+
+
+async def accept(store, annotated, time):
+    metadata = (await store.get(*annotated))["metadata"]
+    annotations = metadata.get("annotations", {}) | {ANNOTATION_ACCEPT_RETENTION: time}
+    operation = {"op": "add", "path": pointer("metadata", "annotations"), "value": annotations}
+    await store.patch_if(*annotated, uid=metadata["uid"], tests=[], operations=[operation])
 
 
 async def rules_of(place):
@@ -308,12 +317,6 @@ def test_an_existing_cluster_reports_that_it_ignores_the_time(mistake):
 
 @pytest.mark.parametrize(("arrives_later", "annotated"), [(False, (TOPIC, "t")), (True, (CLUSTER, "test"))])
 def test_a_manifest_repeats_the_mistake_only_if_it_is_accepted(mistake, arrives_later, annotated):
-    async def accept(store, time):
-        metadata = (await store.get(*annotated))["metadata"]
-        annotations = metadata.get("annotations", {}) | {ANNOTATION_ACCEPT_RETENTION: time}
-        operation = {"op": "add", "path": pointer("metadata", "annotations"), "value": annotations}
-        await store.patch_if(*annotated, uid=metadata["uid"], tests=[], operations=[operation])
-
     async def test():
         spec = {
             "clusterRef": {"name": "test"},
@@ -325,13 +328,13 @@ def test_a_manifest_repeats_the_mistake_only_if_it_is_accepted(mistake, arrives_
             if not arrives_later:
                 await place.store.create(TOPIC, new_object(TOPIC, "t", spec))
             await place.reaches("Completed")
-            await accept(place.store, mistake.earlier)
+            await accept(place.store, annotated, mistake.earlier)
             await asyncio.sleep(1)
             if arrives_later:
                 await patch_spec(place.store, TOPIC, "t", "config", spec["config"])
             await eventually(lambda: place.store.get(TOPIC, "t"), lambda topic: "RetentionHeld" in str(topic))
             assert place.view.topics["t"].slices[0].config["retention.ms"] == MONTH_MS
-            await accept(place.store, mistake.time)
+            await accept(place.store, annotated, mistake.time)
             await until(lambda: place.view.topics["t"].slices[0].config["retention.ms"] == "30")
 
     two_days_later(test())
@@ -349,5 +352,29 @@ def test_a_temporary_cluster_keeps_expired_records(mistake, is_temporary, log_st
             await asyncio.sleep(20)
             assert place.view.topics["t"].slices[0].config["retention.ms"] == "30"
             assert broker.replicas.partition("t", 0).log_start_offset == log_start
+
+    two_days_later(test())
+
+
+@pytest.mark.parametrize(("value", "annotated"), [("30", (CLUSTER, "test")), (None, (TOPIC, "t"))])
+def test_a_rejected_change_by_a_client_is_not_applied_later(mistake, value, annotated):
+    async def alter(client):
+        configs = [{"name": "retention.ms", "config_operation": int(value is None), "value": value}]
+        body = {
+            "resources": [{"resource_type": 2, "resource_name": "t", "configs": configs}],
+            "validate_only": False,
+        }
+        return (await client.ask(ApiKey.INCREMENTAL_ALTER_CONFIGS, 1, body)).responses[0].error_code
+
+    async def test():
+        async with site(DIRECTORY, mistake.bucket, bootstrap=mistake.bootstrap(), kafkaAdmin="All") as place:
+            await place.reaches("Completed")
+            client = await place.made.connect(await place.start_broker())
+            error_code = await alter(client)
+            await accept(place.store, annotated, mistake.time)
+            await asyncio.sleep(5)
+            assert place.view.topics["t"].slices[0].config.get("retention.ms") == MONTH_MS
+            assert error_code == ErrorCode.POLICY_VIOLATION
+            assert await alter(client) == ErrorCode.NONE
 
     two_days_later(test())

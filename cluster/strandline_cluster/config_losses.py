@@ -1,0 +1,68 @@
+"""Describes what a change of a topic's settings gives up, and whether a restore forbids it (design 7.9). Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+from strandline_cluster import topic_config
+from strandline_cluster.model import Cluster, ClusterState, PartitionSet, Topic, derive_topic_id
+from strandline_cluster.restore_status import ANNOTATION_ACCEPT_RETENTION, canonical_time
+
+_RETENTION_SETTINGS: Final = ("cleanup.policy", "retention.ms", "retention.bytes")
+
+
+def config_losses(old: Mapping[str, str], new: Mapping[str, str]) -> Iterator[str]:
+    """Yield a sentence for each change of a topic's configuration that deletes records or lowers durability.
+
+    Values are in canonical spelling. An unset key has Kafka's default.
+    """
+    before, after = topic_config.effective(old), topic_config.effective(new)
+
+    def change(name: str, effect: str) -> str:
+        return f"{name} changes from {before[name] or 'empty'} to {after[name]}, so {effect}"
+
+    policies = set(after["cleanup.policy"].split(","))
+    added = policies.difference(before["cleanup.policy"].split(","))
+    if "delete" in added:
+        yield change("cleanup.policy", "records beyond retention.ms or retention.bytes are deleted")
+    if "compact" in added:
+        yield change("cleanup.policy", "only the latest record of each key is kept")
+    for name in ("retention.ms", "retention.bytes") if "delete" in policies else ():
+        was, limit = int(before[name]), int(after[name])
+        if limit >= 0 and (was < 0 or limit < was):
+            yield change(name, "records beyond the new limit are deleted")
+    if int(after["min.insync.replicas"]) < int(before["min.insync.replicas"]):
+        yield change("min.insync.replicas", "acks=all requires fewer copies")
+    unclean = "unclean.leader.election.enable"
+    if (before[unclean], after[unclean]) == ("false", "true"):
+        yield change(unclean, "an election may lose acknowledged records")
+
+
+def held_retention(
+    state: ClusterState | None,
+    cluster: Cluster | None,
+    topic: Topic,
+    stored: PartitionSet,
+    config: Mapping[str, str],
+) -> str | None:
+    """Return a message if `config` would delete records that a restore to an earlier time has brought back."""
+    as_of = state.restored_as_of if state is not None else ""
+    # A topic whose id derives from its Topic was created after the restore.
+    if not as_of or cluster is None or stored.topic_id == derive_topic_id(topic.uid, topic.topic_name):
+        return None
+    for meta in (topic.meta, cluster.meta):
+        if canonical_time(meta.annotations.get(ANNOTATION_ACCEPT_RETENTION, "")) == as_of:
+            return None
+    losses = "; ".join(config_losses(_retention(stored.config), _retention(config)))
+    if not losses:
+        return None
+    return (
+        f"the topic keeps its settings, because the cluster was restored as of {as_of} and this change may repeat the "
+        f"mistake: {losses}. Correct the setting, or annotate this Topic or the Cluster with "
+        f"{ANNOTATION_ACCEPT_RETENTION}={as_of}"
+    )
+
+
+def _retention(config: Mapping[str, str]) -> dict[str, str]:
+    return {name: config[name] for name in _RETENTION_SETTINGS if name in config}
