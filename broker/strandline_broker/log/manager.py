@@ -400,7 +400,8 @@ class LogManager:
 
         The log is first moved to or from its hidden directory, according to `hidden`. A log of another topic id that
         occupies the name is moved to its own hidden directory, never deleted. An offline log is retried. Raises DiskError,
-        CorruptCheckpoint, and KafkaError(INCONSISTENT_TOPIC_ID) if there are records without any topic id.
+        CorruptCheckpoint, and KafkaError(INCONSISTENT_TOPIC_ID) if there are records without any topic id, or if
+        the file system cannot tell the name from that of another topic.
         """
         visible_key, hidden_key = (topic, partition), hidden_log_key(topic, partition, topic_id)
         key, other_key = (hidden_key, visible_key) if hidden else (visible_key, hidden_key)
@@ -516,6 +517,13 @@ class LogManager:
 
     def _move_aside(self, key: TopicPartition, topic_id: UUID) -> None:
         """Move the log of an earlier topic with this name to its hidden directory."""
+        name = log_directory(*key)
+        if key not in self._topic_ids and name not in self._disk.listdir(self._root):
+            raise KafkaError(
+                ErrorCode.INCONSISTENT_TOPIC_ID,
+                f"{name} is the directory of another topic, because this file system ignores letter case; "
+                "use topic names that differ in more than case",
+            )
         target = hidden_log_key(*key, topic_id)
         if target in self._topic_ids:
             # An earlier version created an empty log instead of moving the hidden one back.

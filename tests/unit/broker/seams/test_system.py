@@ -8,11 +8,16 @@ import os
 from contextlib import closing, nullcontext
 from pathlib import Path
 from unittest.mock import Mock
+from uuid import UUID
 
 import pytest
 
+from strandline_broker.errors import KafkaError
+from strandline_broker.log.config import LogConfig
+from strandline_broker.log.manager import LogManager
 from strandline_broker.net.buffers import BrokenSliceError, _send_file
 from strandline_broker.seams import system
+from strandline_broker.seams.clock import ManualClock
 from strandline_broker.seams.local_disk import LocalDisk
 
 
@@ -73,3 +78,18 @@ def test_sendfile_does_not_blame_the_file_for_a_disconnected_client(code, error)
     stream = Mock(sendfile=Mock(side_effect=OSError(code, os.strerror(code))))
     with pytest.raises(error):
         _send_file(stream, Mock())
+
+
+def test_a_topic_does_not_take_the_directory_of_one_that_differs_only_in_case(tmp_path):
+    class CaseInsensitiveDisk(LocalDisk):
+        def _path(self, path):
+            return super()._path(path.lower())
+
+    with closing(LogManager(CaseInsensitiveDisk(tmp_path), ManualClock())) as logs:
+        logs.open()
+        logs.open_or_create("orders", 0, UUID(int=1), LogConfig())
+        with pytest.raises(KafkaError, match="ignores letter case"):
+            logs.open_or_create("Orders", 0, UUID(int=2), LogConfig())
+        assert [path.name for path in tmp_path.glob("orders*")] == ["orders-0"]
+        logs.open_or_create("orders", 0, UUID(int=1), LogConfig(), hidden=True)
+        logs.open_or_create("Orders", 0, UUID(int=2), LogConfig())
