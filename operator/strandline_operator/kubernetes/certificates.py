@@ -81,7 +81,7 @@ def plan_certificates(
             result.problems.append(Problem(Reason.CERTIFICATE_NOT_ISSUED, message))
             continue
         if name in former_roots:
-            files: Files = {**_files_of(secret), ROOTS_FILE: authority.trusted_pem}
+            files = {**_files_of(secret), ROOTS_FILE: authority.trusted_pem}
             result.problems.append(_unplanned_ca_problem(blueprint, name))
         else:
             files = _listener_files(blueprint, authority, _files_of(secret), needed, now)
