@@ -86,6 +86,7 @@ class GroupShard:
         self._rng = rng
         self._groups = GroupRegistry(cluster or ClusterMetadata())
         self._offsets = OffsetStore()
+        self._offset_changes_before_unload = 0
         self._timers = TimerTable()
         self._appends: dict[Append, None] = {}
         self._to_sweep: deque[str] = deque()
@@ -172,6 +173,7 @@ class GroupShard:
                 waiters = (member.awaiting_join, member.awaiting_sync)
                 tickets += [waiter.ticket for waiter in waiters if waiter is not None]
         self._groups = GroupRegistry(self._groups.cluster)
+        self._offset_changes_before_unload = self.offset_changes
         self._offsets = OffsetStore()
         self._timers.clear()
         self._appends.clear()
@@ -486,8 +488,8 @@ class GroupShard:
 
     @property
     def offset_changes(self) -> int:
-        """How often committed offsets have changed, loading included."""
-        return self._offsets.committed.changes
+        """How often committed offsets have changed, loading included. Unloading is not a change."""
+        return self._offset_changes_before_unload + self._offsets.committed.changes
 
     def cut_offsets(self, reader: str = "") -> Cut:
         """Return a point-in-time view of the committed offsets, which invalidates the reader's earlier cut."""

@@ -218,6 +218,20 @@ def test_the_first_of_an_epoch_is_written_although_nothing_changed_in_it(tmp_pat
     scenario(tmp_path, test)
 
 
+@pytest.mark.parametrize("commits_again", [False, True])
+def test_losing_leadership_neither_adds_nor_hides_a_change(tmp_path: Path, commits_again: bool) -> None:
+    async def test(world: World) -> None:
+        await world.commit("g", "t", 1)
+        await world.snapshots.write_all()
+        if commits_again:
+            await world.commit("g", "t", 2)
+        world.resign()
+        await world.settle()
+        assert world.snapshots.has_unsaved_changes == commits_again
+
+    scenario(tmp_path, test)
+
+
 def test_frequent_elections_do_not_postpone_snapshots(tmp_path):
     async def test(world):
         await world.commit("g", "t", 4)
