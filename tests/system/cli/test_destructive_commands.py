@@ -12,6 +12,7 @@ from tests.crash.restore_run import in_bucket
 from tests.crash.tiering_run import TOPIC
 from tests.harness.commands import PROGRAM, invoke, run_on_terminal, strandline
 from tests.harness.dev_cluster import DevCluster
+from tests.harness.ports import reserve_ports
 from tests.harness.waiting import wait_for
 
 RECORDS = [f"record {number}" for number in range(20)]
@@ -167,15 +168,24 @@ def test_sasl_on_a_plain_listener_names_the_cause(audit, tmp_path):
     )
 
 
-def test_a_rejected_change_of_a_user_has_no_warning(data_dir):
+@pytest.fixture
+def sasl_data_dir(tmp_path):
+    """A User gets credentials only in a cluster with a SASL listener."""
+    with DevCluster(
+        tmp_path / "data", options=("--listener", f"SASL_PLAINTEXT://127.0.0.1:{reserve_ports()}")
+    ):
+        yield tmp_path / "data"
+
+
+def test_a_rejected_change_of_a_user_has_no_warning(sasl_data_dir):
     user = {
         "apiVersion": "strandline.io/v1alpha1",
         "kind": "User",
         "metadata": {"name": "alice"},
         "spec": {"clusterRef": {"name": "demo"}, "authentication": {"type": "scram-sha-512"}},
     }
-    strandline("apply", "-f", "-", "--data-dir", data_dir, stdin=json.dumps(user))
-    through_api = ("--properties", "/dev/null", "--data-dir", data_dir)
+    strandline("apply", "-f", "-", "--data-dir", sasl_data_dir, stdin=json.dumps(user))
+    through_api = ("--properties", "/dev/null", "--data-dir", sasl_data_dir)
     wait_for(lambda: "alice" in strandline("users", *through_api))
     for verb in ("add", "remove"):
         result = invoke("users", verb, "alice", *through_api, stdin="new-password")
