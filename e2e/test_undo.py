@@ -58,7 +58,6 @@ def apply(kube, namespace, bucket, retention, **spec):
         "authorization": {"type": "simple", "superUsers": ["ANONYMOUS"]},
         "config": {"offsets.topic.num.partitions": 3},
         "brokerConfig": {
-            "default_replication_factor": 3,
             "tiering_restore_point_interval_ms": 5000,
             "log.retention.check.interval.ms": 1000,
         },

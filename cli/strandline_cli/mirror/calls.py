@@ -223,18 +223,26 @@ async def alter_settings(cluster: Cluster, name: str, settings: Mapping[str, str
 
 
 async def create_topic(
-    cluster: Cluster, name: str, partitions: int, settings: Mapping[str, str], *, validate_only: bool = False
-) -> None:
-    """Create a topic with the cluster's default replication factor."""
+    cluster: Cluster,
+    name: str,
+    partitions: int,
+    settings: Mapping[str, str],
+    *,
+    replicas: int = -1,
+    validate_only: bool = False,
+) -> int:
+    """Create a topic, and return its replication factor. -1 selects the cluster's default."""
     topic = {
         "name": name,
         "num_partitions": partitions,
-        "replication_factor": -1,
+        "replication_factor": replicas,
         "configs": [{"name": key, "value": value} for key, value in settings.items()],
     }
     body = {"topics": [topic], "timeout": ADMIN_TIMEOUT_MS, "validate_only": validate_only}
     for result in (await cluster.send(ApiKey.CREATE_TOPICS, body, None, ADMIN_TIMEOUT_S)).topics:
         check(cluster.side, result)
+        replicas = result.replication_factor
+    return replicas
 
 
 async def fetch_offsets(

@@ -4,9 +4,11 @@ import asyncio
 import random
 
 import pytest
+from tests.harness.group_requests import configure
 from tests.harness.in_process import run
-from tests.harness.mirrors import pair
+from tests.harness.mirrors import Pair, pair, site, site_of
 from tests.harness.points.cluster import consume
+from tests.harness.trio import trio
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.batch import Record, build_batch
@@ -83,6 +85,23 @@ def test_a_copy_that_inherits_a_mistaken_retention_says_so(tmp_path, capsys):
             await both.source.create(ORDERS, settings={"retention.ms": "30000"})
             await both.source.produce(ORDERS, b"first")
             await copy(both)
-            assert "a retention of only 30 seconds" in capsys.readouterr().err
+            warnings = capsys.readouterr().err
+            assert "a retention of only 30 seconds" in warnings
+            assert "fewer than 3 replicas" in warnings
+
+    run(scenario())
+
+
+def test_the_copy_is_replicated_although_the_default_is_one_replica(tmp_path):
+    async def scenario():
+        async with (
+            trio(tmp_path, default_replication_factor="1") as three,
+            site(tmp_path, "source", three.made.machines.network) as source,
+        ):
+            await configure(three.made, 3)
+            await source.create(ORDERS)
+            await source.produce(ORDERS, b"first")
+            await copy(Pair(source, site_of(three.made, *three.brokers.values())))
+            assert len(three.brokers[0].view.partition(ORDERS, 0).replicas) == 3
 
     run(scenario())
