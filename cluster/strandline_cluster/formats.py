@@ -14,7 +14,7 @@ FORMAT_5: Final = 5
 FORMAT_6: Final = 6
 """Restore points, blocked flushes in the cluster record, and three more configs of share groups."""
 FORMAT_7: Final = 7
-"""Stamps that show which copy of a volume, the store or the bucket is older, and the recovery from an older store."""
+"""Dead letters, counts of lost records, stamps that expose older copies, and the recovery from an older store."""
 
 FORMAT_VERSION: Final = FORMAT_7
 """The version that this broker announces."""

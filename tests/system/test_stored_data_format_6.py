@@ -22,6 +22,7 @@ import pytest
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, ConfigResource
 from tests.harness import in_process
+from tests.harness.archives import read_archive
 from tests.harness.bootstrapping import site
 from tests.harness.commands import strandline
 from tests.harness.dev_cluster import DevCluster
@@ -95,12 +96,7 @@ CHECKED_FILES = """
 
 @pytest.fixture(scope="module")
 def files():
-    with tarfile.open(ARCHIVE) as archive:
-        return {
-            member.name.removeprefix("./"): archive.extractfile(member).read()
-            for member in archive
-            if not member.isdir()
-        }
+    return read_archive(ARCHIVE)
 
 
 def matching(files, pattern):

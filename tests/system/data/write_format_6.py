@@ -1,7 +1,7 @@
 """Writes the archive that freezes format 6: `python -m tests.system.data.write_format_6 FILE`.
 
 The committed archive was written by version 0.2.0. Never replace it, because it stands for the data that users have.
-For the next format, copy this script. `test_stored_data_format_6.py` describes and checks the contents.
+`test_stored_data_format_6.py` describes and checks the contents.
 """
 
 import asyncio
@@ -249,7 +249,11 @@ async def write_repaired_bucket(work, target):
             await three.start(broker_id, tiering_restore_point_interval_ms="0")
             await three.in_sync(3)
         await in_process.until(lambda: not points_of(three.made.controller.view.state).protects)
-    for key, content in server.objects.items():
+    write_files(target, server.objects)
+
+
+def write_files(target, files):
+    for key, content in files.items():
         (target / key).parent.mkdir(parents=True, exist_ok=True)
         (target / key).write_bytes(content)
 
@@ -258,6 +262,11 @@ def anonymous(member):
     if Path(member.name).name in LEFT_OUT:
         return None
     return member.replace(uid=0, gid=0, uname="", gname="", deep=False)
+
+
+def pack(directory, archive):
+    with tarfile.open(archive, "w:xz") as output:
+        output.add(directory, ".", filter=anonymous)
 
 
 def main(archive):
@@ -272,8 +281,7 @@ def main(archive):
         write_point(site)
         write_restored_bucket(site, work, stored / "restored")
         in_process.run(write_repaired_bucket(work, stored / "repaired"))
-        with tarfile.open(archive, "w:xz") as output:
-            output.add(stored, ".", filter=anonymous)
+        pack(stored, archive)
 
 
 if __name__ == "__main__":
