@@ -5248,9 +5248,9 @@ metadata:
     app.kubernetes.io/component: operator
     strandline.io/release: strandline
     app.kubernetes.io/part-of: strandline
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "strandline-0.2.0"
+    helm.sh/chart: "strandline-0.3.0"
 spec:
   maxUnavailable: 1
   unhealthyPodEvictionPolicy: AlwaysAllow
@@ -5272,9 +5272,9 @@ metadata:
     app.kubernetes.io/component: operator
     strandline.io/release: strandline
     app.kubernetes.io/part-of: strandline
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "strandline-0.2.0"
+    helm.sh/chart: "strandline-0.3.0"
 automountServiceAccountToken: false
 ---
 # Source: strandline/templates/monitoring.yaml
@@ -5289,9 +5289,9 @@ metadata:
     app.kubernetes.io/component: operator
     strandline.io/release: strandline
     app.kubernetes.io/part-of: strandline
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "strandline-0.2.0"
+    helm.sh/chart: "strandline-0.3.0"
 data:
   strandline.json: |
     {
@@ -5580,9 +5580,9 @@ metadata:
     app.kubernetes.io/component: operator
     strandline.io/release: strandline
     app.kubernetes.io/part-of: strandline
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "strandline-0.2.0"
+    helm.sh/chart: "strandline-0.3.0"
 rules:
 - apiGroups: [""]
   resources: [nodes]
@@ -5661,9 +5661,9 @@ metadata:
     app.kubernetes.io/component: operator
     strandline.io/release: strandline
     app.kubernetes.io/part-of: strandline
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "strandline-0.2.0"
+    helm.sh/chart: "strandline-0.3.0"
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
@@ -5685,9 +5685,9 @@ metadata:
     app.kubernetes.io/component: operator
     strandline.io/release: strandline
     app.kubernetes.io/part-of: strandline
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "strandline-0.2.0"
+    helm.sh/chart: "strandline-0.3.0"
 rules:
 - apiGroups: [coordination.k8s.io]
   resources: [leases]
@@ -5708,9 +5708,9 @@ metadata:
     app.kubernetes.io/component: operator
     strandline.io/release: strandline
     app.kubernetes.io/part-of: strandline
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "strandline-0.2.0"
+    helm.sh/chart: "strandline-0.3.0"
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -5732,9 +5732,9 @@ metadata:
     app.kubernetes.io/component: operator
     strandline.io/release: strandline
     app.kubernetes.io/part-of: strandline
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: "strandline-0.2.0"
+    helm.sh/chart: "strandline-0.3.0"
 spec:
   replicas: 2
   # One operator always runs during a rollout. Without a surge, an old pod does not keep two new ones on the same node.
@@ -5755,9 +5755,9 @@ spec:
         app.kubernetes.io/component: operator
         strandline.io/release: strandline
         app.kubernetes.io/part-of: strandline
-        app.kubernetes.io/version: "0.2.0"
+        app.kubernetes.io/version: "0.3.0"
         app.kubernetes.io/managed-by: Helm
-        helm.sh/chart: "strandline-0.2.0"
+        helm.sh/chart: "strandline-0.3.0"
       annotations:
         cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: tmp
     spec:
@@ -5773,12 +5773,12 @@ spec:
           type: RuntimeDefault
       containers:
         - name: operator
-          image: "ghcr.io/strandline/strandline:0.2.0"
+          image: "ghcr.io/strandline/strandline:0.3.0"
           imagePullPolicy: IfNotPresent
           command: [strandline, operator, --log-level, INFO]
           env:
             - name: STRANDLINE_OPERATOR_IMAGE
-              value: "ghcr.io/strandline/strandline:0.2.0"
+              value: "ghcr.io/strandline/strandline:0.3.0"
             - name: STRANDLINE_OPERATOR_IMAGE_PULL_POLICY
               value: IfNotPresent
             - name: STRANDLINE_OPERATOR_IMAGE_PULL_SECRETS

@@ -142,7 +142,7 @@ class OperatorSettings:
     to the listener certificates that the operator issues.
     """
 
-    image: str = "ghcr.io/strandline/strandline:0.2.0"
+    image: str = "ghcr.io/strandline/strandline:0.3.0"
     image_pull_policy: str = "IfNotPresent"
     image_pull_secrets: tuple[str, ...] = ()
     namespace: str = ""
