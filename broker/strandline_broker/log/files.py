@@ -105,6 +105,8 @@ class FileCache:
     def require_name(self, path: str) -> None:
         """Raise ColdRead if the caller must not wait for the disk and `open` would. Raises DiskError."""
         if path not in self._files and self.cold_reads.must_not_wait:
+            if (former := self._former_paths.get(path)) is not None:
+                self.cold_reads.require_name(former)
             self.cold_reads.require_name(path)
 
     def read(self, path: str, length: int, offset: int) -> bytes:

@@ -88,6 +88,7 @@ class Inode:
         if data:
             _apply(self.data, offset, data)
             self.pending.append((offset, data))
+            self.is_name_cold = False  # a kernel keeps the name of an open file
             if self.cold_pages:
                 self.cold_pages.difference_update(self.pages(offset, len(data)))
 
