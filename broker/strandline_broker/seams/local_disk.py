@@ -190,7 +190,7 @@ class LocalFile:
     def allocate(self, length: int) -> None:
         """Preallocate blocks up to `length` without changing the size, if the file system supports it."""
         if length > self._size:
-            system.preallocate(self._fd, self._size, length - self._size)
+            system.reserve_blocks(self._fd, self._size, length - self._size)
 
     def datasync(self) -> None:
         """Make contents and size durable."""

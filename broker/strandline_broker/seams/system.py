@@ -122,7 +122,7 @@ _MFD_CLOEXEC: Final = 1
 _OWN_DESCRIPTORS: Final = Path("/proc/self/fd")
 
 
-def preallocate(fd: int, offset: int, length: int) -> None:
+def reserve_blocks(fd: int, offset: int, length: int) -> None:
     """Reserve blocks without changing the file's size, if the system can."""
     if _fallocate is not None:
         _fallocate(fd, _FALLOC_FL_KEEP_SIZE, offset, length)
