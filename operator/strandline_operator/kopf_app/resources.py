@@ -79,7 +79,11 @@ from strandline_operator.kubernetes.blueprint import (
     blueprint_of,
 )
 from strandline_operator.kubernetes.client import KubernetesClient
-from strandline_operator.kubernetes.exposure import outdated_services, withhold_endpoints
+from strandline_operator.kubernetes.exposure import (
+    outdated_services,
+    removal_of_restored_services,
+    withhold_endpoints,
+)
 from strandline_operator.kubernetes.objects import (
     ANNOTATION_EVICTABLE_VOLUMES,
     children,
@@ -338,7 +342,11 @@ class ResourceLoop:
         """Write the objects that differ from the spec, as far as that is safe."""
         desired, route_obstacle = await self._observe_desired(blueprint, children(blueprint), observed)
         desired = withhold_endpoints(blueprint, desired, observed, self.pods.pods.values())
-        steps = [*removal_of_restore(blueprint, observed), *plan(desired, observed, blueprint.cluster.uid)]
+        steps = [
+            *removal_of_restore(blueprint, observed),
+            *removal_of_restored_services(blueprint, desired, observed),
+            *plan(desired, observed, blueprint.cluster.uid),
+        ]
         conflicts = [step for step in steps if isinstance(step, Blocked)]
         if template.rejected:
             # The pods keep their former spec, so the Services and permissions that they use must not change either.

@@ -32,7 +32,7 @@ from strandline_operator.kubernetes.authority import (
     load_key_pair,
 )
 from strandline_operator.kubernetes.blueprint import Blueprint
-from strandline_operator.kubernetes.plan import Apply, Blocked, Key, is_owned, plan
+from strandline_operator.kubernetes.plan import Apply, Blocked, Key, is_owned, is_restored, plan
 
 ANNOTATION_ISSUED: Final = "strandline.io/issued-as"
 """Marks the Secrets that the operator created, with one of the two roles below."""
@@ -119,6 +119,7 @@ def _load_authority(blueprint: Blueprint, stored: Mapping[Key, Object], now: dat
             for key, obj in stored.items()
             if _has_role(blueprint, obj, _LISTENER)
             or (key[0] == "ConfigMap" and is_owned(obj, blueprint.cluster.uid))
+            or (key[0] == "ConfigMap" and is_restored(obj, blueprint.labels()))
         ]
         if not dependents:
             return None

@@ -23,8 +23,8 @@ from typing import Final
 from strandline_cluster.model import Object
 from strandline_operator.kubernetes.blueprint import NO_AUTHENTICATION, Blueprint, checksum
 from strandline_operator.kubernetes.objects import ANNOTATION_CONFIG
-from strandline_operator.kubernetes.plan import Key, is_owned, key_of
-from strandline_operator.kubernetes.services import POD_NAME_LABEL, tls_routes
+from strandline_operator.kubernetes.plan import Key, Remove, is_owned, is_restored, key_of
+from strandline_operator.kubernetes.services import POD_NAME_LABEL, has_external_name, tls_routes
 
 LABEL_AWAITING_RESTART: Final = "strandline.io/awaiting-restart"
 """No pod has this label, so a Service that selects it has no endpoints."""
@@ -91,10 +91,30 @@ def outdated_services(
         for (kind, name), obj in observed.items()
         if kind == "Service"
         and name not in (blueprint.headless_service, blueprint.bootstrap_service)
-        and is_owned(obj, blueprint.cluster.uid)
+        and (is_owned(obj, blueprint.cluster.uid) or _is_restored_external(blueprint, obj))
         and not open_to(obj)
         and any(_exposes(obj, obj["spec"].get("type"), port) for port in ports)
     )
+
+
+def removal_of_restored_services(
+    blueprint: Blueprint, desired: Sequence[Object], observed: Mapping[Key, Object]
+) -> list[Remove]:
+    """Return the steps that remove the external Services that a backup has brought back and the Cluster no longer has.
+
+    `plan` ignores them, because they have no owner. They would expose whichever listener has their port now.
+    """
+    desired_keys = {key_of(obj) for obj in desired}
+    return [
+        Remove(kind, name, obj["metadata"]["uid"])
+        for (kind, name), obj in observed.items()
+        if kind == "Service" and (kind, name) not in desired_keys and _is_restored_external(blueprint, obj)
+    ]
+
+
+def _is_restored_external(blueprint: Blueprint, service: Object) -> bool:
+    # An administrator's copy of a Service has the same labels and annotations, but another name.
+    return is_restored(service, blueprint.labels()) and has_external_name(blueprint, service)
 
 
 def open_to(service: Object) -> str:

@@ -70,7 +70,9 @@ def plan(desired: Sequence[Object], observed: Mapping[Key, Object], owner_uid: s
     steps: list[Step] = []
     for obj in desired:
         existing = observed.get(key_of(obj))
-        if existing is not None and not (is_owned(existing, owner_uid) or _is_adoptable(existing, obj)):
+        if existing is not None and not (
+            is_owned(existing, owner_uid) or is_restored(existing, obj["metadata"]["labels"])
+        ):
             steps.append(Blocked(*key_of(obj), leaving=_was_owned_by_cluster(existing)))
             continue
         wanted = stamped(obj)
@@ -160,9 +162,10 @@ def is_orphan(obj: Object, labels: Mapping[str, str]) -> bool:
     return labels.items() <= dict(metadata.get("labels") or {}).items()
 
 
-def _is_adoptable(existing: Object, desired: Object) -> bool:
-    was_applied = ANNOTATION_APPLIED in (existing["metadata"].get("annotations") or {})
-    return was_applied and is_orphan(existing, desired["metadata"]["labels"])
+def is_restored(obj: Object, labels: Mapping[str, str]) -> bool:
+    """Return whether an operator has applied an object that has these labels and no owner."""
+    was_applied = ANNOTATION_APPLIED in (obj["metadata"].get("annotations") or {})
+    return was_applied and is_orphan(obj, labels)
 
 
 def _was_owned_by_cluster(obj: Object) -> bool:

@@ -22,6 +22,7 @@ from strandline_operator.kubernetes.blueprint import (
     TLS_ROUTE,
     Blueprint,
     ClientListener,
+    bounded_name,
 )
 
 GATEWAY_API_VERSION: Final = "gateway.networking.k8s.io/v1"
@@ -29,6 +30,7 @@ HTTP_PORT_NAME: Final = "http"
 POD_NAME_LABEL: Final = "statefulset.kubernetes.io/pod-name"
 LABEL_LISTENER: Final = "strandline.io/listener"
 LABEL_BROKER: Final = "strandline.io/broker-id"
+_PORT_PREFIX: Final = "kafka-"
 
 
 def services(blueprint: Blueprint) -> Iterator[Object]:
@@ -59,6 +61,14 @@ def tls_routes(blueprint: Blueprint) -> Iterator[Object]:
                 "rules": [{"backendRefs": [{"name": name, "port": listener.port}]}],
             }
             yield blueprint.object(GATEWAY_API_VERSION, TLS_ROUTE, name, spec=spec)
+
+
+def has_external_name(blueprint: Blueprint, service: Object) -> bool:
+    """Return whether a Service has the name that the operator derives from its listener, which may be a former one."""
+    spec = service["spec"]
+    target = (spec.get("selector") or {}).get(POD_NAME_LABEL, blueprint.bootstrap_service)
+    slugs = (port.get("name", "").removeprefix(_PORT_PREFIX) for port in spec.get("ports") or ())
+    return any(service["metadata"]["name"] == bounded_name(f"{target}-{slug}") for slug in slugs)
 
 
 def _headless(blueprint: Blueprint) -> Object:
@@ -124,7 +134,7 @@ def _broker_service(blueprint: Blueprint, listener: ClientListener, broker_id: i
 
 
 def _port(listener: ClientListener) -> dict[str, Any]:
-    return _named_port(f"kafka-{listener.slug}"[:63].rstrip("-"), listener.port)
+    return _named_port(f"{_PORT_PREFIX}{listener.slug}"[:63].rstrip("-"), listener.port)
 
 
 def _named_port(name: str, port: int) -> dict[str, Any]:

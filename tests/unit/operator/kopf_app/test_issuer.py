@@ -148,6 +148,13 @@ def test_a_missing_ca_is_replaced_only_after_the_advised_command(site, order):
     assert site.reconcile() == [CA, TLS, PUBLISHED]
 
 
+def test_a_restore_without_secrets_does_not_replace_the_ca(site):
+    del site.api.objects[CA], site.api.objects[TLS]
+    del site.api.objects[PUBLISHED]["metadata"]["ownerReferences"]
+    assert site.reconcile() == []
+    assert site.problem.endswith("kubectl delete --namespace shop configmap/demo-ca")
+
+
 @pytest.mark.parametrize("head_start", range(7))
 def test_two_operators_agree(head_start):
     site = Site()

@@ -58,6 +58,13 @@ async def restart(b, broker_id):
     await b.api.put(f"{PODS}/{metadata['name']}", started | {"spec": template["spec"]})
 
 
+def remove_owners_of_services(b):
+    """Leave the Services as a backup tool restores them."""
+    for path, obj in b.api.objects.items():
+        if path.startswith(SERVICES):
+            del obj["metadata"]["ownerReferences"]
+
+
 def reached(b, service):
     selector = b.service(service)["spec"]["selector"].items()
     pods = (obj["metadata"] for path, obj in b.api.objects.items() if path.startswith(PODS))
@@ -200,7 +207,8 @@ def test_an_open_listener_gets_no_new_clients_until_its_authentication_applies(
 
 
 @pytest.mark.parametrize("change", [{"loadBalancerSourceRanges": ["10.0.0.0/88"]}, {"type": "ClusterIP"}])
-def test_brokers_keep_their_authentication_until_the_load_balancer_has_changed(change):
+@pytest.mark.parametrize("is_restored", [False, True])
+def test_brokers_keep_their_authentication_until_the_load_balancer_has_changed(change, is_restored):
     async def scenario():
         async with bench(listeners=[BALANCED | {"authentication": {"type": "scram-sha-512"}}]) as b:
             await until(b, lambda: ROOT in b.api.objects)
@@ -209,6 +217,8 @@ def test_brokers_keep_their_authentication_until_the_load_balancer_has_changed(c
                 return "SASL" in b.api.objects[CONFIG]["data"]["broker.yaml"]
 
             b.api.refusals["-gw"] = ApiRejection(422, "Invalid", "rejected")
+            if is_restored:
+                remove_owners_of_services(b)
             await b.respec(listeners=[BALANCED | change])
             await until(b, lambda: "rejected" in b.conditions().get("Stalled", ""))
             assert requires_credentials()
@@ -326,3 +336,19 @@ def test_only_a_route_that_needs_a_correction_stalls(accepted, resolved, effects
         blueprint_of_spec({"listeners": [ROUTED]}), {("TLSRoute", "demo-broker-0-gw"): route}, ""
     )
     assert [problem.effect for problem in problems] == effects
+
+
+def test_restored_services_of_a_former_listener_are_removed_but_a_copy_stays():
+    async def scenario():
+        async with bench(listeners=[BALANCED | {"authentication": {"type": "scram-sha-512"}}]) as b:
+            await until(b, lambda: ROOT in b.api.objects)
+            remove_owners_of_services(b)
+            original = b.service("demo-bootstrap-gw")
+            copied = original | {"metadata": original["metadata"] | {"name": "demo-bootstrap-vpn"}}
+            await b.api.put(f"{SERVICES}/demo-bootstrap-vpn", copied)
+            await b.respec(listeners=[{"name": "INSIDE", "port": BALANCED["port"]}])
+            await until(b, lambda: "SASL" not in b.api.objects[CONFIG]["data"]["broker.yaml"])
+            names = {path.rpartition("/")[2] for path in b.api.objects if path.startswith(SERVICES)}
+            assert names == {"demo-brokers", "demo-bootstrap", "demo-bootstrap-vpn"}
+
+    virtual_run.run(scenario())
