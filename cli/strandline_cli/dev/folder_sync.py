@@ -159,7 +159,11 @@ class FolderSync:
         clusters = [document for document in content.documents if document.key.kind == CLUSTER]
         planner = await ApplyPlanner.read(self._store, [*documents, *clusters])
         planned, rejections = await plan_each(planner, documents)
-        if content.problems and not clusters:
+        accepted = {document.key for document, _ in planned}
+        is_cluster_rejected = any(
+            document.key.kind == CLUSTER and document.key not in accepted for document in documents
+        )
+        if is_cluster_rejected or (content.problems and not clusters):
             planned = [
                 (document, change) for document, change in planned if not self._defer(document, change)
             ]
@@ -180,9 +184,18 @@ class FolderSync:
                 yield document, result
 
     def _defer(self, document: Document, change: ObjectChange) -> bool:
-        """Report and return whether a new Topic must wait, because an invalid manifest may make its namespace a tenant."""
+        """Report and return whether a Topic must wait for a rejected manifest, which may be the Cluster's.
+
+        The Cluster may make a new Topic's namespace a tenant, or have the default for a setting that a Topic gives up.
+        """
         kind, _, namespace = document.key
-        must_wait = kind == TOPIC and bool(namespace) and change.old is None and not change.namespace
+        if kind != TOPIC:
+            return False
+        if change.old is None:
+            must_wait = bool(namespace) and not change.namespace
+        else:
+            unset = Topic.from_object(change.old).config.keys() - Topic.from_object(change.new).config.keys()
+            must_wait = bool(unset and change.warnings)
         if must_wait:
             self._report_once(f"{label_of(document)} waits until the rejected manifests are corrected")
         return must_wait
@@ -210,6 +223,10 @@ class FolderSync:
 
     async def _prune(self, content: FolderContent) -> None:
         declared = {document.key for document in content.documents}
+        self._forget_former_keys(declared)
+        # A rejected edit of a namespace changes the manifest's key, but must not delete its object.
+        rejected = {(key.kind, key.name) for key in declared - self._applied.keys()}
+        declared.update(key for key in self._applied if (key.kind, key.name) in rejected)
         self._missing = {
             key: self._missing.get(key, 0) + 1
             for key, document in self._applied.items()
@@ -229,6 +246,14 @@ class FolderSync:
                 self._report(f"{kind.lower()}/{name} deleted: its manifest was removed")
             # This comes last, so that the next poll retries after a StoreError.
             del self._missing[key], self._applied[key], self._namespaces[key]
+
+    def _forget_former_keys(self, declared: set[ManifestKey]) -> None:
+        """Forget each key whose object is now declared under another key. Without tenants, namespaces share objects."""
+        stored_as = {key: key._replace(namespace=namespace) for key, namespace in self._namespaces.items()}
+        declared_objects = {stored_as[key] for key in declared & stored_as.keys()}
+        for key in stored_as.keys() - declared:
+            if stored_as[key] in declared_objects:
+                del self._applied[key], self._namespaces[key]
 
     async def _report_leftovers(self, declared: set[str]) -> None:
         objects, _ = await self._store.list(TOPIC)

@@ -40,6 +40,7 @@ from strandline_cli.store.incidents import awaited_actions, incidents_of
 from strandline_cli.store.layout import INTERNAL_LISTENER, LayoutError
 from strandline_cli.store.namespaces import keep_rejecting_outsiders
 from strandline_cli.store.passwords import FolderPasswords, login_connection
+from strandline_cli.store.stored_cluster import inherited_defaults, read_world
 from strandline_cluster.json_patch import pointer
 from strandline_cluster.model import (
     ACCESS_RULES,
@@ -247,12 +248,19 @@ class DevSession:
                     "tiering": tiering,
                     **given,
                 }
-                if defaults:
-                    spec["config"] = defaults
+                world = await read_world(self.store, name)
+                # Without the defaults of a deleted Cluster, Kafka's retention would apply to its topics.
+                if config := inherited_defaults(world) | defaults:
+                    spec["config"] = config
                 if (await self.store.list(ACCESS_RULES))[0]:
                     spec["authorization"] = {"type": "simple"}
                     self.note(
                         f"Cluster {name} was deleted but has ACLs, so authorization is on: apply the Cluster again"
+                    )
+                elif world.state is not None:
+                    self.note(
+                        f"warning: Cluster {name} was missing, and is created without spec.authorization; "
+                        "if it had a manifest, apply that again"
                     )
                 with contextlib.suppress(AlreadyExists):
                     await self.store.create(CLUSTER, new_object(CLUSTER, name, spec))

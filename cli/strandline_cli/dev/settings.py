@@ -14,6 +14,7 @@ from strandline_cli.store.layout import DataDir
 
 _EFFECTS = {
     "authorizer_class_name": "ACLs are not enforced unless the Cluster has spec.authorization",
+    "ssl_client_auth": "clients need no certificate",
     "offsets_retention_minutes": "committed offsets expire after the default time",
     "tiering_region": "the bucket's region comes from the AWS environment",
     "tiering_path_style": "the bucket is addressed in the default style",

@@ -395,6 +395,9 @@ class ApplyPlanner:
         losses = list(cluster_losses(before, after))
         if warning := scale_down_warning(self._world, after):
             notes.append(warning)
+        if omitted := sorted(before.config.keys() - after.config.keys()):
+            settings = ", ".join(f"{key}={before.config[key]}" for key in omitted)
+            notes.append(f"this manifest unsets {settings}; to keep a setting, add it to spec.config")
         if self._has_topics:
             defaults = (replace(self._world, cluster=version).topic_defaults for version in (before, after))
             losses += (f"the default of {loss}" for loss in config_losses(*defaults))

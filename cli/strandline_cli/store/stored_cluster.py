@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from strandline_cli.store.layout import CLUSTER_NAME, open_store
+from strandline_cluster import cluster_settings, tenancy
 from strandline_cluster.model import (
     CLUSTER,
     CLUSTER_STATE,
@@ -60,3 +61,31 @@ def read_local_world(data_dir: Path) -> World:
             return await read_world(store, await store.cluster_name(CLUSTER_NAME))
 
     return asyncio.run(read())
+
+
+def inherited_defaults(world: World) -> dict[str, str]:
+    """Return the topic defaults of a deleted Cluster, as far as its topics show them.
+
+    A value was a default if every topic has it whose Topic does not set it. Tenants' topics are skipped, because their
+    limits replace defaults.
+    """
+    tenants = tenancy.recorded_tenants(world.state)
+    configs = []
+    for sets in world.sets:
+        topic = world.owner(sets.topic_name)
+        if (
+            topic
+            and not sets.deleting
+            and not tenancy.tenant_of_topic(tenants, sets.topic_name, sets.head.owner)
+        ):
+            configs.append((sets.head.config, topic.config))
+    candidates: dict[str, str] = {}
+    for effective, declared in configs:
+        candidates |= {name: effective[name] for name in effective.keys() - declared.keys()}
+    return {
+        name: value
+        for name, value in sorted(cluster_settings.topic_defaults(candidates).items())
+        # The defaults that Kafka clients have set are in the ClusterState, which outlives the Cluster.
+        if name not in world.topic_defaults
+        and all(name in declared or effective.get(name) == value for effective, declared in configs)
+    }

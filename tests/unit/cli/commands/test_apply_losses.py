@@ -278,3 +278,22 @@ def test_the_deletion_of_a_topic_object_has_a_dry_run(cluster):
     assert result.stdout == "topic/orders deleted (dry run)\n"
     assert "deletes an unknown number of records" in result.stderr
     assert "deletionTimestamp" not in cluster.get(TOPIC, "orders")["metadata"]
+
+
+def test_an_omitted_default_is_reported_before_any_topic_exists(cluster, folder):
+    (folder / "cluster.yaml").write_text(manifest(CLUSTER, "prod"))
+    for _ in range(2):
+        assert "unsets" not in start_with(cluster, folder, config={"retention.ms": "-1"})
+    assert "unsets retention.ms=-1" in apply(cluster, manifest(CLUSTER, "prod")).stderr
+
+
+@pytest.mark.parametrize("mistake", [{"replicsa": 3}, {"replicas": 1}])
+def test_a_topic_keeps_a_setting_that_moves_to_a_rejected_cluster(cluster, folder, mistake):
+    unlimited = {"retention.ms": "-1"}
+    cluster.add_topic("ledger", config=unlimited)
+    (folder / "topic.yaml").write_text(manifest(TOPIC, "ledger"))
+    (folder / "cluster.yaml").write_text(manifest(CLUSTER, "prod", config=unlimited, **mistake))
+    assert "topic/ledger waits" in start_with(cluster, folder)
+    assert cluster.get(TOPIC, "ledger")["spec"]["config"] == unlimited
+    (folder / "cluster.yaml").write_text(manifest(CLUSTER, "prod", config=unlimited))
+    assert "topic/ledger configured" in start_with(cluster, folder)

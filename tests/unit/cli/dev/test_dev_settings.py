@@ -10,3 +10,10 @@ def test_only_an_omitted_protective_setting_is_reported(tmp_path):
     assert omitted_settings(layout, ["authorizer_class_name=simple"]) == []
     (warning,) = omitted_settings(layout, [])
     assert "ACLs are not enforced" in warning
+
+
+def test_omitted_client_certificates_are_reported(tmp_path):
+    layout = DataDir(tmp_path)
+    omitted_settings(layout, ["ssl.client.auth=required"])
+    (warning,) = omitted_settings(layout, [])
+    assert "clients need no certificate" in warning

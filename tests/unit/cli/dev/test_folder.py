@@ -276,3 +276,26 @@ def test_a_topic_beside_a_cluster_with_tenants_can_be_edited(tmp_path: Path) -> 
             assert (await b.topics())["audit"]["spec"]["partitions"] == partitions, b.said
 
     play(tmp_path / "m", scenario)
+
+
+@pytest.mark.parametrize(("cluster_namespace", "is_rejected"), [("kafka", False), ("other", True)])
+def test_an_edit_of_the_namespace_does_not_delete_the_object(
+    tmp_path: Path, cluster_namespace: str, is_rejected: bool
+) -> None:
+    text = HEAD + (
+        "kind: Topic\nmetadata: {name: orders, namespace: %s}\n"
+        "spec: {clusterRef: {name: prod, namespace: %s}, partitions: 1}\n"
+    )
+
+    async def scenario(b: Bench) -> None:
+        b.write("orders.yaml", text % ("shop", "kafka"))
+        await b.look()
+        b.write("orders.yaml", text % ("billing", cluster_namespace))
+        await b.look(3)
+        assert any(line.startswith("rejected") for line in b.said) == is_rejected
+        assert list(await b.topics()) == ["orders"]
+        (b.path / "orders.yaml").unlink()
+        await b.look(3)
+        assert not await b.topics()
+
+    play(tmp_path / "m", scenario)
