@@ -96,8 +96,8 @@ def test_the_guide_changes_the_storage_class(demo: Demo, kube: Kube, tmp_path: P
     old_class = json.loads(kube.kubectl("get", "storageclass", claim_classes()[0], "--output=json"))
     kube.with_objects([old_class | {"metadata": {"name": new_class}}], "apply")
     recreate(className=new_class)
-    for broker in demo.brokers():
-        follow("replace-volume", BROKER=str(broker.broker_id))
+    for broker_id in range(3):
+        follow("replace-volume", BROKER=str(broker_id))
     demo.wait_until_ready()
     assert claim_classes() == [new_class] * 3
     assert _ends(demo, load.topic) == ends

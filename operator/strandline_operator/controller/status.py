@@ -21,6 +21,7 @@ from strandline_cluster.model import (
     NO_LEADER,
     PRODUCERS_REFUSED,
     PRODUCERS_THROTTLED,
+    Cluster,
     ObjectMeta,
     PartitionState,
     Topic,
@@ -326,8 +327,7 @@ def cluster_status(world: World, tally: Tally, others: Sequence[Problem]) -> dic
         problems.append(
             Problem(Reason.WAITING_FOR_BROKERS, headcount, Effect.CHANGING if ready else Effect.WAITING)
         )
-    if not world.bootstrap_ready:
-        problems.append(_NO_READY_POD)
+    problems += _bootstrap_problems(world, cluster)
     # A Rebalance reports more detail, and this condition would flip twice for each of its moves.
     if counts.reassigning and not any(problem.reason is Reason.REBALANCING for problem in others):
         message = f"{counts.reassigning} of {counts.partitions} partitions are being reassigned"
@@ -402,6 +402,23 @@ def _access_problems(world: World) -> Iterator[Problem]:
             "everything; set spec.image to a newer one"
         )
         yield Problem(Reason.ACCESS_RULES_IGNORED, message)
+
+
+def _bootstrap_problems(world: World, cluster: Cluster) -> list[Problem]:
+    """Return why the bootstrap address may lead to no broker.
+
+    Until the pods have been observed, a Cluster may stay ready but cannot become ready, because the Leases of a deleted
+    Cluster with the same name still look alive.
+    """
+    if not world.bootstrap_ready:
+        return [_NO_READY_POD]
+    conditions = {entry["type"]: entry["status"] for entry in cluster.status.get("conditions") or ()}
+    is_unobserved = not world.bootstrap and any(
+        problem.reason is Reason.APPLYING for problem in world.outside
+    )
+    if is_unobserved and conditions.get("Ready") != "True":
+        return [Problem(Reason.APPLYING, "checking the brokers' pods", Effect.WAITING)]
+    return []
 
 
 def _stuck_transactions(world: World) -> Iterator[Problem]:

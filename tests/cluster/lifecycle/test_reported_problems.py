@@ -265,6 +265,21 @@ def test_a_cluster_is_not_ready_until_its_bootstrap_address_leads_to_a_broker(tm
     run(scenario())
 
 
+@pytest.mark.parametrize("was_ready", [True, False])
+def test_live_leases_do_not_make_a_cluster_ready_before_its_pods_are_observed(tmp_path, was_ready):
+    async def scenario():
+        async with site(tmp_path) as demo:
+            controller = demo.made.controller
+            controller.report_platform("demo:9092", (), bootstrap_ready=was_ready)
+            await asyncio.sleep(1)
+            controller.report_platform("", ())  # as in a new controller
+            controller.mark_platform_outdated()
+            await asyncio.sleep(1)
+            assert (await demo.condition(CLUSTER))[0] == str(was_ready)
+
+    run(scenario())
+
+
 def test_a_leader_with_a_full_disk_is_reported_without_any_request(tmp_path):
     async def scenario():
         async with site(tmp_path) as demo:
