@@ -345,8 +345,10 @@ class TlsStream:
                 self._pull()
                 continue
             except (ssl.SSLZeroReturnError, ssl.SSLEOFError):
-                return filled  # the next call returns 0 for EOF
+                received = 0
             if not received:
+                if filled:
+                    self._read_again()  # the next call returns 0 for EOF
                 return filled
             filled += received
             # A short read has consumed its whole record. A reply to a key update takes the path above.
