@@ -29,6 +29,7 @@ import heapq
 import logging
 from contextlib import suppress
 from functools import partial
+from itertools import takewhile
 from typing import TYPE_CHECKING, Final
 
 from strandline_broker.errors import ErrorCode, KafkaError
@@ -56,7 +57,8 @@ def apply_retention(log: Log, now_ms: int, high_watermark: int, delay_ms: int = 
     if log.failed or log.staged or log.cleaning is not None or log.is_moving_start:
         return 0
     if log.tier is None and log.config.delete and log.config.retention_ms >= 0:
-        read_hidden_times(log, log.segments, now_ms - delay_ms - log.config.retention_ms, now_ms)
+        readable = takewhile(_has_readable_time, log.segments)
+        read_hidden_times(log, readable, now_ms - delay_ms - log.config.retention_ms, now_ms)
     count = _checked_segments(log, obsolete_segments(log, now_ms - delay_ms, high_watermark))
     if count == 0:
         return 0
@@ -128,8 +130,25 @@ def _checked_segments(log: Log, count: int) -> int:
     return min(count, log.segment_of(max(checked if checked >= removed_below else 0, tier.log_start)))
 
 
+def _has_readable_time(segment: Segment) -> bool:
+    """Load the largest timestamp of a segment. A failure is only logged, so that retention continues in other logs."""
+    try:
+        _ = segment.max_timestamp
+    except OSError as error:
+        logger.error("retention cannot read the time of %s: %s", segment.path, error)
+        return False
+    return True
+
+
+def _local_copy_time_ms(segment: Segment) -> int:
+    """Return the time from which a local copy ages. The bucket has the records, so an estimate is safe."""
+    return segment.age_timestamp if _has_readable_time(segment) else segment.created_ms
+
+
 def _has_expired(log: Log, index: int, cutoff_ms: int) -> bool:
     segment = log.segments[index]
+    if log.tier is None and not _has_readable_time(segment):
+        return False
     # No record is lost with the local copy of a tiered segment, or with a segment that has only empty batches.
     if log.tier is not None or segment.newest_timestamp == NO_TIMESTAMP:
         return _ages_from(log, index) < cutoff_ms
@@ -138,7 +157,7 @@ def _has_expired(log: Log, index: int, cutoff_ms: int) -> bool:
 
 def _ages_from(log: Log, index: int) -> int:
     """Return the time (ms) that a segment's age counts from."""
-    timestamp = log.segments[index].age_timestamp
+    timestamp = _local_copy_time_ms(log.segments[index])
     if log.tier is None or index + 1 == len(log.segments):
         return timestamp
     return min(timestamp, log.segments[index + 1].created_ms)
@@ -335,7 +354,7 @@ def plan_room(
         if log.tier is not None and not (log.failed or log.staged or log.cleaning or log.is_moving_start):
             end = min(log.tier.deletable_end, high_watermark_of(log))
             if _is_released(log, 0, end):
-                heapq.heappush(oldest, (log.segments[0].age_timestamp, number, log, end))
+                heapq.heappush(oldest, (_local_copy_time_ms(log.segments[0]), number, log, end))
     chosen: dict[Log, int] = {}
     while oldest and wanted_bytes > 0:
         _, number, log, end = heapq.heappop(oldest)
@@ -343,7 +362,7 @@ def plan_room(
         wanted_bytes -= log.segments[index].size
         chosen[log] = index + 1
         if _is_released(log, index + 1, end):
-            heapq.heappush(oldest, (log.segments[index + 1].age_timestamp, number, log, end))
+            heapq.heappush(oldest, (_local_copy_time_ms(log.segments[index + 1]), number, log, end))
     return chosen
 
 

@@ -1,0 +1,55 @@
+"""A segment whose time cannot be read is kept, and does not stop the retention of other segments and logs."""
+
+import errno
+from uuid import UUID
+
+import pytest
+from tests.harness.doubles.sim_disk import SimDisk
+from tests.harness.log.support import NOW_MS, append, make_batch
+
+from strandline_broker.log.config import LogConfig
+from strandline_broker.log.manager import LogManager
+from strandline_broker.seams.clock import ManualClock
+
+LATER_MS = 2 * NOW_MS
+
+
+def end_of(log):
+    return log.end_offset
+
+
+def open_logs(disk):
+    logs = LogManager(disk, ManualClock())
+    logs.open()
+    for index in range(2):
+        logs.open_or_create("t", index, UUID(int=1), LogConfig())
+    return logs
+
+
+@pytest.fixture
+def logs():
+    """Two logs with expired segments. The oldest time index of the first log is unreadable."""
+    disk = SimDisk()
+    logs = open_logs(disk)
+    for log in [*logs, *logs]:
+        append(log, make_batch(1))
+        log.roll(NOW_MS)
+    logs.close({})
+    logs = open_logs(disk)
+    disk.fail_next("open", errno.EIO, path_part=f"t-0/{0:020}.timeindex", times=1000)
+    return logs
+
+
+@pytest.mark.parametrize("apply", [LogManager.sweep, LogManager.apply_retention])
+def test_other_logs_expire(logs, apply):
+    apply(logs, LATER_MS, end_of)
+    assert [log.start_offset for log in logs] == [0, 2]
+    assert not logs.is_retention_due(LATER_MS, end_of)
+
+
+def test_deleting_its_records_removes_the_segment(logs):
+    log = logs.logs["t", 0]
+    log.advance_start(1)
+    for _ in range(2):
+        logs.sweep(LATER_MS, end_of)
+    assert log.segments[0].base_offset == 2
