@@ -32,7 +32,7 @@ in Kafka.
 |-----------------------|-------------|
 | success | the checkpoint advances and retention is applied |
 | CleaningAborted | none; the log remains a candidate |
-| a malformed batch, or a bug | the log is *uncleanable* until its configuration changes or the broker restarts |
+| a malformed batch, or a bug | the log is *uncleanable* until a restart, or a new configuration or log start |
 | a failing or full disk, or damage that awaits its repair | the log is retried after a minute |
 
 An uncleanable log, and one that has failed twice in a row, is reported as `CleanerStopped`.
@@ -110,6 +110,13 @@ class RemovalLimit(NamedTuple):
 NO_REMOVAL_LIMIT = RemovalLimit(LONG_MAX)
 
 
+class _FailedWith(NamedTuple):
+    """The state in which a log was uncleanable. A change of either field may remove the cause."""
+
+    config: LogConfig
+    start_offset: int
+
+
 @dataclass(slots=True)
 class CleanerMetrics:
     """The cleaner's metrics."""
@@ -162,8 +169,7 @@ class LogCleaner:
         self._high_watermark_of = high_watermark_of
         self._removal_limit_of = removal_limit_of
         self.metrics = CleanerMetrics()
-        # The configuration with which each uncleanable log has failed.
-        self._uncleanable: dict[Log, LogConfig] = {}
+        self._uncleanable: dict[Log, _FailedWith] = {}
         self._reported: dict[Log, PartitionId] = {}
         self._retry_at_s: dict[Log, float] = {}
         self._current: Cleaning | None = None
@@ -247,6 +253,8 @@ class LogCleaner:
                     continue
                 if entry is not None:
                     candidates[log] = key, entry
+                    if not entry.is_due:
+                        self._forget_failure(log)
         entries = [entry for _, entry in candidates.values()]
         self.metrics.max_dirty_ratio = max((entry.dirty_ratio for entry in entries), default=0.0)
         best = dirtiest(entries)
@@ -259,12 +267,13 @@ class LogCleaner:
         """Forget the failures of logs that are closed or no longer compacted, or whose configuration has changed."""
         open_logs = set(self._logs)
         for log in [*self._uncleanable, *self._retry_at_s]:
-            if (
-                log not in open_logs
-                or not log.config.compact
-                or self._uncleanable.get(log, log.config) != log.config
-            ):
+            failed_with = self._uncleanable.get(log, _FailedWith(log.config, log.start_offset))
+            if log not in open_logs or not log.config.compact or failed_with.config != log.config:
                 self._forget_failure(log)
+            elif failed_with.start_offset != log.start_offset:
+                # The malformed batch may be deleted now. The problem stays reported until the retry shows that.
+                del self._uncleanable[log]
+                self._retry_at_s[log] = 0.0
 
     def _forget_failure(self, log: Log) -> None:
         self._uncleanable.pop(log, None)
@@ -348,6 +357,7 @@ class LogCleaner:
             max_bytes_per_second=self.config.max_bytes_per_second,
             high_watermark=self._high_watermark_of(log),
             removable_below=limit.offset,
+            deleted_below=log.start_offset if log.tier is None else log.tier.log_start,
         )
 
     async def _run_blocking(self, work: Callable[[], object]) -> object:
@@ -409,12 +419,12 @@ class LogCleaner:
             self._retry_at_s[log] = self._clock.monotonic() + _DISK_RETRY_S
             return
         logger.error(
-            "%s is not compacted until its configuration changes: %s",
+            "%s is not compacted until its configuration or its start offset changes: %s",
             log.directory,
             error,
             exc_info=error,
         )
-        self._uncleanable[log] = log.config
+        self._uncleanable[log] = _FailedWith(log.config, log.start_offset)
         self._report_stopped(key, log, error)
 
     def _resume_retention(self, log: Log) -> None:

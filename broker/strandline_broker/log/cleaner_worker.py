@@ -171,6 +171,8 @@ class Job:
     """The markers that decide which records of the sources are aborted lie below this offset."""
     removable_below: int = LONG_MAX
     """Expired tombstones and markers are removed only below this offset."""
+    deleted_below: int = 0
+    """The log start. Batches below it are dropped unread, because deletion is the remedy for a malformed batch."""
 
     @property
     def delete_horizon_ms(self) -> int:
@@ -456,7 +458,7 @@ class InlineWorker:
         keep = keep or self._is_last_of_producer(header)
         if header.record_count == 0:
             return (batch if keep else None), header.max_timestamp
-        if is_aborted:
+        if is_aborted or header.next_offset <= self._job.deleted_below:
             return (empty_batch(header) if keep else None), header.max_timestamp
         data, position, end = _records(source, chunk, start, header)
         job = self._job

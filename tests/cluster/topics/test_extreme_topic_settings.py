@@ -7,10 +7,12 @@ import asyncio
 from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.extremes import LONG_MAX, logged_exceptions, write_keys
 from tests.harness.in_process import cluster, leads, run, running, until
+from tests.harness.log.batch_shapes import raw_batch
 from tests.harness.trio import patch_spec
 
 from strandline_broker.log import cleaner_worker
 from strandline_broker.problems import Kind
+from strandline_broker.wire.batch import set_leader_epoch
 from strandline_cluster.topic_config import TABLE, ConfigType, InvalidTopicConfig, validate
 
 BASE = {
@@ -81,6 +83,25 @@ def test_a_stopped_cleaner_is_reported_and_resumes_when_the_setting_changes(tmp_
             await write_keys(await demo.connect(broker), "t", demo.machines.clock.now_ms())
             await until(lambda: stopped(broker))
             await patch_spec(demo.store, "Topic", "t", "config", BASE)
+            await until(lambda: broker.cleaning.cleaner.metrics.cleanings)
+            assert not stopped(broker)
+
+    run(scenario())
+
+
+def test_a_malformed_batch_stops_compaction_only_until_it_is_deleted(tmp_path):
+    async def scenario():
+        async with cluster(tmp_path) as demo, running(demo, log_cleaner_backoff_ms="500") as broker:
+            await demo.create_topic("t", config=BASE | {"cleanup.policy": "compact,delete"})
+            await leads(broker, "t")
+            partition, now_ms = broker.replicas.find("t", 0), demo.machines.clock.now_ms()
+            malformed = raw_batch(b"noise", 1, now_ms, max_timestamp=now_ms)
+            set_leader_epoch(malformed, partition.leader_epoch)
+            partition.log.append_follower(memoryview(malformed))
+            await write_keys(await demo.connect(broker), "t", now_ms)
+            await until(lambda: stopped(broker))
+            assert partition.log.segments[0].next_offset > 1, "the deleted batch stays in its segment"
+            await partition.delete_records(1)
             await until(lambda: broker.cleaning.cleaner.metrics.cleanings)
             assert not stopped(broker)
 
