@@ -451,6 +451,12 @@ class Log:
         self.active.forget_shared_read()
         self.watcher.damage_suspected(self, offset)
 
+    def report_replay_gaps(self) -> None:
+        """Have the ranges that a replay has skipped verified, repaired and replayed."""
+        for gap in self.replay_gaps:
+            self.report_damage(gap.first_offset)
+            self.watcher.damage_changed(self)
+
     def note_consumed(self, offset: int) -> None:
         """Record that a consumer is sent the records from `offset` on. If it keeps needing them, they may be damaged."""
         if offset > self._furthest_consumed:
@@ -925,19 +931,32 @@ class Log:
         return True
 
     def replay_producers(self, offset: int, high_watermark: int) -> None:
-        """Derive the producer state again, because a replay has met damaged batches at `offset`. Raises DiskError."""
+        """Derive the producer state again, because a replay has met damaged batches at `offset`.
+
+        Raises DiskError. The previous state then stays in use, and `replay_gaps` shows that the caller must retry.
+        """
         assert not self.staged, "batches are staged"
+        previous, gaps = self.producers, self.replay_gaps
+        offset = min([offset, *(gap.first_offset for gap in gaps)])
         while self.snapshots and self.snapshots[-1] > offset:
             self._remove_snapshot(self.snapshots.pop())
+        self.producers = ProducerState(
+            expiration_ms=previous.expiration_ms, max_producers=previous.max_producers
+        )
         self.producers.settle_transactions(high_watermark)
-        had_gaps = bool(self.replay_gaps)
-        aborted = [entry for entry in self._load_producers() if entry.last_offset >= offset]
+        try:
+            aborted = [entry for entry in self._load_producers() if entry.last_offset >= offset]
+            if gaps:
+                # Consumers may read these transactions from now on, so the indexes cannot wait for a verification.
+                for number, entries in groupby(aborted, lambda entry: self.segment_of(entry.last_offset)):
+                    self.segments[number].index_for_transactions().correct(entries)
+                self.flush_transactions()
+        except OSError:
+            self.producers = previous
+            if not gaps:
+                previous.note_gap(offset, self.end_offset)
+            raise
         self.producers.settle_transactions(high_watermark)
-        if had_gaps:
-            # Consumers may read these transactions from now on, so the indexes cannot wait for a verification.
-            for number, entries in groupby(aborted, lambda entry: self.segment_of(entry.last_offset)):
-                self.segments[number].index_for_transactions().correct(entries)
-            self.flush_transactions()
 
     def flush_transactions(self) -> None:
         """Write the buffered entries of the transaction indexes. `transaction_check` detects a failure."""

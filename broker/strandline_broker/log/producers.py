@@ -588,7 +588,7 @@ def load_producers(
 
 
 def replay(producers: ProducerState, segments: list[Segment], start_offset: int, end_offset: int) -> None:
-    """Replay the batches in `[start_offset, end_offset)`. A corrupt batch skips the rest of its segment, with a warning."""
+    """Replay the batches in `[start_offset, end_offset)`. After a corrupt header, the rest of the segment is a gap."""
     first = max(0, bisect_right(segments, start_offset, key=lambda segment: segment.base_offset) - 1)
     for segment in segments[first:]:
         segment.was_replayed = True
@@ -597,6 +597,7 @@ def replay(producers: ProducerState, segments: list[Segment], start_offset: int,
             for damaged in segment.damage
             if damaged.end_offset > start_offset and damaged.first_offset < end_offset
         ]
+        replayed_end = max(start_offset, segment.base_offset)
         try:
             for position, header in segment.intact_headers(segment.position_of(start_offset)):
                 if header.base_offset >= end_offset:
@@ -604,8 +605,10 @@ def replay(producers: ProducerState, segments: list[Segment], start_offset: int,
                 while gaps and gaps[0][0] < header.base_offset:
                     producers.note_gap(*gaps.pop(0))
                 note_batch(producers, segment, position, header)
+                replayed_end = header.next_offset
         except CorruptBatch as error:
             logger.warning("cannot recover the producer state after a corrupt batch: %s", error)
+            gaps = sorted([*gaps, (min(replayed_end, segment.next_offset - 1), segment.next_offset)])
         for gap in gaps:
             producers.note_gap(*gap)
     producers.settle()

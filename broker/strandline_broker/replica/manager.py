@@ -118,6 +118,7 @@ class ReplicaManager:
         self._incarnation, self._resumable_incarnation = incarnation, resumable_incarnation
         self._own_ref = ReplicaRef(broker_id, generation)
         self._view, self._logs = view, logs
+        self.problems = logs.problems
         self._fetchers, self._clock, self._flush = fetchers, clock, flush
         self._attempts, self._former_copies = attempts, former_copies
         self.old_logs = OldLogs(self._own_ref, self.reconcile_soon)
@@ -475,7 +476,7 @@ class ReplicaManager:
             if directory is not None:
                 what = f"records that the leader lacks; broker {self._broker_id} keeps them in {directory}"
                 logger.error("lost %s", what)
-                self._logs.problems.record_loss(key, Tier.VOLUME, what)
+                self.problems.record_loss(key, Tier.VOLUME, what)
 
     # -- reconciliation ------------------------------------------------------------------------------------------------
 
@@ -800,6 +801,8 @@ class ReplicaManager:
         log.watcher = self.damage_watcher
         if log.damage:
             log.watcher.damage_changed(log)  # recovery has found it
+        else:
+            log.report_replay_gaps()
 
     def _apply(self, partition: Partition, topic: TopicView, index: int, state: PartitionState) -> None:
         topics = self._hidden if partition.hidden else self.by_key

@@ -46,7 +46,7 @@ from strandline_broker.replica.remote import OffsetAt, RemoteError
 from strandline_broker.replica.skips import Skips
 from strandline_broker.replica.tier import PartitionTier
 from strandline_broker.wire.append_mirrored import MIRRORED_PRODUCER_BIT
-from strandline_broker.wire.batch import NO_SEQUENCE
+from strandline_broker.wire.batch import HEADER_SIZE, NO_SEQUENCE, read_header
 from strandline_broker.wire.produce import ProduceResult
 
 if TYPE_CHECKING:
@@ -115,6 +115,10 @@ NEW_LEADER_MS = 10_000
 It starts with the first batch of a leader epoch, and with the first batch after a retriable rejection. The batches that a
 client had in flight after a rejected batch have a gap, and the client retries them in order. On a sequence error librdkafka
 would bump its epoch for all partitions and resend batches that may have been written, which creates duplicates."""
+REPAIR_WAIT_MS = 10_000
+"""How long a new leader rejects idempotent batches while `Log.replay_gaps` may hide the batches that they repeat.
+
+The wait is limited, because a good copy may not exist."""
 _RETRIED_IN_ORDER = frozenset(
     {ErrorCode.KAFKA_STORAGE_ERROR, ErrorCode.NOT_ENOUGH_REPLICAS, ErrorCode.REQUEST_TIMED_OUT}
 )
@@ -140,6 +144,7 @@ class Partition:
         "_notified_stable_offset",
         "_on_store_update",
         "_on_synced",
+        "_repair_wait_since_ms",
         "_size_at_high_watermark",
         "_size_at_stable_offset",
         "_staged",
@@ -228,6 +233,8 @@ class Partition:
         self._until_committed = self.pending_appends.until_committed
         # See `NEW_LEADER_MS`; -1 until the grace period starts.
         self._gap_grace_since_ms = -1
+        # See `REPAIR_WAIT_MS`; -1 until the wait starts.
+        self._repair_wait_since_ms = -1
         # The waiter dicts are used as ordered sets.
         self.fetch_waiters: dict[FetchWaiter, None] = {}
         """Fetches that wait for the high watermark to advance."""
@@ -292,7 +299,7 @@ class Partition:
         self.leader_epoch = epoch
         self.is_leader = True
         self.recovery = recovery
-        self._gap_grace_since_ms = -1
+        self._gap_grace_since_ms = self._repair_wait_since_ms = -1
         self.log.epochs.assign(epoch, self.log.end_offset)
         if self.tier is not None:
             self.log.time_next_append()
@@ -517,7 +524,7 @@ class Partition:
         if self.log.config.is_following:
             raise KafkaError(ErrorCode.POLICY_VIOLATION, _FOLLOWING)
         if self._gap_grace_since_ms < 0:
-            self._gap_grace_since_ms = now_ms
+            self._admit_first_batch(records, now_ms)
         try:
             staged = self.log.stage(records, self.leader_epoch, now_ms, checked, verification)
         except KafkaError as error:
@@ -535,6 +542,19 @@ class Partition:
         row.log_start_offset = self.log.start_offset if self.tier is None else self.tier.log_start
         self._staged.append((waiter, row, staged.last_offset + 1))
         return len(self._staged) == 1
+
+    def _admit_first_batch(self, records: memoryview, now_ms: int) -> None:
+        """Start `NEW_LEADER_MS`, unless `REPAIR_WAIT_MS` applies. Raises KafkaError(KAFKA_STORAGE_ERROR)."""
+        has_gaps = bool(self.log.replay_gaps)
+        if has_gaps and self._repair_wait_since_ms < 0:
+            self._repair_wait_since_ms = now_ms
+        if not (has_gaps and 0 <= now_ms - self._repair_wait_since_ms < REPAIR_WAIT_MS):
+            self._gap_grace_since_ms = now_ms
+        elif len(records) >= HEADER_SIZE and read_header(records).producer_id >= 0:
+            raise KafkaError(
+                ErrorCode.KAFKA_STORAGE_ERROR,
+                "the leader is repairing batches that it needs to detect duplicates",
+            )
 
     def append_mirrored(
         self, waiter: AppendWaiter, row: ProduceResult, records: memoryview, now_ms: int
@@ -817,6 +837,7 @@ class Partition:
             )
         self.log.producers.settle_transactions(self.high_watermark)  # limits how far truncation looks back
         self.log.truncate_to(offset)
+        self.log.report_replay_gaps()
         self.high_watermark = min(self.high_watermark, self.log.end_offset)
         self.log.producers.settle_transactions(self.high_watermark)
 

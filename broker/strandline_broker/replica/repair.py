@@ -190,6 +190,7 @@ class Repairs(DamageWatcher):
                 # Damage can also end without a patch, for example if a second read returns the correct bytes.
                 if log.replay_gaps and not (log.damage or log.failed):
                     log.replay_producers(log.replay_gaps[0].first_offset, partition.high_watermark)
+                    log.report_replay_gaps()
             except (OSError, KafkaError) as error:
                 logger.error("%r: the repair failed and will be retried: %s", partition, error)
             finally:
@@ -197,6 +198,11 @@ class Repairs(DamageWatcher):
                     source.close()
         if partition is not None and log.damage:
             self._report(partition, attempts)
+            return
+        if partition is not None and log.replay_gaps and not log.failed:
+            attempts.partition_id = _id_of(partition)
+            cause = "the producer state is incomplete, because the log cannot be replayed"
+            self._problems.report(Kind.REPLICA_DAMAGED, cause, attempts.partition_id)
             return
         del self._damaged[log]
         if attempts.partition_id is not None:
