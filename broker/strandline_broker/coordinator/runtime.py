@@ -32,6 +32,7 @@ from strandline_broker.coordinator.loading import replay_log
 from strandline_broker.coordinator.slot import M, PendingBatch, Phase, Slot
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.limits import RateLimitedLog
+from strandline_broker.problems import Kind
 from strandline_broker.replica.partition import Marker, Recovery
 from strandline_broker.seams.collector import gc_disabled
 from strandline_broker.wire.batch import HEADER_SIZE, NO_PRODUCER_EPOCH, NO_PRODUCER_ID, Record, build_batch
@@ -56,6 +57,7 @@ _MIN_HEAP = 64
 _MAX_RECORD_OVERHEAD_BYTES = 4 * 5 + 3
 
 RETRY_LOAD_S = 30.0
+_LOAD_PROBLEM = "coordinator"
 
 
 class CoordinatorRuntime(Generic[M]):
@@ -386,6 +388,7 @@ class CoordinatorRuntime(Generic[M]):
         try:
             self.run(slot, lambda machine, now_ms: machine.loaded(now_ms))
             self._on_active(slot)
+            self._replicas.problems.clear(Kind.PARTITION_UNAVAILABLE, slot.partition_id, key=_LOAD_PROBLEM)
         except Exception as error:
             logger.exception("%r: cannot activate its coordinator", slot.partition)
             self._fail_load(slot, error)
@@ -395,6 +398,10 @@ class CoordinatorRuntime(Generic[M]):
         if slot.phase is not Phase.CLOSED:
             slot.phase = Phase.FAILED
             slot.retry_at = self._loop.time() + RETRY_LOAD_S
+            cause = f"its coordinator cannot be loaded: {error}"
+            self._replicas.problems.report(
+                Kind.PARTITION_UNAVAILABLE, cause, slot.partition_id, key=_LOAD_PROBLEM
+            )
 
     def _unload(self, slot: Slot[M]) -> None:
         active = slot.phase is Phase.ACTIVE

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import deque
 from enum import Enum
 from typing import TYPE_CHECKING, Generic, TypeVar
+from uuid import UUID
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.machine import StateMachine
@@ -14,6 +15,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from strandline_broker.machine import Body, Ticket
+    from strandline_broker.problems import PartitionId
     from strandline_broker.replica.partition import Partition
 
 M = TypeVar("M", bound=StateMachine)
@@ -42,6 +44,11 @@ class Slot(Generic[M]):
         self.broken = False
         """True if the log failed, so the shard may hold state that the log lacks."""
         self.retry_at = 0.0
+
+    @property
+    def partition_id(self) -> PartitionId:
+        """The topic id and the index of the partition."""
+        return UUID(bytes=self.partition.topic_id), self.partition.index
 
     @property
     def leading(self) -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from dataclasses import replace
+from unittest.mock import Mock
 from uuid import UUID
 
 import pytest
@@ -17,6 +18,7 @@ from tests.harness.tiered_trio import CONFIG, Away, stamped
 from tests.harness.trio import patch_spec
 
 from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.group.shard import GroupShard
 from strandline_broker.log.log import Log
 from strandline_broker.monitoring import overview
 from strandline_broker.monitoring.http import HttpServer
@@ -291,5 +293,19 @@ def test_a_leader_with_a_full_disk_is_reported_without_any_request(tmp_path):
             disk.capacity = capacity
             await asyncio.sleep(20)
             assert await demo.condition(TOPIC) == ("True", "Ready")
+
+    run(scenario())
+
+
+def test_a_coordinator_that_cannot_load_is_reported_until_it_loads(tmp_path, monkeypatch):
+    async def scenario():
+        async with site(tmp_path) as demo:
+            with monkeypatch.context() as patch:
+                patch.setattr(GroupShard, "loaded", Mock(side_effect=ValueError("a malformed record")))
+                await demo.keep_asking(45, ApiKey.FIND_COORDINATOR, 0, {"key": "group"})
+                assert await demo.condition(CLUSTER) == ("False", "PartitionUnavailable")
+                assert "a malformed record" in (await demo.lines())[0]
+            await asyncio.sleep(50)
+            assert (await demo.condition(CLUSTER))[0] == "True"
 
     run(scenario())

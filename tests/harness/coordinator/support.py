@@ -20,6 +20,7 @@ from strandline_broker.errors import ErrorCode
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import Log
 from strandline_broker.machine import Effects
+from strandline_broker.problems import Problems
 from strandline_broker.replica.manager import ReplicaManager, TopicReplicas
 from strandline_broker.replica.partition import FlushMode, Partition, Recovery
 from strandline_broker.seams.clock import ManualClock
@@ -136,6 +137,7 @@ class Replicas:
 
     def __init__(self) -> None:
         self.by_key: dict[str | bytes, TopicReplicas] = {}
+        self.problems = Problems(lambda: NOW_MS)
 
 
 Lacking: TypeAlias = "Callable[[Slot[FakeShard]], Awaitable[Iterable[tuple[bytes, bytes]]]]"
