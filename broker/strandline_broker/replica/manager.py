@@ -117,8 +117,7 @@ class ReplicaManager:
         # After a clean stop, the last incarnation's leaderships may be resumed in the same epoch (ADR 0001).
         self._incarnation, self._resumable_incarnation = incarnation, resumable_incarnation
         self._own_ref = ReplicaRef(broker_id, generation)
-        self._view, self._logs = view, logs
-        self.problems = logs.problems
+        self._view, self._logs, self.problems = view, logs, logs.problems
         self._fetchers, self._clock, self._flush = fetchers, clock, flush
         self._attempts, self._former_copies = attempts, former_copies
         self.old_logs = OldLogs(self._own_ref, self.reconcile_soon)

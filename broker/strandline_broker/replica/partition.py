@@ -231,10 +231,8 @@ class Partition:
         # Aliases that save an attribute lookup for every batch.
         self._until_synced = self.pending_appends.until_synced
         self._until_committed = self.pending_appends.until_committed
-        # See `NEW_LEADER_MS`; -1 until the grace period starts.
-        self._gap_grace_since_ms = -1
-        # See `REPAIR_WAIT_MS`; -1 until the wait starts.
-        self._repair_wait_since_ms = -1
+        # See `NEW_LEADER_MS` and `REPAIR_WAIT_MS`; -1 until each period starts.
+        self._gap_grace_since_ms = self._repair_wait_since_ms = -1
         # The waiter dicts are used as ordered sets.
         self.fetch_waiters: dict[FetchWaiter, None] = {}
         """Fetches that wait for the high watermark to advance."""
