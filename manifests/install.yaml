@@ -5422,7 +5422,7 @@ data:
         {
           "id": 9,
           "type": "timeseries",
-          "title": "Group lag",
+          "title": "Group lag and lost records",
           "datasource": {"type": "prometheus", "uid": "${datasource}"},
           "gridPos": {"h": 8, "w": 12, "x": 12, "y": 13},
           "fieldConfig": {"defaults": {"unit": "short", "min": 0}, "overrides": []},
@@ -5431,6 +5431,11 @@ data:
               "refId": "A",
               "expr": "topk(10, max by (group, topic) (strandline_group_lag_records{job=~\"$job\"}))",
               "legendFormat": "{{group}} · {{topic}}"
+            },
+            {
+              "refId": "B",
+              "expr": "topk(10, sum by (group, topic) (strandline_group_lost_records{job=~\"$job\"}) > 0)",
+              "legendFormat": "{{group}} · {{topic}} · lost"
             }
           ],
           "options": {"tooltip": {"mode": "multi", "sort": "desc"}, "legend": {"displayMode": "list", "placement": "bottom"}}

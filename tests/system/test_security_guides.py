@@ -94,7 +94,7 @@ def reader(tmp_path_factory: pytest.TempPathFactory):
     for page in SECURITY_GUIDES:
         reader.save_files(page)
     options = (*words[4:], "--config", "group.initial.rebalance.delay.ms=0")
-    with DevCluster(reader.folder / ".strandline", options=options, internal_partitions=1):
+    with DevCluster(reader.folder / ".strandline", options=options, internal_partitions=None):
         for before, step in zip([start, *steps], steps, strict=False):
             reader.follow(step, waits=any(text in before.line for text in ASYNCHRONOUS))
         yield reader
