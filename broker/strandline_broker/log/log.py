@@ -878,6 +878,7 @@ class Log:
                 roll_offset = min(roll_offset, segment.next_offset)
         self._flush_transactions()
         offset, data = earlier or (self.end_offset, b"")
+        self.producers.end_deleted_gaps(self.start_offset)
         # After a restart, a snapshot of an incomplete state would pass for a complete one.
         if not self.replay_gaps and (not self.snapshots or self.snapshots[-1] < offset):
             self._write_snapshot(offset, data or encode_snapshot(self.producers))

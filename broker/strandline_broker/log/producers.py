@@ -442,6 +442,20 @@ class ProducerState:
         undecided_from = oldest.txn_first_offset if oldest is not None else first_offset
         self.replay_gaps += (ReplayGap(first_offset, end_offset, undecided_from),)
 
+    def end_deleted_gaps(self, start_offset: int) -> None:
+        """Forget the transactions whose markers may have been in a gap that is now below the log start.
+
+        No repair will find such a marker, so the transaction would hold back the last stable offset forever. Its outcome
+        does not matter to this log, which has none of its records.
+        """
+        for gap in self.replay_gaps:
+            if gap.end_offset <= start_offset and self._transactions is not None:
+                for entry in self.open_transactions():
+                    if entry.batches and entry.last_offset < gap.first_offset:
+                        self._transactions.forget(entry.txn_first_offset)
+                        self._entries[entry.producer_id] = entry._replace(txn_first_offset=NO_OFFSET)
+                self.first_unstable_offset = self._transactions.first_unstable_offset
+
     def settled_entries(self) -> list[ProducerEntry]:
         """Return the entries as `undo` would leave them."""
         return [entry for entry in (self._entries | self._undo).values() if entry is not None]
@@ -582,6 +596,7 @@ def load_producers(
         break
     if covered < end_offset:
         replay(producers, segments, covered, end_offset)
+        producers.end_deleted_gaps(start_offset)
         producers.expire(now_ms)
     producers.map_end_offset = end_offset
     return left + above

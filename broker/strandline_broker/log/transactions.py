@@ -240,6 +240,11 @@ class Transactions:
             stable = next(iter(self._open), marker_offset + 1)
             self.aborted.append(AbortedTransaction(producer_id, first_offset, marker_offset, stable))
 
+    def forget(self, first_offset: int) -> None:
+        """Drop an open transaction without a marker. `undo` does not bring it back."""
+        del self._open[first_offset]
+        del self._unsettled[first_offset]
+
     def settle(self, high_watermark: int) -> None:
         """Settle the transactions whose markers are below `high_watermark`."""
         ended = self._ended

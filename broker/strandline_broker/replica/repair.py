@@ -196,6 +196,7 @@ class Repairs(DamageWatcher):
             finally:
                 for source in sources:
                     source.close()
+            log.producers.end_deleted_gaps(log.start_offset)
         if partition is not None and log.damage:
             self._report(partition, attempts)
             return

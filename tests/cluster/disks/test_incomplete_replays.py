@@ -75,6 +75,33 @@ def test_a_replay_that_stops_at_a_corrupt_header_is_completed(tmp_path):
     run(scenario())
 
 
+def test_a_damaged_marker_that_is_deleted_leaves_no_open_transaction(tmp_path):
+    async def scenario():
+        async with trio(tmp_path) as three:
+            await three.made.create_topic(TOPIC, replicas=1, config={"retention.ms": "-1"})
+            broker_id = (await three.in_sync(1)).config.broker_id
+            producer = await Producer(three).init()
+            await producer.send(TOPIC, FIRST)
+            await producer.end(commit=True)
+            await producer.completed()
+            marker_end = three.partition(broker_id).log.size_bytes
+            await three.write(SECOND)
+            await asyncio.sleep(6)  # for the checkpoint of the recovery point
+            await three.crash(broker_id)
+            segment_with(three, broker_id, FIRST).flip(marker_end - 2)
+            broker = await three.start(broker_id)
+            await three.in_sync(1)
+            await until(lambda: damage_reports(broker))
+            assert three.partition(broker_id).last_stable_offset == 0
+            topics = [{"name": TOPIC, "partitions": [{"partition_index": 0, "offset": 2}]}]
+            async with three.client(broker) as client:
+                await client.ask(ApiKey.DELETE_RECORDS, 2, {"topics": topics, "timeout": 5000})
+            await until(lambda: not damage_reports(broker))
+            assert three.partition(broker_id).last_stable_offset == 3
+
+    run(scenario())
+
+
 @pytest.mark.parametrize("is_repaired", [True, False])
 def test_idempotent_producers_wait_briefly_for_the_repair(tmp_path, is_repaired):
     async def scenario():
