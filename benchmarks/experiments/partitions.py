@@ -27,6 +27,8 @@ _TOPICS_AT_ONCE = 100
 _RETRY_S = 0.02
 _SETTLED_S = 3.0
 _SETTLED_PERCENT = 10.0
+_SWEEP_S = 45.0
+"""A retention check of 10,000 changed logs pauses for 31 s in all, so it can use too little CPU for `settle` to notice."""
 _TIMEOUT_S = 600.0
 
 
@@ -153,7 +155,7 @@ def await_first_sweep(cluster: StrandlineCluster, started_at: float) -> None:
 
     That check syncs every changed log. It must not fall into a measurement, which would depend on how fast the setup was.
     """
-    time.sleep(max(0, started_at + MAX_FIRST_DELAY_S - time.monotonic()))
+    time.sleep(max(0, started_at + MAX_FIRST_DELAY_S + _SWEEP_S - time.monotonic()))
     settle(cluster)
 
 
