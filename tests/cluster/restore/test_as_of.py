@@ -12,6 +12,7 @@ from tests.harness.bootstrapping import site
 from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.doubles.versioned_store import VersionedStore, virtual_now_ms
 from tests.harness.in_process import eventually, run, until
+from tests.harness.mirrored import FOLLOWING
 from tests.harness.points.cluster import restore, source
 from tests.harness.trio import patch_spec
 from tests.harness.virtual_run import run_with_processes
@@ -378,3 +379,23 @@ def test_a_rejected_change_by_a_client_is_not_applied_later(mistake, value, anno
             assert await alter(client) == ErrorCode.NONE
 
     two_days_later(test())
+
+
+def test_the_report_names_a_following_topic_as_not_covered(tmp_path):
+    async def scenario():
+        bucket = VersionedStore()
+        async with source(tmp_path, memory=bucket) as cluster:
+            await cluster.create("t")
+            await cluster.create("standby", config=FOLLOWING)
+            await cluster.write("t", b"1")
+            await cluster.take_point()
+            await asyncio.sleep(3)
+            time = format_time(virtual_now_ms())
+            await asyncio.sleep(3)
+        await bucket.delete(list(bucket.objects))
+        restored = await restore(DIRECTORY, bucket, cluster.cluster_id, "Point", as_of=time)
+        (uncovered,) = restored.status["point"]["uncovered"]
+        assert "standby" in uncovered
+        assert "mirror" in uncovered
+
+    run(scenario())
