@@ -12,6 +12,7 @@ from typing import NamedTuple
 from tests.simulation.combined.access import Access
 from tests.simulation.combined.balancing import Balancing
 from tests.simulation.combined.bucket_damage import KEPT, KEPT_TOPIC, BucketDamage
+from tests.simulation.combined.cold_pages import ColdPages
 from tests.simulation.combined.compaction import COMPACTED, Compaction, compacted_config
 from tests.simulation.combined.contention import Contention
 from tests.simulation.combined.dead_letters import DeadLetters
@@ -129,6 +130,6 @@ EXAMPLES = {
     "losses": Example((Losses,), _LOSSES),
     "damage": Example((BucketDamage, Volumes, Status), _DAMAGE),
     "rollbacks": Example((OldVolumes, OldStore), _ROLLBACKS),
-    "load": Example((Balancing, Contention), _LOAD),
+    "load": Example((Balancing, Contention, ColdPages), _LOAD),
     "letters": Example((DeadLetters,), SHARE_MUTANTS["archived-without-letter"].schedule),
 }
