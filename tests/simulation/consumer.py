@@ -9,6 +9,7 @@ from dataclasses import dataclass
 
 from tests.simulation import messages
 from tests.simulation.client import SimClient
+from tests.simulation.fetch_errors import check_fetch_error
 from tests.simulation.frames import ChannelClosed
 from tests.simulation.journal import TopicPartition
 from tests.simulation.messages import Fetched, FetchFrom, Leader
@@ -19,7 +20,6 @@ from strandline_broker.wire.batch import iter_batches, iter_records
 MAX_WAIT_MS = 500
 MAX_BYTES = 4_000
 _OUT_OF_RANGE = int(ErrorCode.OFFSET_OUT_OF_RANGE)
-_CORRUPT = int(ErrorCode.CORRUPT_MESSAGE)
 
 
 @dataclass(slots=True)
@@ -125,10 +125,7 @@ class Follower:
 
     def _note_error(self, position: Position, fetched: Fetched, leader: Leader) -> None:
         journal = self.client.journal
-        journal.count(f"fetch error {fetched.error}")
-        if fetched.error == _CORRUPT:
-            where = f"{position.reader} at {position.partition} offset {position.offset}"
-            journal.violation("corrupt record", f"{where}, epoch {leader.epoch}")
+        check_fetch_error(journal, position.partition, position.offset, fetched.error)
         if fetched.error == _OUT_OF_RANGE:
             if position.offset >= journal.log_starts[position.partition]:
                 journal.violation(

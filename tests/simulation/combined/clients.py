@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from tests.simulation import messages
 from tests.simulation.combined.history import Ack, History, Outcome, Seen, Transaction, Write, read_committed
+from tests.simulation.fetch_errors import check_fetch_error
 from tests.simulation.frames import ChannelClosed
 from tests.simulation.producer import REQUEST_TIMEOUT_MS
 from tests.simulation.transactional_producer import ProducerFenced, TransactionalProducer, TransactionFailed
@@ -228,8 +229,7 @@ class Reader:
         if fetched.error == ErrorCode.OFFSET_OUT_OF_RANGE:
             return [], max(fetched.log_start, 0)
         if fetched.error:
-            if fetched.error == ErrorCode.CORRUPT_MESSAGE:
-                client.journal.violation("corrupt record", f"{partition} offset {offset}")
+            check_fetch_error(client.journal, partition, offset, fetched.error)
             await client.refresh()
             return [], offset
         records, next_offset = read_committed(fetched.records, fetched.aborted, offset)

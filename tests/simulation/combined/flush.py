@@ -6,6 +6,7 @@ import asyncio
 import random
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
+from uuid import UUID
 
 from tests.simulation import messages
 from tests.simulation.combined.feature import Action, Draft, Feature, World
@@ -22,10 +23,12 @@ from strandline_cluster.flush import (
 from strandline_cluster.model import (
     CLUSTER,
     CLUSTER_STATE,
+    NO_LEADER,
     PARTITION_SET,
     Cluster,
     ClusterState,
     Object,
+    PartitionSet,
 )
 from strandline_cluster.patches import swap_annotation
 from strandline_operator.controller.flush import request_flush
@@ -42,6 +45,12 @@ _COMMIT_ATTEMPTS = 3
 _FINAL_TIMEOUT_S = 120.0
 
 
+def _skippable(part: PartitionSet) -> list[tuple[UUID, int]]:
+    """Return the offline partitions of a deleted topic."""
+    states = enumerate(part.partitions if part.deleting else ())
+    return [(part.topic_id, index) for index, state in states if state.leader == NO_LEADER]
+
+
 class Flush(Feature):
     """Requests flushes during the faults, and one more after the clients have stopped."""
 
@@ -55,8 +64,8 @@ class Flush(Feature):
         self._last_offset = self._committed = 0
         # The time of each request, and the offset that was committed by then.
         self._requests: dict[str, tuple[float, int]] = {}
-        # When each topic id was last seen hidden. A flush skips hidden partitions that are offline.
-        self._hidden_at: dict[str, float] = {}
+        # When each partition was last seen hidden and offline. A flush skips such partitions.
+        self._skippable_at: dict[tuple[UUID, int], float] = {}
 
     @staticmethod
     def draw(rng: random.Random, draft: Draft) -> None:
@@ -113,7 +122,7 @@ class Flush(Feature):
         if kind == PARTITION_SET:
             for obj in (old, new):
                 if obj is not None and obj["spec"].get("deleting"):
-                    self._hidden_at[obj["spec"]["topicId"]] = now
+                    self._skippable_at |= dict.fromkeys(_skippable(PartitionSet.from_object(obj)), now)
         elif kind == CLUSTER and new is not None and (request := request_of(Cluster.from_object(new))):
             self._requests.setdefault(request, (now, self._committed))
         elif kind == CLUSTER_STATE and old is not None and new is not None:
@@ -126,13 +135,16 @@ class Flush(Feature):
 
     def _missing(self, flush: FlushState) -> Iterator[str]:
         requested_at, offset = self._requests[flush.request]
-        for topic_id, log in self._uploaded_logs(hidden_since=requested_at):
+        for part, log in self._uploaded_logs():
+            key = (part.topic_id, log[1])
+            if key in _skippable(part) or self._skippable_at.get(key, -1.0) >= requested_at:
+                continue
             acks = [ack.offset for ack, _ in self.world.history.acknowledged(log) if ack.at < requested_at]
             manifest = self.world.tiers.ledger.truth(log)
             end = max(manifest.upload_from if manifest else 0, self.journal.delete_requests[log])
             self.journal.count("flushed records checked", len(acks))
             if acks and end <= acks[-1]:
-                yield f"{log} ({topic_id}) is uploaded to {end}, and offset {acks[-1]} was acknowledged"
+                yield f"{log} ({part.topic_id}) is uploaded to {end}, and offset {acks[-1]} was acknowledged"
         if offset:
             self.journal.count("flushed offsets checked")
             groups = [one.groups.get(f"{GROUP}-{offset}", {}) for one in self._snapshots()]
@@ -143,13 +155,12 @@ class Flush(Feature):
         if recorded is None or recorded.completed_at_ms != flush.completed_at_ms:
             yield f"the cluster record has {recorded}"
 
-    def _uploaded_logs(self, *, hidden_since: float) -> Iterator[tuple[Any, tuple[str, int]]]:
-        """Yield the topic id and log of every partition that is uploaded and has been visible since then."""
+    def _uploaded_logs(self) -> Iterator[tuple[PartitionSet, tuple[str, int]]]:
+        """Yield the slice and log of every partition that is uploaded and not purged."""
         for part in self.world.cluster.partition_sets():
-            was_hidden = self._hidden_at.get(str(part.topic_id), -1.0) >= hidden_since
-            if not (part.deleting or was_hidden or is_opted_out(part.config)):
-                label = self.journal.label(part.topic_name, part.topic_id.bytes)
-                yield from ((part.topic_id, (label, index)) for index in range(len(part.partitions)))
+            label = self.journal.label(part.topic_name, part.topic_id.bytes)
+            if label not in self.journal.purged and not is_opted_out(part.config):
+                yield from ((part, (label, index)) for index in range(len(part.partitions)))
 
     def _newest(self, suffix: str) -> list[bytes]:
         """Return the last object with this suffix in each folder of the bucket."""
@@ -185,9 +196,9 @@ class Flush(Feature):
         elif status.flush.quiescent:
             self.journal.count("quiescent flushes")
             ends = [
-                (topic_id, log[1], manifest.upload_from)
-                for topic_id, log in self._uploaded_logs(hidden_since=float("inf"))
-                if (manifest := self.world.tiers.ledger.truth(log)) is not None
+                (part.topic_id, log[1], manifest.upload_from)
+                for part, log in self._uploaded_logs()
+                if not part.deleting and (manifest := self.world.tiers.ledger.truth(log)) is not None
             ]
             if contents_digest(ends, self._snapshots()) != status.flush.contents:
                 self.journal.violation("flush digest differs", f"the bucket has {ends}")

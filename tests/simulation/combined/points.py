@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+import re
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -28,7 +29,7 @@ from strandline_cluster.model import CLUSTER_STATE, ClusterState
 from strandline_cluster.restore_points import points_of
 from strandline_cluster.validation.quantity import format_time
 from strandline_tiered.history import AsOfStore
-from strandline_tiered.keys import PointName
+from strandline_tiered.keys import PointName, parse_key
 from strandline_tiered.restore_point import load_newest_point, load_parts
 
 if TYPE_CHECKING:
@@ -37,6 +38,9 @@ if TYPE_CHECKING:
     from tests.simulation.mutant import Patch
 
 INTERVAL = "tiering_restore_point_interval_ms"
+_NO_TOPIC_MANIFEST = re.compile(
+    r"(?P<topic_id>[0-9a-f-]{36}) (existed, but the bucket )?has no topic manifest"
+)
 _SUPER_USER = {"type": "simple", "superUsers": ["ANONYMOUS"]}
 
 
@@ -107,6 +111,7 @@ class Points(Feature):
         self._bucket: MemoryStore | None = None
         self._cluster_id = UUID(int=0)
         self._as_of_ms = 0
+        self._described_topics: set[UUID] = set()
         self._name_at_recovery: tuple[int, ...] = ()
 
     @staticmethod
@@ -141,6 +146,8 @@ class Points(Feature):
         self._bucket = MemoryStore()
         self._bucket.objects.update(self.world.tiers.ledger.bucket.objects)
         self._cluster_id = UUID(self.world.cluster._state().cluster_id)
+        keys = map(parse_key, self.world.tiers.ledger.bucket._written)
+        self._described_topics = {key.topic.topic_id for key in keys if key and key.partition is None}
 
     def store_changed(self, kind: str, old: Any, new: Any) -> None:
         """Count the points."""
@@ -188,9 +195,10 @@ class Points(Feature):
         arguments = (Path("/point"), bucket, self._cluster_id)
         restored = await restore(*arguments, inspect=inspect, as_of=as_of, authorization=_SUPER_USER)
         if restored.status["phase"] == "Stalled":
-            # The newest topic manifests may be missing or ambiguous, which stalls any restore.
             message = restored.status["message"]
-            if "restore point" in message or "expired or was removed" in message:
+            if self._lacks_first_manifest(message):
+                self.journal.count("restores stalled by a recent topic")
+            else:
                 findings.append(("point not restored", message))
             return
         compacted = {topic.name: topic.compacted for topic in self.world.schedule.topics}
@@ -206,6 +214,11 @@ class Points(Feature):
         promise = self._promises[point.name]
         findings += check_point(history, promise, logs)
         findings += self._check_offsets(offsets, logs, promise)
+
+    def _lacks_first_manifest(self, message: str) -> bool:
+        """Whether a stall is about a topic for which no topic manifest had ever been stored before the loss."""
+        match = _NO_TOPIC_MANIFEST.search(message)
+        return match is not None and UUID(match["topic_id"]) not in self._described_topics
 
     def _check_offsets(
         self,
