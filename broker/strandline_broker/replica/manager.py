@@ -1054,7 +1054,7 @@ class ReplicaManager:
             partition.log.fail(f"ends at {partition.log.end_offset}, below {reported_end}")
             return False
         del self._reported_ends[key]
-        partition.log.producers.settle_transactions(partition.high_watermark)  # recovery has replayed markers
+        partition.note_truncated()
         self._watch_damage(partition.log)
         logger.info("%r is back in service, its log ends at %d", partition, partition.log.end_offset)
         return True

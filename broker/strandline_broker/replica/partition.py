@@ -836,6 +836,10 @@ class Partition:
         self.log.producers.settle_transactions(self.high_watermark)  # limits how far truncation looks back
         self.log.truncate_to(offset)
         self.log.report_replay_gaps()
+        self.note_truncated()
+
+    def note_truncated(self) -> None:
+        """Limit the high watermark to the new log end, and settle the transactions whose markers were replayed."""
         self.high_watermark = min(self.high_watermark, self.log.end_offset)
         self.log.producers.settle_transactions(self.high_watermark)
 

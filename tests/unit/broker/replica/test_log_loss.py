@@ -108,6 +108,19 @@ def test_a_failed_log_is_reopened_unless_it_lost_acknowledged_records(
     asyncio.run(main())
 
 
+def test_the_high_watermark_of_a_sole_replica_returns_to_its_reopened_log_end(tmp_path: Path) -> None:
+    async def main() -> None:
+        manager = _manager(FailingDisk(tmp_path), FlushMode.REPLICATED, ALONE)
+        partition = await _with_records(manager, 3, 2)
+        partition.advance_high_watermark()
+        assert partition.high_watermark == 5
+        partition.log.fail("test")
+        assert await manager.revive(partition, NOW_MS)
+        assert (partition.high_watermark, partition.log.end_offset) == (3, 3)
+
+    asyncio.run(main())
+
+
 def test_a_synced_log_that_ends_lower_when_it_is_reopened_counts_as_lost(tmp_path: Path) -> None:
     async def main() -> None:
         manager = _manager(FailingDisk(tmp_path), FlushMode.FSYNC, FOLLOWED)
