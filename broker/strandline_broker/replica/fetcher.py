@@ -13,6 +13,7 @@ delay the others.
 | a diverging epoch | durably truncate the log to the point of divergence (KIP-595) |
 | the same, below the follower's high watermark | keep the records, unless `replica.old_logs` allows their loss |
 | OFFSET_OUT_OF_RANGE, below the leader's log start | discard the log and restart at the leader's log start |
+| a log start that may hide a diverging transaction | the same |
 | OFFSET_MOVED_TO_TIERED_STORAGE | discard the log and restart after the records in the bucket |
 | a tombstone or marker beyond this log's end was removed | discard the log and fetch it again (`replica.compaction`) |
 | NOT_LEADER_OR_FOLLOWER, an epoch error, an unknown topic id | retry soon, because one side has stale metadata |
@@ -611,6 +612,11 @@ class LeaderFetcher:
     def _apply_row(self, followed: _Followed, row: FetchedPartition, sent_at: float) -> bool:
         """Apply a row's records and offsets. Return False if the row must be fetched again. Raises KafkaError."""
         partition = followed.partition
+        if row.log_start_offset > partition.high_watermark and _may_lack_marker(
+            partition, row.log_start_offset
+        ):
+            partition.start_over(row.log_start_offset)
+            return False
         if row.compaction is not None:
             if missed_removal(partition.log, row.compaction, followed.epoch, row.tier):
                 self._discard_log(followed, _MISSED_REMOVAL)
@@ -797,6 +803,20 @@ class _Followed:
         """The log start in the last fetch entry. Local retention moves the log start without notifying the fetcher."""
         self.min_fetch_offset = 0
         """The leader's log start if it lies inside a batch, because the leader rejects lower offsets."""
+
+
+def _may_lack_marker(partition: Partition, leader_log_start: int) -> bool:
+    """Return whether a transaction is open in a log that cannot be compared with the leader's.
+
+    A leader has no epochs below its log start, so a log that ends there always seems to match. Its uncommitted records
+    may still take the offset of the transaction's marker, and the transaction would then stay open forever.
+    """
+    log = partition.log
+    return (
+        log.end_offset == leader_log_start
+        and log.last_epoch != partition.leader_epoch
+        and log.producers.oldest_open_transaction is not None
+    )
 
 
 def truncation_offset(log: Log, leader_epoch: int, leader_end: int) -> int:

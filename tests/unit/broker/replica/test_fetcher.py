@@ -23,6 +23,7 @@ from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import Log
 from strandline_broker.replica.fetcher import truncation_offset
 from strandline_broker.replica.partition import FlushMode, Partition
+from strandline_broker.wire.batch import Record, build_batch
 
 
 def scenario(
@@ -289,5 +290,36 @@ def test_a_partition_that_is_followed_again_gets_a_new_session(rounds: int, epoc
         assert entry(again) == (epoch, 0, -1)
         bench.leader.answer()
         assert (await bench.leader.asked(rounds + 2)).session_epoch == 1
+
+    scenario(test)
+
+
+@pytest.mark.parametrize(("committed_end", "stays_open"), [(1, False), (2, True)])
+def test_a_transaction_is_forgotten_if_the_leader_has_deleted_what_may_be_its_marker(
+    committed_end: int, *, stays_open: bool
+) -> None:
+    """The leader of epoch 4 may have written a marker at offset 1, unless that offset was committed before."""
+
+    async def test(bench: Bench) -> None:
+        bench.follow(3)
+        await bench.leader.asked(1)
+        begin = build_batch(
+            [Record(value=b"a")],
+            leader_epoch=3,
+            producer_id=7,
+            producer_epoch=0,
+            base_sequence=0,
+            transactional=True,
+        )
+        bench.leader.answer(bench.row(begin + records(1, 3, b"b"), high_watermark=committed_end))
+        await bench.leader.asked(2)
+        bench.follow(4)
+        bench.leader.answer()
+        for count in itertools.count(3):
+            await bench.leader.asked(count)
+            if bench.log.end_offset == 3:
+                break
+            bench.leader.answer(bench.row(records(2, 4, b"c"), high_watermark=3, log_start=2))
+        assert bench.partition.last_stable_offset == (2 if stays_open else 3)
 
     scenario(test)
