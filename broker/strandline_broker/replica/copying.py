@@ -244,8 +244,9 @@ class CopyLimit:
     def wait_s(self, partition: Partition, broker_id: int, now: float) -> float:
         """Return how many seconds a broker's replica must wait before it copies more."""
         standing = self._standing_of(partition, broker_id)
-        if standing is not Standing.IN_SYNC:
-            self._requested_at[partition] = now
+        if standing is Standing.IN_SYNC:
+            return 0.0
+        self._requested_at[partition] = now
         if self._throttle.applies_to(partition.topic, partition.index):
             return self._throttle.wait_s(partition.topic, partition.index, now)
         if standing is not Standing.LAGGING:
@@ -270,7 +271,8 @@ class CopyLimit:
         """Count bytes that a broker copied, whether its replica is in sync or not."""
         named = self._throttle.applies_to(partition.topic, partition.index)
         if named:
-            self._throttle.count_bytes(partition.topic, partition.index, byte_count, now)
+            in_sync = self._standing_of(partition, broker_id) is Standing.IN_SYNC
+            self._throttle.count_bytes(partition.topic, partition.index, byte_count, now, in_sync=in_sync)
         if (
             partition in self._requested_at
             and self._standing_of(partition, broker_id) is not Standing.IN_SYNC

@@ -25,6 +25,8 @@ FOLLOWER_RATE = "follower.replication.throttled.rate"
 BURST_S = 1.0
 MAX_WAIT_S = 1.0
 """A throttled replica retries after at most this long, because the rate may have been raised."""
+IN_SYNC_DEBT_S = 10.0
+"""How long the bytes of in-sync replicas can delay other replicas. They never wait, so their debt needs a limit."""
 _PARSED_LISTS = 1024
 _EVERY = "*"
 
@@ -74,11 +76,15 @@ class TokenBucket:
         # Wait for one byte more than the debt, because an empty bucket allows no transfer.
         return min(MAX_WAIT_S, (1.0 - self._tokens) / self.rate)
 
-    def spend(self, byte_count: int, now: float) -> None:
-        """Deduct transferred bytes."""
-        if self.rate is not None:
-            self._refill(now)
+    def spend(self, byte_count: int, now: float, max_debt_s: float | None = None) -> None:
+        """Deduct transferred bytes, except those that would raise the debt above `max_debt_s` seconds' worth."""
+        if self.rate is None:
+            return
+        self._refill(now)
+        if max_debt_s is None:
             self._tokens -= byte_count
+        elif (credit := self._tokens + max_debt_s * self.rate) > 0:
+            self._tokens -= min(byte_count, credit)
 
 
 class Replica(NamedTuple):
@@ -148,8 +154,10 @@ class ReplicationThrottle:
             self.held_back += 1
         return wait_s
 
-    def count_bytes(self, topic: str, partition: int, byte_count: int, now: float) -> None:
+    def count_bytes(
+        self, topic: str, partition: int, byte_count: int, now: float, *, in_sync: bool = False
+    ) -> None:
         """Count bytes that were copied, whether the replica is in sync or not."""
         if self.applies_to(topic, partition):
             self.passed_bytes += byte_count
-            self._bucket.spend(byte_count, now)
+            self._bucket.spend(byte_count, now, IN_SYNC_DEBT_S if in_sync else None)

@@ -201,6 +201,20 @@ def test_a_throttle_that_names_the_replica_holds_instead() -> None:
     assert copying.follower.wait_s(partition, 1, 0.0) == 0, "nothing of that counts for the automatic limit"
 
 
+def test_past_traffic_of_in_sync_replicas_delays_a_throttled_copy_only_briefly() -> None:
+    by_broker = {1: Standing.LAGGING, 2: Standing.IN_SYNC}
+    copying, throttle = limits(lambda _, broker: by_broker[broker], named="*")
+    limit, partition = copying.leader, fake_partition()
+    throttle.set_rate(MIB, 0.0)
+    for second in range(100):
+        limit.count_bytes(partition, 2, 10 * MIB, second)
+    assert limit.wait_s(partition, 1, 100.0) > 0
+    assert limit.wait_s(partition, 1, 111.0) == 0
+    limit.count_bytes(partition, 1, 60 * MIB, 111.0)
+    limit.count_bytes(partition, 2, 1, 111.0)
+    assert limit.wait_s(partition, 1, 160.0) > 0, "a copy repays its own bytes in full"
+
+
 def test_a_copy_is_faster_than_what_producers_write_to_it() -> None:
     """Here producers are slowed down all the time, so that only the floor is left."""
     durations, copying = Durations(), limits()[0]
