@@ -363,6 +363,11 @@ def grow_isr(
     return with_isr(state, [*members, joined], min_isr=min_isr, rules=rules)
 
 
+def supersede_writes(state: PartitionState) -> PartitionState:
+    """Raise only the partition epoch, so that the store rejects every delayed write that was based on `state`."""
+    return replace(state, partition_epoch=state.partition_epoch + 1)
+
+
 class ElectionResult(StrEnum):
     """The outcome of an election. ELIGIBLE and all later values warrant an Event."""
 

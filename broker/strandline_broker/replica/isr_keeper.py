@@ -8,7 +8,7 @@ that the decision was based on. Safety depends on this order (design section 3.4
     decide ──▶ register the attempt ──▶ persist it, if it adds a member ──▶ send it to the store
        ──stored──▶ confirmed when the view shows it
        ──rejected──▶ withdrawn, and decided again from the next view
-       ──unknown──▶ stays registered until the view shows a later partition epoch; retried when the store is back
+       ──unknown──▶ stays registered until the view shows a later partition epoch; retried or superseded
 
 An attempt that adds a member is persisted first, because a leader that resumes its epoch after a clean stop must keep
 waiting for a member that the store may have added. Removals need no record, because the persisted ISR includes all their
@@ -42,6 +42,7 @@ from strandline_cluster.transitions import (
     renew_epoch,
     shrink_isr,
     step_down,
+    supersede_writes,
 )
 
 if TYPE_CHECKING:
@@ -299,8 +300,13 @@ class IsrKeeper:
             )
         if new is state and partition.tier is not None and partition.tier.successor is not None:
             new = hand_over(state, partition.tier.successor, live=live)
-        if new is state or not leadership.attempt(new):
+        if new is not state and leadership.attempt(new):
+            return slice_, new
+        if not leadership.attempts:
             return None
+        # No write is due that would settle these attempts, and the high watermark may be waiting for a dead member of one.
+        new = supersede_writes(state)
+        leadership.attempt(new)  # it adds no member, so it may be sent even if too many attempts are pending
         return slice_, new
 
     async def _persist_attempts(self) -> None:
