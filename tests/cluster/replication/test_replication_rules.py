@@ -13,7 +13,7 @@ from tests.harness.doubles.unavailable_store import UnavailableStore
 from tests.harness.group_requests import commit_body
 from tests.harness.in_process import crash, eventually, now, run, until
 from tests.harness.raw_client import PRODUCE_V, batch, produce, row
-from tests.harness.trio import TOPIC, Trio, trio
+from tests.harness.trio import TOPIC, Trio, limit, trio
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.replica.partition import Partition
@@ -325,4 +325,71 @@ def test_a_leader_restarted_during_a_store_outage_keeps_replicating(
                 await asyncio.gather(starting, return_exceptions=True)
 
     caplog.set_level(logging.INFO)
+    run(scenario())
+
+
+def test_writes_resume_if_a_follower_dies_after_its_join_was_lost(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        async with trio(tmp_path) as three:
+            leader, (follower, _) = await all_in_sync(three)
+            await three.crash(follower)
+            keeper = (await three.in_sync(2)).replication.keeper
+            store, keeper._store = keeper._store, UnavailableStore()
+            await three.start(follower)
+            await until(lambda: on(three, leader).leadership.counts(follower))
+            await three.crash(follower)
+            await asyncio.sleep(5)
+            keeper._store = store
+            assert await three.write(b"a") == [0]
+            assert len(three.isr()) == 2
+
+    run(scenario())
+
+
+def test_a_throttle_does_not_delay_an_in_sync_follower_of_a_new_leader(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        async with trio(tmp_path) as three:
+            config = {**MIN_ISR_2, "follower.replication.throttled.replicas": "*"}
+            await three.made.create_topic(TOPIC, config=config, replicas=3)
+            leader = await three.in_sync(3)
+            await limit(three, "follower", 100)
+            assert await three.write(bytes(100_000)) == [0]
+            await three.stop(leader.config.broker_id)
+            started = now()
+            assert await three.write(b"a") == [0]
+            assert now() - started < 1
+
+    run(scenario())
+
+
+def test_the_smallest_fetch_sizes_replicate_one_batch_at_a_time(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        async with trio(tmp_path, replica_fetch_max_bytes="0", replica_fetch_response_max_bytes="0") as three:
+            await all_in_sync(three)
+            assert await three.write(b"a", b"b") == [0, 0]
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("new_count", [1, 5])
+def test_an_empty_log_restarts_at_the_log_start_of_an_unclean_leader(tmp_path: Path, new_count: int) -> None:
+    async def scenario() -> None:
+        async with trio(tmp_path) as three:
+            config = {"unclean.leader.election.enable": "true", "min.insync.replicas": "1"}
+            await three.made.create_topic(TOPIC, config=config, replicas=2)
+            first = (await three.in_sync(2)).config.broker_id
+            (second,) = set(three.isr()) - {first}
+            await three.crash(second)
+            await three.in_sync(1)
+            assert await three.write(b"a", b"b", b"c") == [0, 0, 0]
+            assert await on(three, first).delete_records(3) == 3
+            await three.stop(first)
+            await three.start(second)
+            new_values = [b"new"] * new_count
+            assert not any(await three.write(*new_values))
+            await three.start(first)
+            await three.in_sync(2)
+            await three.crash(second)
+            assert await three.read(await three.in_sync(1)) == new_values
+
     run(scenario())

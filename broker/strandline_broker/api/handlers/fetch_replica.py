@@ -481,7 +481,7 @@ class ReplicaFetchHandler:
         if wait_s > 0:
             reading.throttled[target.name] = wait_s
             return None
-        if reading.left <= 0:
+        if reading.left <= 0 and reading.byte_count:
             return None
         if reading.cold_count >= MAX_LOADS_PER_FETCH and target.fetch_offset < partition.high_watermark:
             return None  # no producer waits for these records
@@ -539,6 +539,8 @@ class ReplicaFetchHandler:
             diverging = partition.diverging_epoch(target.last_fetched_epoch, target.fetch_offset)
             if diverging is not None:
                 return diverging
+        elif target.last_fetched_epoch < 0 and _would_skip_records(partition, target, replica_id):
+            return partition.leader_epoch, log.start_offset
         tier, leadership = partition.tier, partition.leadership
         if tier is not None and tier.has_moved(
             target.fetch_offset,
@@ -549,6 +551,21 @@ class ReplicaFetchHandler:
         if not log.start_offset <= target.fetch_offset <= log.end_offset:
             raise KafkaError(ErrorCode.OFFSET_OUT_OF_RANGE)
         return None
+
+
+def _would_skip_records(partition: Partition, target: FetchTarget, replica_id: int) -> bool:
+    """Return whether a follower's empty log, which has no epoch to compare, must restart at the leader's log start.
+
+    After an unclean election, new records can take offsets that the follower has already deleted. That cannot happen to an
+    eligible replica, or to a follower that has matched in this epoch. A tiered log gets its start from the bucket.
+    """
+    leadership = partition.leadership
+    if leadership is None or partition.tier is not None or target.fetch_offset <= partition.log.start_offset:
+        return False
+    is_eligible = leadership.counts(replica_id) or any(
+        ref.broker_id == replica_id for ref in leadership.state.elr
+    )
+    return not is_eligible and replica_id not in leadership.followers
 
 
 def _is_caught_up(target: FetchTarget, partition: Partition) -> bool:
