@@ -11,7 +11,7 @@ deletes the id.
 Each topic of a value has one tagged field that Kafka lacks, number 10000, with the topic id. Kafka's formatters and older
 brokers ignore it.
 
-As in Kafka, a producer's last epoch (KIP-360) is not stored. After a coordinator failover, a retried request may therefore
+A producer's last epoch (KIP-360) is not stored. After a coordinator failover, a retried request may therefore
 not be recognized, and the producer may have to start again.
 
 Source: Kafka 4.2, `TransactionLog`, `TransactionLogKey.json`, `TransactionLogValue.json`.

@@ -199,7 +199,11 @@ class TransactionShard:
             self._check_no_pending(entry)
             if entry.current.state is TransactionState.ONGOING:
                 entry.current.check_not_superseded(request.expected)
-                self._abort(entry, "a new producer instance is starting", now_ms, effects, ticket)
+                is_new = request.expected is None
+                reason = "a new producer instance is starting" if is_new else "its producer is recovering"
+                self._abort(
+                    entry, entry.current.fenced(now_ms, has_successor=is_new), reason, effects, ticket
+                )
                 return effects
             next_state = entry.current.initialized(request.timeout_ms, request.expected, new_id, now_ms)
         except KafkaError as error:
@@ -398,18 +402,19 @@ class TransactionShard:
             self._complete(entry, now_ms, effects)
         elif entry.current.state is TransactionState.ONGOING:
             if now_ms >= entry.current.started_ms + entry.current.timeout_ms:
-                self._abort(entry, f"open for {entry.current.timeout_ms} ms", now_ms, effects)
+                aborted = entry.current.fenced(now_ms, has_successor=False)
+                self._abort(entry, aborted, f"open for {entry.current.timeout_ms} ms", effects)
             else:
                 self._arm_timeout(entry, effects)
         return effects
 
     def _abort(
-        self, entry: _Entry, reason: str, now_ms: int, effects: Effects, ticket: Ticket | None = None
+        self, entry: _Entry, aborted: Transaction, reason: str, effects: Effects, ticket: Ticket | None = None
     ) -> None:
-        """Abort an open transaction and fence its producer. A waiting InitProducerId is told to retry."""
+        """Write the state from `Transaction.fenced`. A waiting InitProducerId is told to retry."""
         effects.notes.append(f"the transaction of {quoted(entry.transactional_id)} is aborted: {reason}")
         body = producer_error(ErrorCode.CONCURRENT_TRANSACTIONS)
-        self._write(entry, entry.current.fenced(now_ms), effects, ticket, body, producer_error)
+        self._write(entry, aborted, effects, ticket, body, producer_error)
 
     def _arm_timeout(self, entry: _Entry, effects: Effects) -> None:
         deadline = entry.current.started_ms + entry.current.timeout_ms

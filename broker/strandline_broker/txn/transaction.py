@@ -25,7 +25,7 @@ In the last two cases the markers carry the raised epoch, which fences the old e
 *Exhaustion.* An epoch is an int16. Clients get epochs only up to `LAST_CLIENT_EPOCH`, which reserves `MAX_EPOCH` for the
 markers that fence the last client epoch. After that, the client gets a new producer id with epoch 0. If an EndTxn of
 version 2 exhausts the epochs, the markers must still carry the old producer id, so the new one waits in `next_id` until the
-transaction is complete.
+transaction is complete. The client already uses the new id by then, and gets CONCURRENT_TRANSACTIONS, which it retries.
 
 *Retries.* A client whose response was lost retries with its old epoch, and must not be fenced by its own first attempt. The
 coordinator recognizes a retried InitProducerId because the epoch equals `last_epoch` (KIP-360). It recognizes a retried
@@ -131,6 +131,8 @@ class Transaction(NamedTuple):
 
         Raises KafkaError PRODUCER_FENCED, CONCURRENT_TRANSACTIONS.
         """
+        if expected is not None:
+            self._check_not_next_id(expected)
         self.check_expected(expected)
         if not self.is_idle:
             raise KafkaError(ErrorCode.CONCURRENT_TRANSACTIONS)
@@ -149,7 +151,7 @@ class Transaction(NamedTuple):
                 raise KafkaError(
                     ErrorCode.CONCURRENT_TRANSACTIONS
                 )  # the epochs ran out after the caller checked
-            last_epoch = NO_EPOCH if expected is None else self.epoch
+            last_epoch = NO_EPOCH if expected is None else expected.epoch
             return fresh._replace(producer_id=new_id, epoch=0, last_epoch=last_epoch)
         if expected is None:
             return fresh._replace(epoch=self.epoch + 1, last_epoch=NO_EPOCH)
@@ -189,13 +191,20 @@ class Transaction(NamedTuple):
 
         Another producer id gets INVALID_PRODUCER_ID_MAPPING, and an older epoch gets PRODUCER_FENCED. A newer epoch gets
         NOT_COORDINATOR, because only another coordinator can have issued it, so this one must have been deposed.
+        `next_id` gets CONCURRENT_TRANSACTIONS.
         """
+        self._check_not_next_id(producer)
         if producer.producer_id != self.producer_id:
             raise KafkaError(ErrorCode.INVALID_PRODUCER_ID_MAPPING)
         if producer.epoch > self.epoch:
             raise KafkaError(ErrorCode.NOT_COORDINATOR)
-        if producer.epoch != self.epoch:
+        if producer.epoch != self.epoch or producer.epoch == MAX_EPOCH:
             raise KafkaError(ErrorCode.PRODUCER_FENCED)
+
+    def _check_not_next_id(self, producer: ProducerEpoch) -> None:
+        """Raise KafkaError(CONCURRENT_TRANSACTIONS) if the client's new producer id has not taken effect yet."""
+        if self.next_id != NO_ID and producer.producer_id == self.next_id:
+            raise KafkaError(ErrorCode.CONCURRENT_TRANSACTIONS)
 
     def with_partitions(
         self, partitions: frozenset[TxnPartition], client_version: int, now_ms: int
@@ -259,6 +268,7 @@ class Transaction(NamedTuple):
         retry has the previous producer id and `LAST_CLIENT_EPOCH` instead. Raises KafkaError as `check_producer` does, and
         CONCURRENT_TRANSACTIONS.
         """
+        self._check_not_next_id(producer)
         is_rotated = (
             self.previous_id == producer.producer_id
             and producer.epoch == LAST_CLIENT_EPOCH
@@ -289,14 +299,15 @@ class Transaction(NamedTuple):
             raise KafkaError(ErrorCode.CONCURRENT_TRANSACTIONS)
         return self._prepared(TransactionState.PREPARE_ABORT, self.epoch, self.last_epoch, 0, now_ms)
 
-    def fenced(self, now_ms: int) -> Transaction:
-        """Abort the transaction and raise the epoch, because it timed out or a new producer instance is starting.
+    def fenced(self, now_ms: int, *, has_successor: bool) -> Transaction:
+        """Abort the transaction and raise the epoch, because it timed out or a producer has sent InitProducerId.
 
-        For a version 2 client, the old epoch is saved in `last_epoch`, so that the client can recover with InitProducerId.
+        The old epoch is saved in `last_epoch`, so that the client can recover with InitProducerId. The exception is a
+        version 1 client that `has_successor`, which is a new producer instance.
         """
         assert self.state is TransactionState.ONGOING, self.state
         epoch = min(self.epoch + 1, MAX_EPOCH)
-        last_epoch = self.epoch if self.client_version >= EPOCH_PER_TRANSACTION else NO_EPOCH
+        last_epoch = NO_EPOCH if has_successor and self.client_version < EPOCH_PER_TRANSACTION else self.epoch
         return self._prepared(TransactionState.PREPARE_ABORT, epoch, last_epoch, self.client_version, now_ms)
 
     def _prepared(

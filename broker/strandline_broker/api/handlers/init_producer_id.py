@@ -1,6 +1,7 @@
 """InitProducerId (key 22), versions 0-5.
 
-Differences from Kafka: none known.
+Differences from Kafka: a request with an older epoch gets PRODUCER_FENCED while a transaction is open; Kafka aborts that
+transaction. In transaction version 1, a producer cannot recover once a new instance has aborted its transaction.
 
 Version notes: v3 sends the previous producer id and epoch (KIP-360), either both or neither. As in Kafka, an idempotent
 producer always gets a new id with epoch 0, because it bumps its own epoch. v4 PRODUCER_FENCED, v5 TRANSACTION_ABORTABLE.

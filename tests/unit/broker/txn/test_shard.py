@@ -191,6 +191,23 @@ def test_a_producer_gets_a_new_id_when_its_epochs_are_exhausted() -> None:
     assert driver.add(ProducerEpoch(1001, 0), A, version=2) is NONE
 
 
+@pytest.mark.parametrize("failover", [False, True])
+def test_a_new_producer_id_waits_for_the_markers_of_the_old_one(failover: bool) -> None:
+    driver = Driver()
+    driver.know("x", Transaction(7, epoch=LAST_CLIENT_EPOCH, timeout_ms=60_000))
+    old = ProducerEpoch(7, LAST_CLIENT_EPOCH)
+    driver.add(old, A, version=2)
+    new = ProducerEpoch(*driver.end(old, version=2)[1:])
+    if failover:
+        driver.take_over()
+    assert driver.add(new, A, version=2) is ErrorCode.CONCURRENT_TRANSACTIONS
+    assert driver.end(new, commit=False, version=2)[0] is ErrorCode.CONCURRENT_TRANSACTIONS
+    assert driver.init(expected=new)[0] is ErrorCode.CONCURRENT_TRANSACTIONS
+    assert driver.add(ProducerEpoch(8, 0), A, version=2) is ErrorCode.INVALID_PRODUCER_ID_MAPPING
+    driver.confirm()
+    assert driver.add(new, A, version=2) is NONE
+
+
 # -- InitProducerId of a producer that goes on (KIP-360) ---------------------------------------------------------------
 
 
@@ -235,6 +252,28 @@ def test_no_client_learns_the_epoch_that_only_fences() -> None:
     error, producer_id, epoch = driver.init(expected=producer)
     assert (error, epoch) == (NONE, 0)
     assert producer_id != producer.producer_id
+    assert driver.init(expected=producer) == (NONE, producer_id, 0), "the response was lost"
+
+
+def test_no_transaction_begins_in_the_epoch_that_only_fences() -> None:
+    driver = Driver()
+    driver.know("x", Transaction(7, epoch=MAX_EPOCH, timeout_ms=60_000))
+    producer = ProducerEpoch(7, MAX_EPOCH)
+    assert driver.add(producer, A, version=2) is ErrorCode.PRODUCER_FENCED
+    assert driver.end(producer, commit=False, version=2)[0] is ErrorCode.PRODUCER_FENCED
+
+
+@pytest.mark.parametrize("cause", ["timeout", "own request", "successor"])
+def test_a_version_1_producer_recovers_from_an_abort_unless_it_has_a_successor(cause: str) -> None:
+    driver = Driver()
+    producer = driver.begun(A)
+    if cause == "timeout":
+        driver.pass_time(60_000)
+    else:
+        driver.init(expected=producer if cause == "own request" else None)
+    driver.confirm()
+    assert driver.end(producer)[0] is ErrorCode.PRODUCER_FENCED
+    assert driver.init(expected=producer)[0] is (ErrorCode.PRODUCER_FENCED if cause == "successor" else NONE)
 
 
 # -- failures and changes of the leader --------------------------------------------------------------------------------
