@@ -674,6 +674,16 @@ class GroupShard:
                 self._groups.delete(group, out)
             elif len(out.effects.records) >= _SLICE_RECORDS:
                 self._to_sweep.appendleft(group.group_id)  # it may have more than fits into one batch
+                out.when_failed(partial(self._skip_in_sweep, group.group_id))
+        self._arm_sweep(out)
+
+    def _skip_in_sweep(self, group_id: str, _error: ErrorCode, out: Outbox) -> None:
+        """Leave a group to the next sweep, because an immediate retry of its tombstones would fail in a busy loop."""
+        if group_id in self._to_sweep:
+            self._to_sweep.remove(group_id)
+            self._arm_sweep(out)
+
+    def _arm_sweep(self, out: Outbox) -> None:
         out.arm(EXPIRY, 0 if self._to_sweep else self.config.offsets_retention_check_interval_ms)
 
     def _remove_offsets(self, out: Outbox) -> None:

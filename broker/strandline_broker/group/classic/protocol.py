@@ -59,6 +59,8 @@ _SKIP_ASSIGNMENT = 9
 KNOWN_MEMBER_ID_REQUIRED = 4
 #: Limit on members that received an id but have not joined with it, because some clients never return.
 MAX_PENDING_MEMBERS = 10_000
+#: Keeps a rebalance timeout of 0 from extending the join phase in a busy loop.
+_MIN_JOIN_EXTENSION_MS = 1_000
 _UUID_LENGTH = 36
 _MAX_NAME_BYTES = MAX_STRING_BYTES - _UUID_LENGTH - 1
 
@@ -261,6 +263,8 @@ def _write_new_id(
             # Report the leader's old id, so that an old client does not compute a new assignment.
             body |= {"leader": before.leader_id or "", "members": [], "skip_assignment": False}
         group.respond_to_join(member, out, body)
+        # The session timer may have fired without effect while the request was parked.
+        renew_session(group, member, out)
 
     def failed(error: ErrorCode, out: Outbox) -> None:
         if not is_still_parked():
@@ -353,7 +357,7 @@ def complete_join(group: ClassicGroup, out: Outbox) -> None:
     if not group.elect_joined_leader() and group.members:
         # Only static members remain, and none rejoined. Wait until one does or their sessions expire.
         group.initial_wait = None
-        out.arm(join_key(group), group.rebalance_timeout_ms)
+        out.arm(join_key(group), max(group.rebalance_timeout_ms, _MIN_JOIN_EXTENSION_MS))
         return
     group.initial_wait = None
     group.init_next_generation(out.now_ms)

@@ -146,6 +146,18 @@ def test_expiry_runs_in_slices(groups: int, partitions: int) -> None:
     assert driver.timers == {("expiry",): 660_000}
 
 
+def test_an_expiry_that_cannot_be_written_waits_for_the_next_sweep() -> None:
+    driver = big(1, 600)
+    driver.now_ms = 60_000
+    driver.carry_out(driver.shard.expire_offsets(driver.now_ms))
+    driver.fail_next(ErrorCode.NOT_ENOUGH_REPLICAS)
+    driver.run_until(659_999)
+    assert not driver.in_flight
+    driver.auto_commit = True
+    driver.run_until(660_000)
+    assert driver.shard.list_groups() == []
+
+
 def test_deleted_topics_go_in_slices() -> None:
     driver = big(3, 600)
     driver.carry_out(driver.shard.topics_deleted(DeletedTopics(names=frozenset("ab")), 0))
