@@ -56,7 +56,8 @@ _MIN_HEAP = 64
 # Four varints for the lengths and the offset, and one byte each for the attributes, the timestamp and the header count.
 _MAX_RECORD_OVERHEAD_BYTES = 4 * 5 + 3
 
-RETRY_LOAD_S = 30.0
+_FIRST_LOAD_RETRY_S = 1.0
+_MAX_LOAD_RETRY_S = 30.0
 _LOAD_PROBLEM = "coordinator"
 
 
@@ -287,11 +288,13 @@ class CoordinatorRuntime(Generic[M]):
                 ticket.reject(append.error)
 
     def expire(self) -> None:
-        """Fail the requests whose records were not committed in time. Call this a few times per second.
+        """Fail the requests whose records were not committed in time, and retry failed loads.
 
-        The outcome is unknown to the client, which rediscovers the coordinator and retries.
+        Call this a few times per second. A request's outcome is unknown to its client, which rediscovers the coordinator.
         """
         now = self._loop.time()
+        if any(slot.is_retry_due(now) for slot in self._slots.values()):
+            self.reconcile()
         for slot in self._slots.values():
             for append in slot.appends:
                 if append.deadline > now:
@@ -307,17 +310,21 @@ class CoordinatorRuntime(Generic[M]):
             return
         served = self._replicas.by_key.get(self._topic)
         partitions = served.partitions if served is not None else {}
+        retry_delays_s: dict[int, float] = {}
         for index, slot in list(self._slots.items()):
             usable = slot.leading and not slot.broken and not slot.partition.log.failed
-            retry = slot.phase is Phase.FAILED and self._loop.time() >= slot.retry_at
+            retry = slot.is_retry_due(self._loop.time())
+            if retry:
+                retry_delays_s[index] = slot.retry_delay_s
             if partitions.get(index) is not slot.partition or not usable or retry:
                 self._unload(slot)
         for index, partition in partitions.items():
             if partition.is_leader and not partition.log.failed and index not in self._slots:
-                self._begin_load(partition)
+                self._begin_load(partition, retry_delays_s.get(index, 0.0))
 
-    def _begin_load(self, partition: Partition) -> None:
+    def _begin_load(self, partition: Partition, retry_delay_s: float) -> None:
         slot = Slot(partition, self._create_shard())
+        slot.retry_delay_s = retry_delay_s
         self._slots[partition.index] = slot
         log = partition.log
         if log.start_offset == log.end_offset:
@@ -394,10 +401,12 @@ class CoordinatorRuntime(Generic[M]):
             self._fail_load(slot, error)
 
     def _fail_load(self, slot: Slot[M], error: Exception) -> None:
-        logger.error("%r: cannot be loaded, retrying in %d s: %s", slot.partition, RETRY_LOAD_S, error)
+        # The first retries are quick, because a damaged batch is usually repaired from another replica at once.
+        slot.retry_delay_s = min(max(2 * slot.retry_delay_s, _FIRST_LOAD_RETRY_S), _MAX_LOAD_RETRY_S)
+        logger.error("%r: cannot be loaded, retrying in %d s: %s", slot.partition, slot.retry_delay_s, error)
         if slot.phase is not Phase.CLOSED:
             slot.phase = Phase.FAILED
-            slot.retry_at = self._loop.time() + RETRY_LOAD_S
+            slot.retry_at = self._loop.time() + slot.retry_delay_s
             cause = f"its coordinator cannot be loaded: {error}"
             self._replicas.problems.report(
                 Kind.PARTITION_UNAVAILABLE, cause, slot.partition_id, key=_LOAD_PROBLEM

@@ -33,7 +33,7 @@ class Phase(Enum):
 class Slot(Generic[M]):
     """A shard that is bound to one partition and leader epoch, and never acts in another epoch."""
 
-    __slots__ = ("appends", "broken", "epoch", "machine", "partition", "phase", "retry_at")
+    __slots__ = ("appends", "broken", "epoch", "machine", "partition", "phase", "retry_at", "retry_delay_s")
 
     def __init__(self, partition: Partition, machine: M) -> None:
         self.partition = partition
@@ -44,6 +44,12 @@ class Slot(Generic[M]):
         self.broken = False
         """True if the log failed, so the shard may hold state that the log lacks."""
         self.retry_at = 0.0
+        self.retry_delay_s = 0.0
+        """The delay after the partition's last failed load, which the slot of the retry inherits."""
+
+    def is_retry_due(self, now_s: float) -> bool:
+        """Whether the load has failed and its delay has passed."""
+        return self.phase is Phase.FAILED and now_s >= self.retry_at
 
     @property
     def partition_id(self) -> PartitionId:

@@ -369,6 +369,7 @@ def test_a_log_that_cannot_be_replayed_is_not_served_and_tried_again_later(
         with caplog.at_level(logging.CRITICAL, "strandline_broker"):
             bench.lead(1)
             await bench.until(lambda: code_of(bench) is ErrorCode.NOT_COORDINATOR)
+        bench.runtime._slots[0].retry_at += 60  # the test may be slower than the first delay
         bench.runtime.reconcile()
         assert len(bench.shards) == 1, "not at once"
         bench.runtime._slots[0].retry_at = asyncio.get_running_loop().time()
@@ -376,6 +377,23 @@ def test_a_log_that_cannot_be_replayed_is_not_served_and_tried_again_later(
         bench.runtime.reconcile()
         await bench.until(lambda: code_of(bench) is ErrorCode.NONE)
         assert len(bench.shards) == 2
+
+    run(scenario())
+
+
+def test_a_failed_load_is_retried_with_backoff_without_a_role_change(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        bench = Bench(tmp_path)
+        bench.append(build_batch(records(1, key=b"bad"), base_offset=0, leader_epoch=0))
+        bench.sync()
+        bench.lead(1)
+        for loads, delay_s in enumerate((1, 2, 4, 8, 16, 30, 30), 1):
+            await bench.until(lambda: code_of(bench) is ErrorCode.NOT_COORDINATOR)
+            assert len(bench.shards) == loads
+            bench.runtime._slots[0].retry_at -= delay_s
+            bench.runtime.expire()
+        assert bench.runtime._slots[0].retry_delay_s == 30
+        await bench.runtime.close()
 
     run(scenario())
 
