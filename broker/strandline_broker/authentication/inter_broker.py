@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Final
 from weakref import WeakSet
 
 from strandline_broker.authentication.peer_tls import PeerTls, load_or_create_key
+from strandline_broker.log.damage import MAX_BATCH_BYTES
 from strandline_broker.net.metrics import CloseReason
 from strandline_broker.net.peers import SocketPeers
 from strandline_broker.problems import Kind, Problems
@@ -139,8 +140,8 @@ class InterBroker:
     def peers(self, network: Network) -> Peers:
         """Return the factory for connections to other brokers."""
         config = self._config
-        # A leader always sends at least one batch, which can be as large as a produce request.
-        largest_batch_bytes = config.socket_request_max_bytes
+        # A leader always sends at least one batch. It can exceed this broker's `socket_request_max_bytes`, because the
+        # leader may have decompressed it, or accepted it under a higher limit.
         return SocketPeers(
             network,
             tokens=self._tokens,
@@ -150,7 +151,7 @@ class InterBroker:
             connect_timeout_s=_CONNECT_TIMEOUT_S,
             request_timeout_s=_RESPONSE_TIMEOUT_S + config.replica_fetch_wait_max_ms / 1000,
             max_response_bytes=config.replica_fetch_response_max_bytes
-            + largest_batch_bytes
+            + MAX_BATCH_BYTES
             + _RESPONSE_OVERHEAD_BYTES,
             tls=self.tls,
             on_rejected=self._note_rejection,

@@ -20,6 +20,7 @@ from crc32c import crc32c
 from strandline_broker.errors import DecodeError, ErrorCode, KafkaError, TooLargeError
 from strandline_broker.limits import LimitReached, note_reached
 from strandline_broker.log.config import LONG_MAX
+from strandline_broker.log.damage import MAX_BATCH_BYTES
 from strandline_broker.log.inspection import (
     INLINE_RECORDS,
     MAX_INLINE_BYTES,
@@ -353,6 +354,9 @@ def _convert(batch: memoryview, records: Buffer, codec: Compression, config: Log
             ErrorCode.MESSAGE_TOO_LARGE,
             f"{size} bytes as {codec.name.lower()}; max.message.bytes is {config.max_message_bytes}",
         )
+    if size > MAX_BATCH_BYTES:
+        text = f"{size} bytes as {codec.name.lower()}; brokers replicate batches of up to {MAX_BATCH_BYTES} bytes"
+        raise KafkaError(ErrorCode.MESSAGE_TOO_LARGE, text)
     converted = bytearray(size)
     converted[:HEADER_SIZE] = batch[:HEADER_SIZE]
     converted[HEADER_SIZE:] = payload

@@ -45,6 +45,8 @@ _FIRST_PROBE_S = 0.5
 # Timeout during shell completion.
 _COMPLETION_TIMEOUT_S = 1.0
 _MAX_NAMES = 1000
+_MAX_RESPONSE_BYTES = 272 << 20
+"""Room for the largest batch that a broker stores. The default of librdkafka is below the default size of a request."""
 _SERVERS = "bootstrap.servers"
 # librdkafka reads the first four bytes of an HTTP response as the size of a Kafka response.
 _HTTP_RESPONSE = f"Invalid response size {int.from_bytes(b'HTTP')}"
@@ -59,6 +61,12 @@ _NEXT_STEPS = {
     "INVALID_TIMESTAMP": "see message.timestamp.before.max.ms and message.timestamp.after.max.ms of the topic",
     "MSG_SIZE_TOO_LARGE": "raise max.message.bytes of the topic",
 }
+
+
+def _response_limit_bytes(config: Mapping[str, Any]) -> int:
+    """Return the largest response that a consumer accepts. librdkafka requires 512 bytes more than a fetch may have."""
+    sizes = [str(config.get(name, "")).strip() for name in ("fetch.max.bytes", "message.max.bytes")]
+    return max([_MAX_RESPONSE_BYTES, *(int(size) + 512 for size in sizes if size.isdecimal())])
 
 
 class Option(click.Option):
@@ -388,9 +396,9 @@ class Target:
             "enable.auto.offset.store": False,
             "auto.offset.reset": "earliest",
         }
-        consumer = self._create(
-            Consumer, {**self.settings, **own, **settings, "group.id": group or GROUPLESS_CONSUMER}
-        )
+        config = {**self.settings, **own, **settings, "group.id": group or GROUPLESS_CONSUMER}
+        config.setdefault("receive.message.max.bytes", _response_limit_bytes(config))
+        consumer = self._create(Consumer, config)
         try:
             yield consumer
         finally:

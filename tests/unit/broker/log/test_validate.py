@@ -156,6 +156,12 @@ def test_conversion_to_the_topics_codec(source: Compression, target: str) -> Non
     assert (stored.producer_id, stored.producer_epoch, stored.base_sequence) == (9, 1, 7)
 
 
+def test_conversion_creates_no_batch_that_followers_cannot_copy(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("strandline_broker.log.validate.MAX_BATCH_BYTES", 1000)
+    batch = make_batch(1, size=5000, compression=Compression.GZIP)
+    assert refused(batch, LogConfig(compression_type="uncompressed")) is ErrorCode.MESSAGE_TOO_LARGE
+
+
 def test_conversion_judges_the_size_again_and_rejects_what_does_not_decompress() -> None:
     batch = make_batch(1, size=5000, compression=Compression.GZIP)
     config = LogConfig(compression_type="uncompressed", max_message_bytes=1000)
