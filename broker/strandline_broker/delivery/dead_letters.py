@@ -38,7 +38,8 @@ if TYPE_CHECKING:
     from strandline_broker.share.state import SharePartitionKey
 
 MAX_LETTERS_PER_TURN: Final = 2_000
-MAX_LETTER_BYTES: Final = 16 << 20
+MAX_LETTER_BYTES: Final = (16 << 20) - 1024
+"""Leaves room for the rest of a Produce request within `Limits.max_broker_frame_bytes`."""
 REPORT_AFTER_S: Final = 10.0
 """Failures become a problem after this time, which is longer than an ordinary election."""
 _MAX_RETRY_DELAY_S: Final = 3.0

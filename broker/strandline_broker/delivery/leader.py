@@ -96,6 +96,8 @@ class SharePartitionLeader:
         self._counted_ranges = self._session_count = 0
         self._read_failures = 0
         """The number of consecutive attempts that could not read the next records."""
+        # Deleted offsets that were skipped but not yet added to this broker's count, and the offset that they are below.
+        self._uncounted_lost = self._lost_below = 0
         self.is_closed = False
         self.error: KafkaError | None = None
         """Why the share partition closed or the last call failed. Closed without an error, it may be loaded again."""
@@ -199,7 +201,8 @@ class SharePartitionLeader:
         log_start = partition.log_start_offset
         if log_start > state.start_offset:
             if lost := state.skip(state.start_offset, log_start):
-                self._owner.count_lost(self, lost)
+                self._uncounted_lost += lost
+                self._lost_below = log_start
             self._clear_read_failures()
             self._proceed()
         offset = state.next_offset()
@@ -208,6 +211,16 @@ class SharePartitionLeader:
             return offset
         self.verify_state()
         return None
+
+    def _count_lost(self, start_offset: int) -> None:
+        """Count the lost offsets that the stored start offset has certainly passed.
+
+        The group's coordinator counts all deleted offsets from the start offset on, which a lock or a letter can hold back.
+        """
+        passed = self._uncounted_lost - max(0, self._lost_below - start_offset)
+        if passed > 0:
+            self._uncounted_lost -= passed
+            self._owner.count_lost(self, passed)
 
     def verify_state(self) -> None:
         """Check whether the stored state was reset or deleted, unless a recent write has done so."""
@@ -435,6 +448,8 @@ class SharePartitionLeader:
         if not self._finish_call(call):
             return
         state.commit_update(update)
+        if self._uncounted_lost:
+            self._count_lost(state.start_offset)
         self._letters.start(state)
         self._count_ranges()
         self._lease_end, self._verified_sessions = started_at + LEASE_S, added_sessions
@@ -499,6 +514,7 @@ class SharePartitionLeader:
                 pending.cancel()
         self._letters.close()
         self._gaps.close()
+        self._count_lost(self._lost_below)  # the stored state does not say why an offset is archived
         self._count_ranges()
         self._clear_read_failures()
         self._owner.remove(self)

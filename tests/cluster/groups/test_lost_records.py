@@ -10,6 +10,7 @@ from tests.harness.in_process import run, until
 from tests.harness.log.cleaner_support import clean
 from tests.harness.raw_client import fetch, row
 from tests.harness.replica.transactional import end, write
+from tests.harness.share_client import Ack
 from tests.harness.share_queue import queue
 from tests.harness.trio import TOPIC, trio
 
@@ -229,10 +230,12 @@ def test_a_share_group_loses_the_records_that_no_member_holds(tmp_path):
     async def scenario():
         async with queue(tmp_path) as jobs:
             await jobs.produce(5)
-            await (await jobs.worker("a")).fetch(max_wait=1000)
+            holder = await jobs.worker("a")
+            await holder.fetch(max_wait=1000)
             await jobs.produce(10, 10)
             await jobs.broker.replicas.find(TOPIC, 0).delete_records(15)
             assert len(await (await jobs.worker("b")).drain()) == 10
+            assert await holder.acknowledge(Ack(0, 4)) is ErrorCode.NONE
             assert (await GroupLags(jobs.broker).compute()).lost_records() == {("g", TOPIC): 10}
 
     run(scenario())

@@ -35,6 +35,7 @@ from tests.harness.tenants import account, acls, tenant_site
 from tests.harness.trio import TOPIC, patch_spec, trio
 
 from strandline_broker.cluster.dead_letters import ACCEPTS_DEAD_LETTERS, PRINCIPAL
+from strandline_broker.delivery.dead_letters import MAX_LETTER_BYTES
 from strandline_broker.errors import ErrorCode
 from strandline_broker.problems import Kind
 from strandline_broker.server import registration
@@ -42,7 +43,7 @@ from strandline_broker.share import letters as letter_format
 from strandline_broker.share.coordinator.records import encode_batches, read_batches
 from strandline_broker.share.state import DeliveryState
 from strandline_broker.wire.apis import ApiKey
-from strandline_broker.wire.batch import Record, build_batch, iter_records
+from strandline_broker.wire.batch import HEADER_SIZE, Record, build_batch, iter_records
 from strandline_broker.wire.compression import Compression
 from strandline_cli.mirror.spec import Selector
 from strandline_cluster import model
@@ -660,5 +661,45 @@ def test_letters_stay_within_their_tenant_and_copy_nothing_from_a_shared_topic(t
             await reject_first(shop, "shop.g", "bank.t")
             (letter,) = await letters(place.node, topic="shop.dlq.t")
             assert (letter.value, "another owner" in letter.message) == (None, True)
+
+    run(scenario())
+
+
+def test_the_largest_letter_fits_into_a_request_to_another_broker(tmp_path):
+    async def scenario():
+        async with trio(tmp_path) as three:
+            large = {"max.message.bytes": str(2 * MAX_LETTER_BYTES)}
+            await three.made.create_topic(TOPIC, config=large)
+            await three.in_sync(1)
+            q = await at_leader(three)
+            worker = await configured_worker(q, CONSENT | large)
+            assert q.broker.replicas.find(TARGET, 0) is None
+            builder = letter_format.LetterBuilder("g", TOPIC, 0, 5, 0, MAX_LETTER_BYTES, lambda: None)
+            size = MAX_LETTER_BYTES - HEADER_SIZE - letter_format._size(builder._letter(0, 1))
+            await q.produce(1, value=bytes(size))
+            await reject_all(worker)
+            assert [len(letter.value) for letter in await letters(*three.brokers.values())] == [size]
+
+    run(scenario())
+
+
+def test_records_that_are_lost_while_a_letter_is_blocked_count_once(tmp_path):
+    async def lost(q):
+        """Return the sum of the coordinator's part and the leader's part."""
+        overtaken = max(0, q.broker.partition(TOPIC, 0).log_start_offset - await q.start_offset())
+        return overtaken + q.broker.share_losses().get("g", {}).get((TOPIC, 0), 0)
+
+    async def scenario():
+        async with queue(tmp_path) as q:
+            worker = await configured_worker(q, None)
+            await q.produce(1)
+            await reject_all(worker)
+            await q.produce(10, 5)
+            await q.broker.partition(TOPIC, 0).delete_records(11)
+            assert len(await worker.drain()) == 5
+            assert await lost(q) == 11
+            await q.made.create_topic(TARGET, config=CONSENT)
+            assert len(await letters(q.broker)) == 1
+            assert await lost(q) == 10
 
     run(scenario())
