@@ -28,7 +28,7 @@ from strandline_cluster.model import MALFORMED, NO_LEADER
 from strandline_cluster.transitions import is_reassigning
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Container, Iterable, Mapping
 
     from strandline_broker.seams.disk import Disk
     from strandline_cluster.model import PartitionState, ReplicaRef
@@ -100,9 +100,13 @@ class FormerCopies:
             if key in self._epochs and is_new_replica(state, own, self._epochs[key])
         ]
 
-    def note(self, given_up: Mapping[_Key, int]) -> bool:
-        """Record replicas before they are deleted. Return False if the file is full. Raises DiskError."""
-        epochs = {**self._epochs, **given_up}
+    def note(self, given_up: Mapping[_Key, int], purged_ids: Container[UUID] = ()) -> bool:
+        """Record replicas before they are deleted, and drop the records of purged topics.
+
+        Returns False if the file is full. Raises DiskError.
+        """
+        epochs = {key: epoch for key, epoch in self._epochs.items() if key[0] not in purged_ids}
+        epochs.update(given_up)
         if len(epochs) > MAX_ENTRIES:
             if not self._is_full:
                 logger.error(

@@ -1135,8 +1135,9 @@ class ReplicaManager:
     def _delete_former_replicas(self, taken_over: list[tuple[TopicIdPartition, TopicPartition, int]]) -> bool:
         """Record the replicas in `FormerCopies`, then delete them. Return False if a retry is needed. Blocks."""
         names = [name for _, name, _ in taken_over]
+        epochs = {key: epoch for key, _, epoch in taken_over}
         try:
-            if not names or not self._former_copies.note({key: epoch for key, _, epoch in taken_over}):
+            if not names or not self._former_copies.note(epochs, self._view.purged_ids):
                 return True
         except OSError as error:
             logger.error("keeping former replicas because their deletion cannot be recorded: %s", error)

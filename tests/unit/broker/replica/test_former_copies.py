@@ -183,6 +183,17 @@ def test_a_copy_is_kept_if_its_deletion_cannot_be_recorded(monkeypatch: pytest.M
     assert not broker.has_copy, "it is tried again"
 
 
+def test_purged_topics_do_not_fill_the_tracking_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("strandline_broker.replica.former_copies.MAX_ENTRIES", 1)
+    broker = Broker()
+    assert broker.former.note({(UUID(int=1), 0): 3})
+    broker.view.purged_ids = frozenset({UUID(int=1)})
+    broker.see(HERE)
+    broker.write()
+    broker.see(MOVED)
+    assert not broker.has_copy
+
+
 def test_copies_beyond_the_tracking_limit_are_kept(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("strandline_broker.replica.former_copies.MAX_ENTRIES", 0)
     broker = broker_that_lost_its_replica()
