@@ -52,8 +52,8 @@ def _producers_are_not_fenced() -> list[Patch]:
 def _time_out_keeps_the_epoch() -> list[Patch]:
     fenced = Transaction.fenced
 
-    def mutated(self: Transaction, now_ms: int) -> Transaction:
-        return fenced(self, now_ms)._replace(epoch=self.epoch)
+    def mutated(self: Transaction, now_ms: int, *, has_successor: bool) -> Transaction:
+        return fenced(self, now_ms, has_successor=has_successor)._replace(epoch=self.epoch)
 
     return [(Transaction, "fenced", mutated)]
 
