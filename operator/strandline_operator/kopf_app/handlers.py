@@ -5,7 +5,8 @@ Importing this module registers the handlers, so only the operator process impor
 - Topics use `on.event`, because update handlers would annotate every Topic.
 - There is no `worker_limit`, because it makes a thousand new Topics arrive very slowly.
 - The deletion handler is filtered to deleted objects, so that Kopf stores nothing in Clusters either.
-- The daemon never raises or returns by itself (see `application`). `cancellation_backoff` lets it stop cleanly.
+- Handlers that use the application are coroutines, because Kopf would run a plain function in another thread.
+- The daemon runs for as long as its Cluster exists (see `application`). `cancellation_backoff` lets it stop cleanly.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ import kopf
 
 from strandline_cluster.kubernetes_access import Access
 from strandline_cluster.model import GROUP
+from strandline_operator.controller.user_writes import in_background, is_done_before
 from strandline_operator.kopf_app import http
 from strandline_operator.kopf_app.application import Application
 from strandline_operator.kopf_app.connection import Connection, restarting_failed_watches
@@ -104,7 +106,21 @@ async def operate(
     """Run one Cluster for as long as it exists."""
     assert namespace is not None, "Clusters are namespaced"
     application: Application = memo.application
-    await application.operate(namespace, name, stopped.wait)
+
+    async def until_stopped() -> None:
+        await stopped.wait()
+
+    async with in_background(until_stopped()) as stopping:
+        await application.operate(namespace, name, lambda: is_done_before(stopping, _gone(memo)))
+
+
+def _gone(memo: kopf.Memo) -> asyncio.Event:
+    """Return the event that is set when a Cluster no longer exists. Each object has its own memo.
+
+    Kopf does not stop the daemon of an object whose finalizer was removed before its deletion.
+    """
+    gone: asyncio.Event = memo.setdefault("gone", asyncio.Event())
+    return gone
 
 
 def _is_deleted(meta: kopf.Meta, **_: Any) -> bool:
@@ -121,7 +137,7 @@ async def delete(body: kopf.Body, memo: kopf.Memo, **_: Any) -> None:
 
 
 @kopf.on.event(GROUP, VERSION, "clusters")
-def cluster_event(
+async def cluster_event(
     event: kopf.RawEvent,
     namespace: str | None,
     name: str,
@@ -132,6 +148,7 @@ def cluster_event(
 ) -> None:
     """Report deleted Clusters to the application."""
     if event["type"] == "DELETED":
+        _gone(memo).set()
         application: Application = memo.application
         tenants = [tenant["namespace"] for tenant in body.status.get("tenants") or ()]
         application.gone(
@@ -141,7 +158,7 @@ def cluster_event(
 
 @kopf.on.event(GROUP, VERSION, "users")
 @kopf.on.event(GROUP, VERSION, "topics")
-def member_event(
+async def member_event(
     event: kopf.RawEvent, namespace: str | None, body: kopf.Body, memo: kopf.Memo, **_: Any
 ) -> None:
     """Report Topics and Users to the application, because their Cluster may be missing."""

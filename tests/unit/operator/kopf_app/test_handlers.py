@@ -1,12 +1,22 @@
 from __future__ import annotations
 
+import asyncio
+import inspect
 import itertools
 from unittest.mock import Mock
 
 import kopf
 import pytest
+from tests.harness import virtual_run
 
-from strandline_operator.kopf_app.handlers import Backoffs, configure, run_operator
+from strandline_operator.kopf_app.handlers import (
+    Backoffs,
+    cluster_event,
+    configure,
+    member_event,
+    operate,
+    run_operator,
+)
 from strandline_operator.kubernetes.blueprint import OperatorSettings
 
 
@@ -36,3 +46,25 @@ def test_kopf_gets_an_explicit_identity(monkeypatch: pytest.MonkeyPatch) -> None
     monkeypatch.setattr(kopf, "operator", operator)
     run_operator(Mock(), OperatorSettings(identity="strandline-operator-x"), None)
     assert given["identity"] == "strandline-operator-x", "a pod's user has none, and Kopf fails without"
+
+
+@pytest.mark.parametrize("handler", [cluster_event, member_event])
+def test_event_handlers_run_on_the_event_loop(handler) -> None:
+    assert inspect.iscoroutinefunction(handler), "Kopf would call it in a thread"
+
+
+@pytest.mark.parametrize("has_finalizer", [True, False])
+def test_the_daemon_ends_with_its_cluster(has_finalizer) -> None:
+    async def scenario() -> None:
+        memo = kopf.Memo(application=Mock(operate=lambda namespace, name, stopped: stopped()))
+        cluster, stopped = {"namespace": "shop", "name": "demo", "memo": memo}, asyncio.Event()
+        daemon = asyncio.create_task(operate(stopped=stopped, **cluster))
+        await asyncio.sleep(1)
+        assert not daemon.done()
+        if has_finalizer:
+            stopped.set()
+        else:
+            await cluster_event(event={"type": "DELETED"}, uid="u1", body=kopf.Body({}), **cluster)
+        await asyncio.wait_for(daemon, 1)
+
+    virtual_run.run(scenario())
