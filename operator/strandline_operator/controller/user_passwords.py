@@ -132,8 +132,8 @@ class Passwords(Protocol):
         """Store `values` for a User in place of `old`. Raises ForeignSecretError, or Conflict if `old` is stale."""
         ...
 
-    async def ca_certificate(self, namespace: str, tls_secret: str) -> str:
-        """Return the PEM certificates that verify a listener, or an empty string if they are not known."""
+    async def ca_certificate(self, namespace: str, tls_secret: str) -> str | None:
+        """Return the PEM certificates that verify a listener (empty if unknown), or None if its Secret is missing."""
         ...
 
     async def keep_only(self, users: Iterable[User]) -> None:

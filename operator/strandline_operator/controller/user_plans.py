@@ -9,6 +9,7 @@ Both carry the User's UID, so a User that is deleted and created again inherits 
     deleted               is removed               are removed
     unknown               stays                    stay              (its namespace or its object cannot be read)
 
+An invalid User that declares Deny rules loses its credential while it has no AccessRules.
 For a tenant's User, `_confine` also revokes any retained credential or ACL that the tenant may no longer have.
 
 Users are stored one by one, and any write can fail. `next_rules` therefore removes an Allow rule at once, but delays a
@@ -272,9 +273,12 @@ def _keep_last_valid(owner: str, user: User, stored: Stored, problem: Problem | 
     login = credential.name if credential is not None else None
     if rules is not None and rules.username not in (None, login):
         login = None  # a rename reached the ACLs, so the old name's credential is already revoked
+    # Deleted AccessRules cannot be written again from an invalid spec.
+    lacks_acls = bool(user.acls) and rules is None and stored.rules is not None
+    if problem is not None and lacks_acls and (login or user.has_password) and _declares_deny_rules(user):
+        message = f"{problem.message}; the User cannot log in, because its Deny rules are not in effect"
+        return Plan(owner, user, problem=replace(problem, message=message))
     if problem is not None and (login is not None or rules is not None):
-        # Deleted AccessRules cannot be written again from an invalid spec.
-        lacks_acls = bool(user.acls) and rules is None and stored.rules is not None
         effect = (
             "the password stays valid, but the User has no ACLs"
             if lacks_acls
@@ -282,6 +286,11 @@ def _keep_last_valid(owner: str, user: User, stored: Stored, problem: Problem | 
         )
         problem = replace(problem, message=f"{problem.message}; {effect}")
     return Plan(owner, user, login, rules=None if rules is not None else (), problem=problem)
+
+
+def _declares_deny_rules(user: User) -> bool:
+    """Return whether a spec has a Deny rule, even if the spec is invalid."""
+    return any(isinstance(entry, dict) and str(entry.get("type")).lower() == "deny" for entry in user.acls)
 
 
 # -- all Users of a Cluster --

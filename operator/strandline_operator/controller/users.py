@@ -383,8 +383,11 @@ class UserController:
             certificate = await self._passwords.ca_certificate(namespace, connection.tls_secret)
         except StoreError as error:
             return connection._replace(obstacle=store_problem(place, error))
-        if connection.needs_ca and not certificate:
-            message = f"waiting for the certificate in {place}; see the status of Cluster {self._cluster}"
+        if certificate is None or (connection.needs_ca and not certificate):
+            advice = (
+                f"see the status of Cluster {self._cluster}" if connection.needs_ca else "create that Secret"
+            )
+            message = f"waiting for the certificate in {place}; {advice}"
             return connection._replace(
                 obstacle=Problem(Reason.APPLYING, message, listing=Listing.OWN_CONDITION)
             )

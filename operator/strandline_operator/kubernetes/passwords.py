@@ -193,13 +193,15 @@ class SecretPasswords:
             raise Conflict("Secret", user.name, ())
         return _stored_password(stored)
 
-    async def ca_certificate(self, namespace: str, tls_secret: str) -> str:
+    async def ca_certificate(self, namespace: str, tls_secret: str) -> str | None:
         """See `Passwords.ca_certificate`. Without `ca.crt`, a self-signed certificate in `tls.crt` is the CA."""
         try:
             secret = await self._client.get("Secret", namespace, tls_secret)
         except ApiRejection as error:
             raise Invalid(str(error)) from None
-        data = (secret or {}).get("data") or {}
+        if secret is None:
+            return None
+        data = secret.get("data") or {}
         self_signed = [one for one in _certificates(data.get("tls.crt", "")) if one.issuer == one.subject]
         trusted = _certificates(data.get(CA_KEY, "")) or self_signed
         # Encoded again, so that a private key in the same file never reaches a User.

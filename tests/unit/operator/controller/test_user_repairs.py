@@ -84,3 +84,33 @@ def test_an_invalid_user_reports_that_its_access_rules_are_gone():
         assert (await bench.said("alice")).endswith("the User has no ACLs")
 
     play(scenario)
+
+
+def test_an_invalid_user_cannot_log_in_without_its_deny_rules():
+    async def scenario(bench):
+        await bench.declare("bob")
+        user = await bench.declare(
+            "alice", authorization={"type": "simple", "acls": [ORDERS | {"type": "deny"}]}
+        )
+        await asyncio.sleep(1)
+        password = bench.secret("alice")["password"]
+
+        async def rename(username):
+            change = {"op": "add", "path": "/spec/username", "value": username}
+            await bench.store.patch_if(
+                USER, "alice", uid=user["metadata"]["uid"], tests=[], operations=[change]
+            )
+            await asyncio.sleep(1)
+
+        await rename("bob")
+        assert await bench.knows("alice", password)
+        (obj,), _ = await bench.store.list(ACCESS_RULES)
+        await bench.store.delete_if(ACCESS_RULES, obj["metadata"]["name"], uid=obj["metadata"]["uid"])
+        await asyncio.sleep(1)
+        assert not await bench.knows("alice", password)
+        await asyncio.sleep(61)
+        assert "cannot log in" in await bench.said("alice")
+        await rename("alice")
+        assert await bench.knows("alice", password)
+
+    play(scenario)

@@ -6,6 +6,7 @@ import asyncio
 import base64
 from pathlib import Path
 
+import pytest
 from tests.harness import virtual_run
 from tests.harness.net.certificates import Authority
 from tests.harness.operator.kopf_app.fake_api import FakeApi
@@ -99,9 +100,10 @@ def test_an_unreadable_ca_keeps_the_secret_and_does_not_delay_a_revocation():
     virtual_run.run(scenario())
 
 
-def test_client_settings_never_lack_the_ca_of_an_issued_certificate(tmp_path):
+@pytest.mark.parametrize("issuer", [{"issuer": "Operator"}, {}])
+def test_client_settings_never_lack_the_ca_because_the_listeners_secret_is_missing(tmp_path, issuer):
     ca = Authority(tmp_path).ca_path.read_bytes()
-    cluster = cluster_of({"listeners": [LISTENER | {"tls": {"secretName": "tls", "issuer": "Operator"}}]})
+    cluster = cluster_of({"listeners": [LISTENER | {"tls": {"secretName": "tls", **issuer}}]})
 
     async def scenario(bench):
         bench.connection = login_connection(cluster)._replace(bootstrap="demo:9093")
