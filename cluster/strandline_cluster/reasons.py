@@ -241,8 +241,13 @@ class Reason(StrEnum):
     VOLUMES_GROWING = "VolumesGrowing", "Wait: the volumes are being expanded.", Effect.CHANGING
     VOLUMES_CANNOT_GROW = (
         "VolumesCannotGrow",
-        "Use a storage class that can expand volumes.",
+        "Use a storage class that can expand volumes, or resolve the error of its driver.",
         Effect.CHANGE_BLOCKED,
+    )
+    VOLUMES_DELETED = (
+        "VolumesDeleted",
+        "Delete the pods of those claims one at a time, while all replicas are in sync.",
+        Effect.NEEDS_ACTION,
     )
     INTERNAL_ERROR = "InternalError", "Check the operator's log.", Effect.BLOCKED
     PRODUCERS_REFUSED = (

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 import re
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -26,6 +26,8 @@ from strandline_operator.kubernetes.objects import DEFAULT_SIZE
 logger = logging.getLogger(__name__)
 
 _NAMED: Final = 3
+_RESIZE_ERRORS: Final = ("ControllerResizeError", "NodeResizeError")
+_MAX_ERROR_LENGTH: Final = 300
 
 
 async def has_claims(client: KubernetesClient, namespace: str, cluster_name: str) -> bool:
@@ -46,8 +48,7 @@ async def grow_volumes(
     client: KubernetesClient, blueprint: Blueprint, notify: Callable[[Notice], None]
 ) -> tuple[Problem, ...]:
     """Expand the claims that allow it, and return the problems. Raises ApiRejection, Unavailable."""
-    labels = {LABEL_CLUSTER: blueprint.name}
-    claims, _ = await client.list("PersistentVolumeClaim", blueprint.namespace, labels)
+    claims = await _read_claims(client, blueprint)
     names = {claim["spec"].get("storageClassName") or "" for claim in claims} - {""}
     classes: dict[str, Object | None] = {}
     found = growth(blueprint, claims, classes)
@@ -65,7 +66,11 @@ async def grow_volumes(
     if found.enlarge:
         message = f"expanding volumes to {found.size}: {names_of(found.enlarge)}"
         notify(Notice(CLUSTER, blueprint.name, "VolumesGrow", message))
-    problems = [*await _reconcile_unbound(client, blueprint, found.unbound, classes)]
+    problems = [
+        *_deletion_problems(claims),
+        *await _reconcile_unbound(client, blueprint, found.unbound, classes),
+        *_expansion_failures(found.pending),
+    ]
     if found.fixed:
         message = (
             f"the storage class cannot expand volumes to {found.size}: {names_of(found.fixed)}; set "
@@ -78,6 +83,53 @@ async def grow_volumes(
     return tuple(problems)
 
 
+async def _read_claims(client: KubernetesClient, blueprint: Blueprint) -> list[Object]:
+    """Return the brokers' claims, including those that an administrator has created without the Cluster's label."""
+    names = _claim_names(blueprint)
+    claims, _ = await client.list(
+        "PersistentVolumeClaim", blueprint.namespace, {LABEL_CLUSTER: blueprint.name}
+    )
+    if not names <= {claim["metadata"]["name"] for claim in claims}:
+        claims, _ = await client.list("PersistentVolumeClaim", blueprint.namespace)
+    return [claim for claim in claims if claim["metadata"]["name"] in names]
+
+
+def _claim_names(blueprint: Blueprint) -> set[str]:
+    # The claims of removed brokers are skipped, because a volume expands only while a pod uses it.
+    return {f"{DATA_VOLUME}-{blueprint.pod_name(broker_id)}" for broker_id in blueprint.broker_ids}
+
+
+def _deletion_problems(claims: Iterable[Object]) -> Iterator[Problem]:
+    """Report deleted claims. Kubernetes keeps them until their pods end, so the brokers notice nothing."""
+    if deleted := [
+        claim for claim in claims if claim["metadata"].get("deletionTimestamp") and not _is_unbound(claim)
+    ]:
+        message = (
+            f"these claims are deleted, so a restart or a suspension loses their volumes: {names_of(deleted)}; give "
+            "every topic at least two replicas, then delete one pod at a time while all replicas are in sync"
+        )
+        yield Problem(Reason.VOLUMES_DELETED, message)
+
+
+def _expansion_failures(claims: Iterable[Object]) -> Iterator[Problem]:
+    for claim in claims:
+        for condition in claim["status"].get("conditions") or ():
+            if condition["type"] in _RESIZE_ERRORS and condition["status"] == "True":
+                error = condition.get("message", condition["type"])[:_MAX_ERROR_LENGTH]
+                message = f"the storage driver cannot expand {claim['metadata']['name']}: {error}"
+                yield Problem(Reason.VOLUMES_CANNOT_GROW, message)
+
+
+def _is_unbound(claim: Object) -> bool:
+    return not claim["spec"].get("volumeName") and (claim.get("status") or {}).get("phase") == "Pending"
+
+
+def _is_from_template(claim: Object) -> bool:
+    """Return whether a StatefulSet created the claim. Any other claim may be waiting for restored data."""
+    has_source = any(claim["spec"].get(field) for field in ("dataSource", "dataSourceRef", "selector"))
+    return LABEL_CLUSTER in (claim["metadata"].get("labels") or {}) and not has_source
+
+
 async def _reconcile_unbound(
     client: KubernetesClient,
     blueprint: Blueprint,
@@ -86,7 +138,7 @@ async def _reconcile_unbound(
 ) -> list[Problem]:
     """Delete unbound claims of an outdated class, which the StatefulSet recreates, and report missing classes."""
     missing_classes = set()
-    for claim in claims:
+    for claim in filter(_is_from_template, claims):
         metadata, class_name = claim["metadata"], claim["spec"].get("storageClassName") or ""
         if is_misplaced(blueprint, claim, classes):
             # The version test protects a claim that was bound in the meantime.
@@ -117,7 +169,7 @@ class Growth:
     """The changes that a Cluster's claims need.
 
     `enlarge` claims must request `size`. The class of `fixed` claims does not allow expansion. `pending` claims are being
-    expanded. `unbound` claims never had a volume, so they hold no data.
+    expanded. `unbound` claims never had a volume.
     """
 
     size: str
@@ -138,22 +190,21 @@ def growth(blueprint: Blueprint, claims: Iterable[Object], classes: Mapping[str,
     size = wanted_size(blueprint)
     wanted = parse_quantity(size)
     enlarge, fixed, pending, unbound = [], [], [], []
-    # The claims of removed brokers are skipped, because a volume expands only while a pod uses it.
-    names = {f"{DATA_VOLUME}-{blueprint.pod_name(broker_id)}" for broker_id in blueprint.broker_ids}
+    names = _claim_names(blueprint)
     for claim in claims:
         if claim["metadata"]["name"] not in names or claim["metadata"].get("deletionTimestamp"):
             continue
-        if not claim["spec"].get("volumeName") and (claim.get("status") or {}).get("phase") == "Pending":
+        if _is_unbound(claim):
             unbound.append(claim)  # It is expanded after it is bound.
             continue
         requested = parse_quantity(claim["spec"]["resources"]["requests"]["storage"])
+        capacity = ((claim.get("status") or {}).get("capacity") or {}).get("storage")
         if requested >= wanted:
-            capacity = ((claim.get("status") or {}).get("capacity") or {}).get("storage")
             if capacity is not None and parse_quantity(capacity) < requested:
                 pending.append(claim)
         elif _may_grow(classes.get(claim["spec"].get("storageClassName") or "")):
             enlarge.append(claim)
-        else:
+        elif capacity is None or parse_quantity(capacity) < wanted:  # A static volume can exceed its claim.
             fixed.append(claim)
     return Growth(size, tuple(enlarge), tuple(fixed), tuple(pending), tuple(unbound))
 

@@ -2,11 +2,16 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+from tests.harness import virtual_run
+from tests.harness.operator.kopf_app.fake_api import FakeApi
 from tests.harness.operator.kubernetes.builders import blueprint_of_spec
 
 from strandline_cluster.model import Object
-from strandline_operator.kopf_app.volumes import growth, names_of
+from strandline_operator.kopf_app.volumes import grow_volumes, growth, names_of
+from strandline_operator.kubernetes.client import KubernetesClient
 
+LABELS = {"strandline.io/cluster": "demo"}
 CLASSES: dict[str, Object | None] = {
     "fast": {"metadata": {"name": "fast"}, "allowVolumeExpansion": True},
     "local": {"metadata": {"name": "local"}},
@@ -60,3 +65,54 @@ def test_many_are_counted() -> None:
     assert names_of([claim(i, "1Gi") for i in range(5)]) == (
         "data-demo-broker-0, data-demo-broker-1, data-demo-broker-2 and 2 more"
     )
+
+
+def reconciled(stored, **metadata):
+    """Return the claim after a pass, or None if it was deleted, and the messages of stalling problems by reason."""
+    api, path = FakeApi(), "/api/v1/namespaces/shop/persistentvolumeclaims/data-demo-broker-0"
+    api.objects["/apis/storage.k8s.io/v1/storageclasses/fast"] = CLASSES["fast"]
+    stored["metadata"] |= metadata
+    virtual_run.run(api.put(path, stored))
+    blueprint = blueprint_of_spec({"storage": {"size": "20Gi", "className": "fast"}})
+    problems = virtual_run.run(grow_volumes(KubernetesClient(api), blueprint, lambda _: None))
+    stalling = {problem.reason: problem.message for problem in problems if problem.effect.is_stalled}
+    return api.objects.get(path), stalling
+
+
+def test_a_claim_without_labels_grows_too():
+    expanded, _ = reconciled(claim(0, "10Gi"))
+    assert expanded["spec"]["resources"]["requests"]["storage"] == "20Gi"
+
+
+def test_a_static_volume_that_is_larger_than_its_claim_need_not_grow():
+    assert grown(claim(0, "10Gi", "local", capacity={"storage": "1Ti"})) == ("", "", "")
+
+
+@pytest.mark.parametrize(
+    ("spec", "labels"),
+    [
+        ({"dataSource": {"kind": "VolumeSnapshot", "name": "nightly"}}, LABELS),
+        ({"dataSourceRef": {"kind": "VolumeSnapshot", "name": "nightly"}}, LABELS),
+        ({"selector": {"matchLabels": {"restore": "nightly"}}}, LABELS),
+        ({}, {}),
+    ],
+)
+def test_a_claim_that_is_being_restored_into_another_class_stays(spec, labels):
+    restored = claim(0, "20Gi", "local", phase="Pending")
+    restored["spec"] |= spec
+    remaining, _ = reconciled(restored, labels=labels)
+    assert remaining is not None
+
+
+def test_a_failed_expansion_is_reported_with_the_drivers_error():
+    error = {"type": "ControllerResizeError", "status": "True", "message": "disk quota exceeded"}
+    _, stalling = reconciled(
+        claim(0, "20Gi", capacity={"storage": "10Gi"}, conditions=[error]), labels=LABELS
+    )
+    assert "disk quota exceeded" in stalling["VolumesCannotGrow"]
+
+
+def test_a_deleted_claim_that_is_still_in_use_is_reported():
+    deleted = claim(0, "20Gi", phase="Bound")
+    _, stalling = reconciled(deleted, labels=LABELS, deletionTimestamp="2026-01-01T00:00:00Z")
+    assert "data-demo-broker-0" in stalling["VolumesDeleted"]
