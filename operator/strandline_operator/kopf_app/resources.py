@@ -297,7 +297,7 @@ class ResourceLoop:
         """Apply the spec, update pods and volumes, and report the result. Return the seconds until the next pass."""
         template = merged_template(blueprint)
         obstacles = await self._apply_spec(blueprint, template, observed)
-        if obstacles.freeze_stateful_set:
+        if obstacles.freeze_stateful_set or self._rejected:
             await self._follow_suspension(blueprint, observed, state)
         all_placed = await self._attempt(
             "the placement annotation of a pod", self._place(blueprint, observed), default=True
@@ -310,7 +310,10 @@ class ResourceLoop:
             "the expansion of volumes", grow_volumes(self._client, blueprint, self._notify), default=()
         )
         running_set = None if blueprint.cluster.suspended or not blueprint.replicas else stateful_set
-        restart = self._rolling.step(running_set, self.pods.pods.values(), unapplied=obstacles.unapplied)
+        unapplied = obstacles.unapplied
+        if any(problem.reason is Reason.VOLUMES_DELETED for problem in expansion_problems):
+            unapplied = "new volume claims"  # A restart would destroy a volume.
+        restart = self._rolling.step(running_set, self.pods.pods.values(), unapplied=unapplied)
         rollout = await self._attempt("the restart of a broker", restart, default=Progress(done=True))
         serving = stateful_set is not None
         pod_warnings = await self._read_pod_warnings(blueprint) if serving else {}
@@ -349,9 +352,13 @@ class ResourceLoop:
         ]
         conflicts = [step for step in steps if isinstance(step, Blocked)]
         if template.rejected:
-            # The pods keep their former spec, so the Services and permissions that they use must not change either.
+            # The pods keep their former spec, so the objects that they use must not change either. The Role is
+            # the exception: it keeps what the pods need, and must follow `kafkaAdmin` and recoveries.
             steps = [
-                step for step in steps if isinstance(step, Apply) and key_of(step.object) not in observed
+                step
+                for step in steps
+                if isinstance(step, Apply)
+                and (key_of(step.object) not in observed or step.object["kind"] == "Role")
             ]
         absent_secrets = await self._missing_secrets(blueprint, steps)
         closing_services = outdated_services(blueprint, desired, observed)

@@ -135,13 +135,8 @@ class RollingUpdate:
         if any(one.pod["metadata"]["uid"] in self._replaced and not one.ending for one in known):
             return Progress(done=False, problems=self._problems)
         view = self._controller.view
-        outcome = next_restart(
-            stateful_set,
-            known,
-            view.partition_sets(),
-            self._controller.live(),
-            expected_brokers(stateful_set["spec"]["replicas"], view.leases, view.state),
-        )
+        expected = expected_brokers(stateful_set["spec"]["replicas"], view.leases, view.state)
+        outcome = next_restart(stateful_set, known, view.partition_sets(), self._controller.live(), expected)
         cluster = f"{self._namespace}/{self._cluster_name}"
         if unapplied and isinstance(outcome, Restart):
             outcome = Wait(f"brokers are not restarted until {unapplied} can be applied")
@@ -158,7 +153,9 @@ class RollingUpdate:
             case Wait(reason):
                 return Progress(done=False, problems=(_problem(reason),))
             case None:
-                self._turns.release(cluster)
+                # The last broker may be the only one, so the change is unproven until some broker is ready with it.
+                if not expected or any(broker.ready for broker in known):
+                    self._turns.release(cluster)
                 return Progress(done=True)
 
     def close(self) -> None:

@@ -34,6 +34,7 @@ from strandline_cluster.model import (
     Object,
 )
 from strandline_cluster.recovery import recovery_of
+from strandline_cluster.user_credentials import credentials_secret_name
 from strandline_operator.controller.scaling import broker_count, member_count
 from strandline_operator.kubernetes.pod_security import PodPermissions
 
@@ -362,6 +363,9 @@ class Blueprint:
     StatefulSet. `running_image` is the brokers' current image, or empty for a new Cluster. `origin` is the serialized
     `Origin`. `traffic_policies` has the `externalTrafficPolicy` of each existing LoadBalancer Service by name.
     `writes_back` means that brokers need the permissions to write their state back to an older store.
+
+    Brokers keep their permissions until they have restarted with a new spec. `accounts_in_use` are the bound
+    ServiceAccounts that brokers still run as, and `credentials_in_use` means that some broker still checks passwords.
     """
 
     cluster: Cluster
@@ -375,6 +379,8 @@ class Blueprint:
     pods: int = 0
     traffic_policies: Mapping[str, str] = field(default_factory=dict)
     writes_back: bool = False
+    accounts_in_use: frozenset[str] = frozenset()
+    credentials_in_use: bool = False
 
     @property
     def broker_ids(self) -> range:
@@ -590,6 +596,7 @@ def blueprint_of(
         for pod in pods
         if "apps.kubernetes.io/pod-index" in (pod["metadata"].get("labels") or {})
     }
+    first = _with_permissions_in_use(first, observed, brokers.values())
     present = max(brokers, default=-1) + 1
     set_replicas = existing["spec"].get("replicas", 0) if existing is not None else 0
     size = max(set_replicas, present)
@@ -633,6 +640,28 @@ def blueprint_of(
         retained=retained,
         origin=str(replace(origin, image=image)),
         pods=kept,
+    )
+
+
+def _with_permissions_in_use(
+    blueprint: Blueprint, observed: Mapping[tuple[str, str], Object], pods: Iterable[Object]
+) -> Blueprint:
+    """Return the blueprint with the permissions that existing pods, and pods from the existing template, rely on."""
+    specs = [pod.get("spec") or {} for pod in pods]
+    if stateful_set := observed.get(("StatefulSet", blueprint.set_name)):
+        specs.append((stateful_set["spec"].get("template") or {}).get("spec") or {})
+    # Only an account that is already bound counts, because any pod can have a broker's labels.
+    bound_accounts = frozenset(
+        subject["name"]
+        for subject in observed.get(("RoleBinding", blueprint.set_name), {}).get("subjects") or ()
+        if (subject["kind"], subject.get("namespace")) == ("ServiceAccount", blueprint.namespace)
+    )
+    volumes = (volume for spec in specs for volume in spec.get("volumes") or ())
+    mounted_secrets = {(volume.get("secret") or {}).get("secretName") for volume in volumes}
+    return replace(
+        blueprint,
+        accounts_in_use=bound_accounts.intersection(spec.get("serviceAccountName") for spec in specs),
+        credentials_in_use=credentials_secret_name(blueprint.name) in mounted_secrets,
     )
 
 

@@ -331,7 +331,7 @@ def role(blueprint: Blueprint) -> Object:
     if blueprint.cluster.kafka_admin != "None":
         verbs += ["create", "patch", "delete"]
     rules.append(_rule(GROUP, ["topics"], verbs))
-    if blueprint.has_users:
+    if blueprint.has_users or blueprint.credentials_in_use:
         rules.append(_rule("", ["secrets"], ["get", "patch"], [credentials_secret_name(blueprint.name)]))
     rules.append(_rule(GROUP, ["rebalances"], ["get", "list"]))  # for display only
     return blueprint.object("rbac.authorization.k8s.io/v1", "Role", blueprint.set_name, rules=rules)
@@ -347,18 +347,16 @@ def _rule(
 
 
 def role_binding(blueprint: Blueprint) -> Object:
-    """Return the RoleBinding that grants the Role to the brokers' ServiceAccount."""
-    subject = {
-        "kind": "ServiceAccount",
-        "name": service_account_name(blueprint),
-        "namespace": blueprint.namespace,
-    }
+    """Return the RoleBinding that grants the Role to the brokers' ServiceAccount, and to former ones still in use."""
+    accounts = sorted({service_account_name(blueprint), *blueprint.accounts_in_use})
     return blueprint.object(
         "rbac.authorization.k8s.io/v1",
         "RoleBinding",
         blueprint.set_name,
         roleRef={"apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": blueprint.set_name},
-        subjects=[subject],
+        subjects=[
+            {"kind": "ServiceAccount", "name": name, "namespace": blueprint.namespace} for name in accounts
+        ],
     )
 
 

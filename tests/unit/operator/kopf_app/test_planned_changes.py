@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import copy
+from dataclasses import replace
 
 import pytest
 from tests.harness import virtual_run
 from tests.harness.operator.kopf_app.bench import PODS, ROOT, bench
 from tests.harness.operator.kopf_app.pods import pod
-from tests.harness.operator.kubernetes.builders import blueprint_of_spec
+from tests.harness.operator.kubernetes.builders import SETTINGS, blueprint_of_spec
 
 from strandline_cluster.model import LEASE, BrokerLease, BrokerPhase, ClusterState, Leaving
 from strandline_cluster.reasons import Effect
@@ -21,6 +22,7 @@ from strandline_operator.kubernetes.pods import is_idle, never_ran
 
 CRASHING = {"name": "extra", "ready": False, "state": {"waiting": {"reason": "CrashLoopBackOff"}}}
 UNBOUND = {"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": "unbound claims"}
+RBAC = "/apis/rbac.authorization.k8s.io/v1/namespaces/shop"
 HOST_PATH = {"volumes": [{"name": "node", "hostPath": {"path": "/mnt"}}]}
 
 
@@ -215,6 +217,79 @@ def test_a_pod_that_a_restore_of_etcd_brings_back_is_replaced_again():
             await evicted(b, 0)
             await asyncio.sleep(2)
             await put(b, snapshot)
+            await evicted(b, 0)
+
+    virtual_run.run(scenario())
+
+
+def test_a_former_service_account_keeps_its_role_until_its_last_broker_has_restarted():
+    async def accounts_after_start(b, broker_id, account):
+        started = broker_pod(broker_id, "one")
+        started["spec"]["serviceAccountName"] = account
+        await put(b, started)
+        await asyncio.sleep(1)
+        return {subject["name"] for subject in b.api.objects[f"{RBAC}/rolebindings/demo-broker"]["subjects"]}
+
+    async def scenario():
+        async with bench() as b:
+            await start_all(b)
+            await accounts_after_start(b, 1, "demo-broker")
+            assert await accounts_after_start(b, 0, "never-bound") == {"demo-broker"}
+            await b.respec(serviceAccount={"name": "cloud"})
+            assert await accounts_after_start(b, 0, "cloud") == {"cloud", "demo-broker"}
+            assert await accounts_after_start(b, 1, "cloud") == {"cloud"}
+
+    virtual_run.run(scenario())
+
+
+def test_the_role_follows_the_running_brokers_while_their_template_is_rejected():
+    async def patchable_resources(b):
+        await asyncio.sleep(3)
+        rules = b.api.objects[f"{RBAC}/roles/demo-broker"]["rules"]
+        return {rule["resources"][0] for rule in rules if "patch" in rule["verbs"]}
+
+    async def scenario():
+        listener = {"name": "USERS", "port": 9093, "authentication": {"type": "scram-sha-512"}}
+        async with bench(listeners=[listener], kafkaAdmin="All") as b:
+            before = await patchable_resources(b)
+            await b.respec(pod=HOST_PATH, listeners=[], kafkaAdmin="None")
+            assert before - await patchable_resources(b) == {"accessrules", "topics"}
+            await b.respec(pod={})
+            assert before - await patchable_resources(b) == {"accessrules", "topics", "secrets"}
+
+    virtual_run.run(scenario())
+
+
+def test_other_clusters_wait_until_the_only_broker_is_ready_with_the_operators_change():
+    async def scenario():
+        async with bench(replicas=1) as b:
+            await b.until(lambda: ROOT in b.api.objects)
+            await start(b, 0, "one")
+            b.loop._settings = replace(SETTINGS, resources={"requests": {"memory": "900Ti"}})
+            await set_revision(b, "two")
+            await evicted(b, 0)
+            await put_pending(b, 0, "two")
+            await asyncio.sleep(3)
+            assert b.loop._rolling._turns.take("shop/next") == "shop/demo"
+            await start(b, 0, "two")
+            await asyncio.sleep(1)
+            assert b.loop._rolling._turns.take("shop/next") == ""
+
+    virtual_run.run(scenario())
+
+
+def test_an_update_does_not_destroy_the_volume_of_a_deleted_claim():
+    path = "/api/v1/namespaces/shop/persistentvolumeclaims/data-demo-broker-0"
+    metadata = {"name": "data-demo-broker-0", "deletionTimestamp": "2026-01-01T00:00:00Z"}
+
+    async def scenario():
+        async with bench() as b:
+            await start_all(b)
+            await b.api.put(path, {"metadata": metadata, "spec": {"volumeName": "v0"}})
+            await set_revision(b, "two")
+            await asyncio.sleep(3)
+            assert f"{PODS}/demo-broker-0" in b.api.objects
+            await b.api.remove(path)
             await evicted(b, 0)
 
     virtual_run.run(scenario())

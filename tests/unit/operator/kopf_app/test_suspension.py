@@ -13,6 +13,7 @@ from tests.harness.virtual_run import run_with_processes
 from tests.simulation.loop import VirtualLoop
 
 from strandline_cluster.flush import to_annotation
+from strandline_cluster.kubernetes_api import ApiRejection
 from strandline_cluster.model import CLUSTER, TOPIC, BrokerLease, ClusterState, new_object
 from strandline_cluster.suspension import Suspension, suspension_of
 from strandline_operator.controller import suspension
@@ -110,12 +111,23 @@ def test_the_first_topics_wait_for_brokers_that_start_late(is_suspended):
     assert run_with_processes(main, VirtualLoop(limit_s=60)) == {0, 1, 2}
 
 
-def test_brokers_stop_and_wake_although_their_pod_template_is_rejected():
+@pytest.mark.parametrize(
+    "overlay",
+    [{"volumes": [{"name": "root", "hostPath": {"path": "/"}}]}, {"priorityClassName": "forbidden"}],
+    ids=["by the operator", "by the API server"],
+)
+def test_brokers_stop_and_wake_although_their_pod_template_is_rejected(overlay):
     async def scenario(stage: Stage):
+        request = stage.api.request
+
+        async def with_admission(method, path, **options):
+            if b"forbidden" in (options.get("body") or b""):
+                raise ApiRejection(422, "Invalid", "a policy rejects this priority class")
+            return await request(method, path, **options)
+
+        stage.api.request = with_admission
         template = stage.api.objects[STATEFUL_SET]["spec"]["template"]
-        await patch_spec(
-            stage.store, CLUSTER, "demo", "pod", {"volumes": [{"name": "root", "hostPath": {"path": "/"}}]}
-        )
+        await patch_spec(stage.store, CLUSTER, "demo", "pod", overlay)
         await until(lambda: "Stalled" in conditions(stage)[1])
         await patch_spec(stage.store, CLUSTER, "demo", "suspended", True)
         await until(lambda: not stage.pods())
