@@ -43,6 +43,8 @@ if TYPE_CHECKING:
     from strandline_broker.security.users import Users
 
 _REAUTHENTICATION_INTERVAL_S = 1.0
+_MAX_REPORTED_LIFETIME_S = 1 << 30
+"""About 34 years, which fits into 64 bits even if a client converts it to nanoseconds."""
 
 
 class SessionState(Enum):
@@ -203,7 +205,8 @@ class SaslSession:
         lifetime_s = min(outcome.lifetime_s, self._max_reauth_ms / 1000 if self._max_reauth_ms else math.inf)
         self._expires_at = now + lifetime_s
         # Report at least 1 ms, because 0 means that the session never expires.
-        lifetime_ms = max(int(lifetime_s * 1000), 1) if lifetime_s < math.inf else 0
+        reported_ms = max(int(min(lifetime_s, _MAX_REPORTED_LIFETIME_S) * 1000), 1)
+        lifetime_ms = reported_ms if lifetime_s < math.inf else 0
         return TokenResult(token=outcome.token, session_lifetime_ms=lifetime_ms)
 
 

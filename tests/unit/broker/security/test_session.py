@@ -146,3 +146,9 @@ def test_reauthentication_with_another_identity_or_mechanism_fails() -> None:
     machine = authenticated("SCRAM-SHA-512")
     machine.handshake("SCRAM-SHA-512", version=1, now=5.0)
     assert scram(machine, "alice", "wrong", now=5.0).message == NEUTRAL.format("re-", "SCRAM-SHA-512")
+
+
+def test_the_longest_session_lifetime_fits_into_64_bits_even_in_nanoseconds() -> None:
+    machine = session((1 << 63) - 1)
+    machine.handshake("PLAIN", version=1, now=0.0)
+    assert 0 < plain(machine).session_lifetime_ms * 1_000_000 < 1 << 63
