@@ -9,11 +9,13 @@ import asyncio
 import re
 import time
 from collections.abc import Callable, Coroutine, Mapping, Sequence
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import click
 
+from strandline_cli.client.admin.topic_contents import PartitionContents, TopicContents
 from strandline_cli.client.connection import TIMEOUT_S, Target, cluster_options, names_argument, result_of
 from strandline_cli.commands import topic_contents
 from strandline_cli.commands.words import Commands
@@ -324,54 +326,64 @@ def describe_cluster(name: str | None, output: str, data_dir: Path) -> None:
 
     async def show(store: SqliteStore) -> None:
         obj = await _get(store, CLUSTER, name or await store.cluster_name(CLUSTER_NAME))
-        describe_objects([(obj, [])], output)
+        describe_objects([Description(obj)], output)
 
     with_store(data_dir, show)
 
 
-def describe_objects(
-    found: Sequence[tuple[Object, list[PartitionSet]]],
-    output: str,
-    contents: Mapping[str, dict[str, Any]] | None = None,
-) -> None:
-    """Print the details of objects. Each Topic comes with its slices, and `contents` has its partitions by topic name."""
-    items = [
-        {
-            **obj,
-            "partitionSets": [slice_.to_object() for slice_ in slices],
-            **(contents or {})[slices[0].topic_name],
+@dataclass(frozen=True, slots=True)
+class Description:
+    """A stored object. A Topic that has partitions comes with their PartitionSets and with what its brokers report."""
+
+    object: Object
+    slices: Sequence[PartitionSet] = ()
+    contents: TopicContents = field(default_factory=TopicContents)
+
+    @property
+    def resource_name(self) -> str:
+        """The text that `-o name` prints."""
+        kind = self.object["kind"]
+        name = summary.topic_name(self.object) if kind == TOPIC else self.object["metadata"]["name"]
+        return f"{kind.lower()}/{name}"
+
+    def to_json(self) -> Object:
+        """Return the document that `-o json` prints."""
+        if not self.slices:
+            return self.object
+        return {
+            **self.object,
+            "partitionSets": [slice_.to_object() for slice_ in self.slices],
+            **topic_contents.to_json(summary.partition_objects(self.slices), self.contents),
         }
-        if slices
-        else obj
-        for obj, slices in found
-    ]
-    names = (
-        f"{obj['kind'].lower()}/{summary.topic_name(obj) if obj['kind'] == TOPIC else obj['metadata']['name']}"
-        for obj, _ in found
-    )
+
+
+def describe_objects(descriptions: Sequence[Description], output: str) -> None:
+    """Print the details of objects."""
+    items = [description.to_json() for description in descriptions]
+    names = (description.resource_name for description in descriptions)
     if print_object(output, listed(items, one=len(items) == 1), names):
         return
-    for number, (obj, slices) in enumerate(found):
-        if number:
+    for index, description in enumerate(descriptions):
+        slices = description.slices
+        if index:
             click.echo()
         if slices:
-            _print_partitions(items[number], slices)
-        _describe_object(obj, slices, with_yaml=output == WIDE or not slices)
+            _print_partitions(slices, description.contents)
+        _describe_object(description.object, slices, with_yaml=output == WIDE or not slices)
 
 
-def _print_partitions(topic: dict[str, Any], slices: list[PartitionSet]) -> None:
-    # The last stored column is free text, so it stays last.
-    *stored, state = summary.PARTITION_COLUMNS
-    rows = [
-        (*row[:-1], *topic_contents.cells(partition), row[-1])
-        for row, partition in zip(summary.partition_rows(slices), topic["partitions"], strict=True)
-    ]
-    topic_contents.print_contents(
-        slices[0].topic_name, topic, (*stored, *topic_contents.COLUMNS, state), rows
-    )
+def _print_partitions(slices: Sequence[PartitionSet], contents: TopicContents) -> None:
+    rows = {}
+    # The state is free text, so its column stays last.
+    for number, *replica_cells, state in summary.partition_rows(slices):
+        partition = contents.partitions.get(int(number), PartitionContents())
+        rows[int(number)] = (number, *replica_cells, *topic_contents.cells(partition), state)
+    *stored_columns, state_column = summary.PARTITION_COLUMNS
+    table = topic_contents.PartitionTable((*stored_columns, *topic_contents.COLUMNS, state_column), rows)
+    topic_contents.print_contents(slices[0].topic_name, contents, table)
 
 
-def _describe_object(obj: Object, slices: list[PartitionSet], *, with_yaml: bool) -> None:
+def _describe_object(obj: Object, slices: Sequence[PartitionSet], *, with_yaml: bool) -> None:
     head = {
         key: obj["metadata"][key] for key in ("name", "labels", "annotations") if obj["metadata"].get(key)
     }

@@ -205,12 +205,12 @@ def _describe(kind: str) -> click.Command:
     @_data_dir_option
     @namespace_option
     def command(names: Sequence[str], output: str, data_dir: Path, namespace: str) -> None:
-        from strandline_cli.commands.inspect import describe_objects
+        from strandline_cli.commands.inspect import Description, describe_objects
 
         objects = asyncio.run(_read_objects(_Scope(data_dir, namespace, kind), names))
         if not objects:
             click.echo(f"there are no {kind} objects", err=True)
-        describe_objects([(obj, []) for obj in objects], output)
+        describe_objects([Description(obj) for obj in objects], output)
 
     return command
 

@@ -1,133 +1,76 @@
-"""The first part of `strandline describe TOPIC`: offsets, record counts, tiers, open transactions and consumers."""
+"""Prints the first part of `strandline describe TOPIC`: offsets, record counts, tiers, open transactions and consumers.
+
+`client.admin.topic_contents` reads these *contents*. The callers add each partition's replicas, which come from the cluster
+store or from Kafka's metadata.
+"""
 
 from __future__ import annotations
 
-import contextlib
-from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, Final, NamedTuple
 
 import click
 
-from strandline_cli.client.admin import topics
-from strandline_cli.client.admin.all_groups import AllGroups
 from strandline_cli.client.admin.groups import SHARE
-from strandline_cli.client.admin.protocol_admin import ProtocolAdmin
-from strandline_cli.client.connection import Target
-from strandline_cli.client.positions import known_offsets
+from strandline_cli.client.admin.topic_contents import ConsumingGroup, PartitionContents, TopicContents
 from strandline_cli.commands.lag_table import print_with_losses
-from strandline_cli.output import plural, print_table, printable, warn
+from strandline_cli.output import plural, print_table, printable
 from strandline_cli.text import duration
 from strandline_cluster.validation.quantity import size
 
-if TYPE_CHECKING:
-    from confluent_kafka.admin import AdminClient
-
 Json = dict[str, Any]
-MAX_TOPICS: Final = 20
-"""A description of more topics omits their contents, which cost several requests per topic."""
 COLUMNS: Final = ("FIRST", "END", "RECORDS", "IN-BUCKET", "ON-VOLUME")
-_MAX_GROUPS: Final = 1_000
-_RETENTION_SETTINGS: Final = (
-    "cleanup.policy",
-    "retention.ms",
-    "retention.bytes",
-    "local.retention.ms",
-    "local.retention.bytes",
-)
 
 
-def add_contents(target: Target, admin: AdminClient, described: Mapping[str, Json]) -> None:
-    """Add `consumers` and `retention` to each topic, and offsets and counts to its `partitions`. Raises ClickException."""
-    if len(described) > MAX_TOPICS:
-        warn(f"record counts, tiers and consumers are shown for up to {MAX_TOPICS} topics; name the topics")
-        return
-    with contextlib.closing(ProtocolAdmin(target)) as protocol:
-        _add_partitions(target, admin, protocol, described)
-        for name, consumers in _consumers(AllGroups(target, admin, protocol), list(described)).items():
-            described[name]["consumers"] = consumers
+class PartitionTable(NamedTuple):
+    """A table with a row for each partition."""
+
+    columns: Sequence[str]
+    rows: Mapping[int, Sequence[object]]
+    """The cells by partition number."""
 
 
-def _add_partitions(
-    target: Target, admin: AdminClient, protocol: ProtocolAdmin, described: Mapping[str, Json]
-) -> None:
-    online = {
-        name: [row["partition"] for row in topic["partitions"] if row["leader"] not in (None, -1)]
-        for name, topic in described.items()
+def to_json(partition_documents: Iterable[Json], contents: TopicContents) -> Json:
+    """Return a topic's fields `partitions`, `retention` and `consumers`, without the parts that were not read."""
+    partitions = []
+    for document in partition_documents:
+        partition = contents.partitions.get(document["partition"])
+        partitions.append(document if partition is None else document | _partition_json(partition))
+    fields: Json = {"partitions": partitions}
+    if contents.retention_settings is not None:
+        fields["retention"] = contents.retention_settings
+    if contents.consumers is not None:
+        fields["consumers"] = [_consumer_json(consumer) for consumer in contents.consumers]
+    return fields
+
+
+def _partition_json(partition: PartitionContents) -> Json:
+    return {
+        "first": partition.start,
+        "end": partition.end,
+        "stable": partition.last_stable,
+        "records": partition.record_count,
+        "volumeStart": partition.tiers.volume_start,
+        "bucketEnd": partition.tiers.bucket_end,
     }
-    topics.wait_for_partitions(admin, online)
-    found = {name: topics.describe_partitions(admin, name) for name in described}
-    leaders = {
-        (name, partition.partition): partition.leader
-        for name in found
-        for partition in found[name]
-        if partition.leader is not None
+
+
+def _consumer_json(consumer: ConsumingGroup) -> Json:
+    return {
+        "group": consumer.group.name,
+        "state": consumer.group.state,
+        "members": consumer.member_count,
+        "lag": consumer.progress.lag,
+        "lost": consumer.progress.lost,
+        "type": consumer.group.type,
     }
-    stable = known_offsets(admin, leaders, "latest", committed=True)
-    try:
-        tiers = topics.tier_offsets(protocol, leaders)
-    except click.ClickException as error:
-        warn(f"tiers are omitted: {error.message}")
-        tiers = {}
-    for name, partitions in found.items():
-        counts = topics.count_records(target, admin, name, partitions)
-        rows = {row["partition"]: row for row in described[name]["partitions"]}
-        for partition in partitions:
-            tier = tiers.get((name, partition.partition), topics.TierOffsets())
-            rows.get(partition.partition, {}).update(
-                first=partition.start,
-                end=partition.end,
-                stable=stable.get((name, partition.partition)),
-                records=counts.get(partition.partition),
-                volumeStart=tier.volume_start,
-                bucketEnd=tier.bucket_end,
-            )
-        if settings := topics.describe_settings(admin, name):
-            described[name]["retention"] = {
-                setting.name: setting.value
-                for setting in settings
-                if setting.name in _RETENTION_SETTINGS and setting.value is not None
-            }
 
 
-def _consumers(groups: AllGroups, names: Sequence[str]) -> dict[str, list[Json]]:
-    """Return the groups that have an offset or an assigned partition in each topic."""
-    listed, errors = groups.list_consuming()
-    if len(listed) > _MAX_GROUPS:
-        errors.append(f"only the first {_MAX_GROUPS} groups were searched")
-    for error in errors:
-        warn(f"some consumers may be missing: {error}")
-    known = groups.describe([listed[name] for name in sorted(listed)[:_MAX_GROUPS]], skip_failed=True)
-    lags = groups.topic_progress(known, names)
-    found: dict[str, list[Json]] = {name: [] for name in names}
-    for group in sorted(known.keys() - lags.keys()):
-        warn(f"some consumers may be missing: the offsets of group {group} cannot be read")
-    for group in sorted(lags):
-        for name in names:
-            members = sum(
-                any(topic == name for topic, _ in member.partitions) for member in known[group].members
-            )
-            if name in lags[group]:
-                found[name].append(
-                    {
-                        "group": group,
-                        "state": known[group].state,
-                        "members": members,
-                        "lag": lags[group][name].lag,
-                        "lost": lags[group][name].lost,
-                        "type": known[group].type,
-                    }
-                )
-    return found
-
-
-def cells(partition: Json) -> tuple[object, ...]:
+def cells(partition: PartitionContents) -> tuple[object, ...]:
     """Return a partition's values for `COLUMNS`."""
-    first, end = partition.get("first"), partition.get("end")
-    return (
-        *(first, end, partition.get("records")),
-        _offsets(first, partition.get("bucketEnd")),
-        _offsets(partition.get("volumeStart"), end),
-    )
+    in_bucket = _offsets(partition.start, partition.tiers.bucket_end)
+    on_volume = _offsets(partition.tiers.volume_start, partition.end)
+    return partition.start, partition.end, partition.record_count, in_bucket, on_volume
 
 
 def _offsets(start: int | None, end: int | None) -> str | None:
@@ -155,29 +98,37 @@ def _limits(settings: Mapping[str, str], prefix: str) -> str:
     return " or ".join(limits)
 
 
-def print_contents(name: str, topic: Json, columns: Sequence[str], rows: Sequence[Sequence[object]]) -> None:
+def print_contents(name: str, contents: TopicContents, table: PartitionTable) -> None:
     """Print a topic's headline, its table of partitions, its open transactions, its retention and its consumers."""
-    counts = [partition.get("records") for partition in topic["partitions"]]
-    records = "" if None in counts else f", {plural(sum(counts), 'record')}"
-    click.echo(f"topic {printable(name)}: {plural(len(counts), 'partition')}{records}")
-    print_table(columns, rows)
-    for partition in topic["partitions"]:
-        if partition.get("stable") is not None and partition["stable"] < (partition["end"] or 0):
+    partitions = {number: contents.partitions.get(number, PartitionContents()) for number in table.rows}
+    counts = [partition.record_count for partition in partitions.values()]
+    records = "" if None in counts else f", {plural(sum(filter(None, counts)), 'record')}"
+    click.echo(f"topic {printable(name)}: {plural(len(partitions), 'partition')}{records}")
+    print_table(table.columns, table.rows.values())
+    for number, partition in partitions.items():
+        if partition.last_stable is not None and partition.last_stable < (partition.end or 0):
             click.echo(
-                f"partition {partition['partition']} has an open transaction from offset {partition['stable']}; "
+                f"partition {number} has an open transaction from offset {partition.last_stable}; "
                 f"see: strandline transactions --topic {printable(name)}"
             )
-    if "retention" in topic:
-        click.echo(f"retention: {describe_retention(topic['retention'])}")
-    if topic.get("consumers"):
+    if contents.retention_settings is not None:
+        click.echo(f"retention: {describe_retention(contents.retention_settings)}")
+    if contents.consumers is not None:
         click.echo()
-        has_share_group = any(consumer["type"] == SHARE for consumer in topic["consumers"])
-        keys = ("group", "state", "members", "lag", *(["type"] if has_share_group else []))
-        print_with_losses(
-            [key.upper() for key in keys],
-            [[consumer[key] for key in keys] for consumer in topic["consumers"]],
-            [consumer["lost"] for consumer in topic["consumers"]],
-        )
-    elif "consumers" in topic:
-        click.echo("\nno consumer groups")
+        _print_consumers(contents.consumers)
     click.echo()
+
+
+def _print_consumers(consumers: Sequence[ConsumingGroup]) -> None:
+    if not consumers:
+        click.echo("no consumer groups")
+        return
+    columns = ["GROUP", "STATE", "MEMBERS", "LAG"]
+    if any(consumer.group.type == SHARE for consumer in consumers):
+        columns.append("TYPE")
+    rows = []
+    for consumer in consumers:
+        group = consumer.group
+        row = (group.name, group.state, consumer.member_count, consumer.progress.lag, group.type)
+        rows.append(row[: len(columns)])
+    print_with_losses(columns, rows, [consumer.progress.lost for consumer in consumers])

@@ -11,13 +11,19 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from itertools import compress
 from typing import TYPE_CHECKING, Any
 
 import click
 
-from strandline_cli.client.admin.topics import count_topics, describe_partitions, describe_settings
+from strandline_cli.client.admin.topic_contents import PartitionContents, TopicContents, read_contents
+from strandline_cli.client.admin.topics import (
+    PartitionInfo,
+    count_topics,
+    describe_partitions,
+    describe_settings,
+)
 from strandline_cli.client.config_options import (
     config_option,
     incremental_changes,
@@ -64,6 +70,7 @@ if TYPE_CHECKING:
 
     from confluent_kafka.admin import AdminClient, ConfigEntry, TopicMetadata  # type: ignore[attr-defined]
 
+    from strandline_cli.commands.inspect import Description
     from strandline_cluster.model import Object, PartitionSet
 
 _MAX_COUNTED_PARTITIONS = 1_000
@@ -130,6 +137,35 @@ class _RemoteTopic:
         is_ready = self.offline == 0
         cells = (self.name, is_ready, self.partitions, self.replicas, self.under_replicated, self.offline)
         return tuple(map(str, cells))
+
+
+@dataclass(frozen=True, slots=True)
+class _RemoteDescription:
+    """The details of a topic that a Kafka client can read."""
+
+    name: str
+    config: Mapping[str, str | None]
+    """The settings that are not defaults. A value is None if the broker hides it."""
+    partitions: Sequence[PartitionInfo]
+    contents: TopicContents = field(default_factory=TopicContents)
+
+    @property
+    def online_partitions(self) -> list[int]:
+        return [info.partition for info in self.partitions if info.leader is not None]
+
+    def to_json(self) -> Object:
+        partitions = [
+            {
+                "partition": info.partition,
+                "leader": info.leader,
+                "replicas": info.replicas,
+                "isr": info.isr,
+                "first": info.start,
+                "end": info.end,
+            }
+            for info in self.partitions
+        ]
+        return {"name": self.name, "config": self.config, **topic_contents.to_json(partitions, self.contents)}
 
 
 @click.group(cls=Commands, default="list", elsewhere=("produce", "consume"))
@@ -337,27 +373,39 @@ def _describe_stored(target: Target, names: Sequence[str], output: str) -> None:
     stored = asyncio.run(_read_stored(target.existing_data_dir))
     served_slices = [slice_ for slice_ in stored.slices if not slice_.deleting]
     known_names = {*map(summary.topic_name, stored.objects), *(slice_.topic_name for slice_ in served_slices)}
-    selected_topics = [
+    descriptions = [
         _find_stored(name, stored.objects, served_slices, known_names)
         for name in names or sorted(known_names)
     ]
-    contents = {
-        slices[0].topic_name: {"partitions": summary.partition_objects(slices)}
-        for _, slices in selected_topics
-        if slices
-    }
-    if contents and output != NAME:
-        try:
-            topic_contents.add_contents(target, target.admin(), contents)
-        except click.ClickException as error:
-            warn(f"this is the stored state, without offsets and consumers: {error.message}")
-    inspect.describe_objects(selected_topics, output, contents)
+    if output != NAME and any(topic.slices for topic in descriptions):
+        descriptions = _with_contents(target, descriptions)
+    inspect.describe_objects(descriptions, output)
+
+
+def _with_contents(target: Target, descriptions: Sequence[Description]) -> list[Description]:
+    """Add what the brokers report to stored topics, and warn about the parts that are missing."""
+    from strandline_cli.store import summary
+
+    online_partitions = {}
+    for topic in descriptions:
+        if topic.slices:
+            numbers = [number for _, number, state in summary.partitions(topic.slices) if state.leader >= 0]
+            online_partitions[topic.slices[0].topic_name] = numbers
+    report = read_contents(target, online_partitions)
+    _warn(report.omissions)
+    if report.failure is not None:
+        warn(f"this is the stored state, without offsets and consumers: {report.failure.message}")
+    return [
+        replace(topic, contents=report.by_topic[topic.slices[0].topic_name]) if topic.slices else topic
+        for topic in descriptions
+    ]
 
 
 def _find_stored(
     name: str, objects: Sequence[Object], slices: Sequence[PartitionSet], known_names: set[str]
-) -> tuple[Object, list[PartitionSet]]:
+) -> Description:
     """Find a stored topic by object name or Kafka name."""
+    from strandline_cli.commands.inspect import Description
     from strandline_cli.store.summary import topic_name
     from strandline_cluster.internal_topics import INTERNAL_TOPICS
 
@@ -379,7 +427,7 @@ def _find_stored(
         if name in INTERNAL_TOPICS:
             reason = "it is an internal topic"
         click.echo(f"{name} has no Topic object: {reason}", err=True)
-    return obj, own_slices
+    return Description(obj, own_slices)
 
 
 def _describe_remote(target: Target, names: Sequence[str], output: str) -> None:
@@ -389,46 +437,39 @@ def _describe_remote(target: Target, names: Sequence[str], output: str) -> None:
     selected_names = names or sorted(admin.list_topics(timeout=30).topics.keys() - INTERNAL_TOPICS)
     descriptions = [_read_description(admin, name) for name in selected_names]
     if descriptions and output != NAME:
-        topic_contents.add_contents(target, admin, {topic["name"]: topic for topic in descriptions})
-    document = descriptions[0] if len(names) == 1 else {"items": descriptions}
-    if print_object(output, document, (f"topic/{topic['name']}" for topic in descriptions)):
+        report = read_contents(target, {topic.name: topic.online_partitions for topic in descriptions}, admin)
+        _warn(report.omissions)
+        if report.failure is not None:
+            raise report.failure
+        descriptions = [replace(topic, contents=report.by_topic[topic.name]) for topic in descriptions]
+    items = [topic.to_json() for topic in descriptions]
+    document = items[0] if len(names) == 1 else {"items": items}
+    if print_object(output, document, (f"topic/{topic.name}" for topic in descriptions)):
         return
     for topic in descriptions:
         _print_description(topic)
 
 
-def _print_description(topic: topic_contents.Json) -> None:
-    rows = []
-    for partition in topic["partitions"]:
-        leader = "none" if partition["leader"] is None else partition["leader"]
-        replicas = ",".join(map(str, partition["replicas"]))
-        in_sync = ",".join(map(str, partition["isr"]))
-        rows.append((partition["partition"], leader, replicas, in_sync, *topic_contents.cells(partition)))
+def _print_description(topic: _RemoteDescription) -> None:
+    rows = {}
+    for info in topic.partitions:
+        leader = "none" if info.leader is None else info.leader
+        replicas = ",".join(map(str, info.replicas))
+        in_sync = ",".join(map(str, info.isr))
+        contents = topic.contents.partitions.get(info.partition, PartitionContents(info.start, info.end))
+        rows[info.partition] = (info.partition, leader, replicas, in_sync, *topic_contents.cells(contents))
     columns = ("PARTITION", "LEADER", "REPLICAS", "IN-SYNC", *topic_contents.COLUMNS)
-    topic_contents.print_contents(topic["name"], topic, columns, rows)
-    for key, value in topic["config"].items():
+    topic_contents.print_contents(topic.name, topic.contents, topic_contents.PartitionTable(columns, rows))
+    for key, value in topic.config.items():
         click.echo(printable(f"{key}={value}"))
 
 
-def _read_description(admin: AdminClient, name: str) -> dict[str, Any]:
+def _read_description(admin: AdminClient, name: str) -> _RemoteDescription:
     partitions, settings = describe_partitions(admin, name), describe_settings(admin, name)
     if settings is None:
         _warn([f"topic/{name}: its settings are omitted, because they need the permission DescribeConfigs"])
-    return {
-        "name": name,
-        "config": {setting.name: setting.value for setting in settings or () if not setting.is_default},
-        "partitions": [
-            {
-                "partition": partition.partition,
-                "leader": partition.leader,
-                "replicas": partition.replicas,
-                "isr": partition.isr,
-                "first": partition.start,
-                "end": partition.end,
-            }
-            for partition in partitions
-        ],
-    }
+    config = {setting.name: setting.value for setting in settings or () if not setting.is_default}
+    return _RemoteDescription(name, config, partitions)
 
 
 # -- changes ----------------------------------------------------------------------------------------------------------

@@ -1,0 +1,153 @@
+"""Reads what `strandline describe TOPIC` needs from running brokers. `commands.topic_contents` prints the result.
+
+A topic's *contents* are the offsets, record counts and tiers of its partitions, its retention and its consumers.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Final
+
+import click
+
+from strandline_cli.client.admin import topics
+from strandline_cli.client.admin.all_groups import AllGroups, TopicProgress
+from strandline_cli.client.admin.groups import Group
+from strandline_cli.client.admin.protocol_admin import ProtocolAdmin
+from strandline_cli.client.connection import Target
+from strandline_cli.client.positions import Partition, known_offsets
+
+if TYPE_CHECKING:
+    from confluent_kafka.admin import AdminClient
+
+MAX_TOPICS: Final = 20
+"""A description of more topics omits their contents, which cost several requests per topic."""
+_MAX_GROUPS: Final = 1_000
+_RETENTION_SETTINGS: Final = (
+    "cleanup.policy",
+    "retention.ms",
+    "retention.bytes",
+    "local.retention.ms",
+    "local.retention.bytes",
+)
+
+
+@dataclass(frozen=True, slots=True)
+class PartitionContents:
+    """The offsets and the record count of a partition. None means unknown."""
+
+    start: int | None = None
+    end: int | None = None
+    last_stable: int | None = None
+    """The first offset of the oldest open transaction, or else the end."""
+    record_count: int | None = None
+    tiers: topics.TierOffsets = field(default_factory=topics.TierOffsets)
+
+
+@dataclass(frozen=True, slots=True)
+class ConsumingGroup:
+    """A group that has an offset or an assigned partition in a topic."""
+
+    group: Group
+    member_count: int
+    """The members that have a partition of this topic."""
+    progress: TopicProgress
+
+
+@dataclass(slots=True)
+class TopicContents:
+    """The contents of one topic. A field keeps its default if it was not read."""
+
+    partitions: dict[int, PartitionContents] = field(default_factory=dict)
+    retention_settings: dict[str, str] | None = None
+    consumers: list[ConsumingGroup] | None = None
+
+
+@dataclass(slots=True)
+class ContentsReport:
+    """The contents of all requested topics, and the reasons why parts are missing."""
+
+    by_topic: dict[str, TopicContents]
+    omissions: list[str] = field(default_factory=list)
+    failure: click.ClickException | None = None
+    """The error that ended the requests. `by_topic` has what was read before it."""
+
+
+def read_contents(
+    target: Target, online_partitions: Mapping[str, Collection[int]], admin: AdminClient | None = None
+) -> ContentsReport:
+    """Read the contents of topics, with a new connection unless `admin` is given.
+
+    `online_partitions` has the partitions of each topic that should have a leader.
+    """
+    report = ContentsReport({name: TopicContents() for name in online_partitions})
+    try:
+        admin = target.admin() if admin is None else admin
+        if len(online_partitions) > MAX_TOPICS:
+            report.omissions.append(
+                f"record counts, tiers and consumers are shown for up to {MAX_TOPICS} topics; name the topics"
+            )
+            return report
+        with contextlib.closing(ProtocolAdmin(target)) as protocol:
+            topics.wait_for_partitions(admin, online_partitions)
+            _add_partitions(report, target, admin, protocol)
+            _add_consumers(report, AllGroups(target, admin, protocol))
+    except click.ClickException as error:
+        report.failure = error
+    return report
+
+
+def _add_partitions(
+    report: ContentsReport, target: Target, admin: AdminClient, protocol: ProtocolAdmin
+) -> None:
+    partitions_by_topic = {name: topics.describe_partitions(admin, name) for name in report.by_topic}
+    leaders: dict[Partition, int] = {}
+    for name, partitions in partitions_by_topic.items():
+        leaders |= {(name, info.partition): info.leader for info in partitions if info.leader is not None}
+    stable_offsets = known_offsets(admin, leaders, "latest", committed=True)
+    try:
+        tiers = topics.tier_offsets(protocol, leaders)
+    except click.ClickException as error:
+        report.omissions.append(f"tiers are omitted: {error.message}")
+        tiers = {}
+    for name, contents in report.by_topic.items():
+        record_counts = topics.count_records(target, admin, name, partitions_by_topic[name])
+        for info in partitions_by_topic[name]:
+            contents.partitions[info.partition] = PartitionContents(
+                start=info.start,
+                end=info.end,
+                last_stable=stable_offsets.get((name, info.partition)),
+                record_count=record_counts.get(info.partition),
+                tiers=tiers.get((name, info.partition), topics.TierOffsets()),
+            )
+        if settings := topics.describe_settings(admin, name):
+            contents.retention_settings = {
+                setting.name: setting.value
+                for setting in settings
+                if setting.name in _RETENTION_SETTINGS and setting.value is not None
+            }
+
+
+def _add_consumers(report: ContentsReport, all_groups: AllGroups) -> None:
+    listings, errors = all_groups.list_consuming()
+    if len(listings) > _MAX_GROUPS:
+        errors.append(f"only the first {_MAX_GROUPS} groups were searched")
+    report.omissions += [f"some consumers may be missing: {error}" for error in errors]
+    groups = all_groups.describe(
+        [listings[name] for name in sorted(listings)[:_MAX_GROUPS]], skip_failed=True
+    )
+    progress_by_group = all_groups.topic_progress(groups, list(report.by_topic))
+    for name in sorted(groups.keys() - progress_by_group.keys()):
+        report.omissions.append(f"some consumers may be missing: the offsets of group {name} cannot be read")
+    for topic, contents in report.by_topic.items():
+        contents.consumers = [
+            ConsumingGroup(groups[name], _count_members(groups[name], topic), progress[topic])
+            for name, progress in sorted(progress_by_group.items())
+            if topic in progress
+        ]
+
+
+def _count_members(group: Group, topic: str) -> int:
+    return sum(any(name == topic for name, _ in member.partitions) for member in group.members)
