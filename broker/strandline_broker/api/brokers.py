@@ -2,8 +2,8 @@
 
 A broker is advertised if its Lease is held and its state is `running` or `draining`. Its address is that of the listener
 which the client connected to. Liveness does not depend on time here: the controller removes a dead broker from the ISR and
-moves its leaderships, and a client that cannot reach it tries another broker. Only `offline_replicas` considers stale
-Leases, and only for replicas that the controller does not list as in sync.
+moves its leaderships, and a client that cannot reach it tries another broker. Only `controller_id` and
+`offline_replicas` consider stale Leases.
 
 The responding broker (`own_id`) always lists itself, although the store may still show its previous run or its startup. A
 client that receives an empty broker list drops the broker it is connected to, and librdkafka never recovers from that.
@@ -66,13 +66,14 @@ def share_version(view: ClusterCache) -> int:
     return int(view.format_version >= FORMAT_5)
 
 
-def controller_id(view: ClusterCache, listener: str, own_id: int = -1) -> int:
+def controller_id(view: ClusterCache, listener: str, own_id: int, stale: AbstractSet[int]) -> int:
     """Return the broker that clients send admin requests to, or -1.
 
-    Every broker accepts admin requests, so this is the live broker with the lowest id.
+    Every broker accepts admin requests, so this is the live broker with the lowest id. A broker whose machine is lost keeps
+    its Lease, and admin clients try no other broker, so the `stale` brokers, which have stopped renewing, come last.
     """
-    brokers = live_brokers(view, listener, own_id)
-    return brokers[0].broker_id if brokers else -1
+    broker_ids = [broker.broker_id for broker in live_brokers(view, listener, own_id)]
+    return min(set(broker_ids) - stale or broker_ids, default=-1)
 
 
 def leader_endpoints(view: ClusterCache, listener: str, leaders: Collection[int]) -> list[BrokerAddress]:

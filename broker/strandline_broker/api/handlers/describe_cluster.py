@@ -36,7 +36,9 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
         "error_code": ErrorCode.NONE,
         "endpoint_type": _BROKERS,
         "cluster_id": broker.cluster_id,
-        "controller_id": controller_id(broker.view, listener, broker.config.broker_id),
+        "controller_id": controller_id(
+            broker.view, listener, broker.config.broker_id, broker.view.stale_brokers()
+        ),
         "brokers": _brokers(broker, listener, fenced=getattr(body, "include_fenced_brokers", False)),
         "cluster_authorized_operations": allowed,
     }

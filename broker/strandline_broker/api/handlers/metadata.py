@@ -240,7 +240,7 @@ class _Cache:
     def __init__(self, view: ClusterCache, listener: str, own_id: int, stale: frozenset[int]) -> None:
         """See `offline_replicas` for `stale`."""
         self.brokers = [MetadataBroker(*address) for address in live_brokers(view, listener, own_id)]
-        self.controller_id = controller_id(view, listener, own_id)
+        self.controller_id = controller_id(view, listener, own_id, stale)
         self.live = frozenset(
             broker_id for broker_id, lease in view.leases.items() if is_live(lease) or broker_id == own_id
         )

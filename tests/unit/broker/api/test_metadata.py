@@ -355,3 +355,15 @@ def test_a_client_cannot_start_more_than_a_hundred_creations_at_once() -> None:
             handler.close()
 
     run(main())
+
+
+@pytest.mark.parametrize(("stale", "controller"), [({0}, 1), ({1}, 0), ({0, 1}, 2), ({0, 1, 2}, 0)])
+def test_admin_requests_avoid_a_broker_that_died_with_its_lease(monkeypatch, stale, controller) -> None:
+    async def main() -> None:
+        async with broker(brokers=3) as fake:
+            handler = MetadataHandler(fake)
+            assert ask(handler, None).controller_id == 0
+            monkeypatch.setattr(type(fake.view), "stale_brokers", lambda _: frozenset(stale))
+            assert ask(handler, None).controller_id == controller
+
+    run(main())
