@@ -114,7 +114,7 @@ def _mirror_options(command: Command) -> Command:
         name, namespace = options.pop("name", None), options.pop("namespace", None)
         if name and not (filename or source):
             return command(arguments=MirrorResource(name, namespace), **options)
-        if name or namespace or filename is None or source is None:
+        if name or namespace or filename is None or not source:
             raise click.UsageError(f"pass --filename and --source{alternative}")
         is_address = re.search(r":[0-9]+$", source) and not Path(source).exists()
 
@@ -377,7 +377,7 @@ def _select(copier: Copier, names: Sequence[str], *, force: bool) -> dict[Topic,
                 if problems
                 else f"{topic.name} is not copied yet; use: strandline mirror run"
             )
-            if not force or topic.follows or matching == [topic]:
+            if not force or topic.follows or not any(other.partitions for other in matching):
                 raise click.ClickException(message)
             warn(f"{message}; it is left out")
     return found

@@ -5,6 +5,8 @@ import contextlib
 from dataclasses import replace
 from unittest import mock
 
+import click
+import pytest
 from tests.harness import share_client
 from tests.harness.group_requests import ConsumerMember
 from tests.harness.in_process import eventually, leads, now, run
@@ -352,5 +354,19 @@ def test_unchanged_offsets_do_not_expire_in_a_standby(tmp_path, monkeypatch):
                 await asyncio.sleep(12)
             sent = [call.args[2] for call in commit.mock_calls if call.args[1] == "shop.idle"]
             assert sent == [{(ORDERS, 0): calls.Committed(1)}]
+
+    run(scenario())
+
+
+def test_a_forced_promotion_fails_if_no_topic_has_been_copied(tmp_path):
+    async def scenario():
+        async with pair(tmp_path) as both:
+            for name in (ORDERS, "shop.refunds"):
+                await both.source.create(name)
+            with (
+                contextlib.closing(both.new_copier()) as copier,
+                pytest.raises(click.ClickException, match="not copied yet"),
+            ):
+                await commands._request(copier, ["shop."], force=True, cancel=False)
 
     run(scenario())
