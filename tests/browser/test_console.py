@@ -364,6 +364,14 @@ def test_a_loss_and_a_slowly_growing_lag_are_not_called_healthy(console: Page) -
     expect(rows(console, "Groups")).to_contain_text(["/min", "48after a loss"])
 
 
+def test_an_unknown_loss_does_not_look_like_none(console: Page) -> None:
+    group = {"name": "late", "type": "classic", "state": "stable", "members": 1}
+    groups = [{**group, "lags": {"orders": 0}, "losses": {"orders": None}}]
+    console.route("**/v1/groups", lambda route: route.fulfill(json={"groups": groups, "errors": []}))
+    visit(console, "groups")
+    expect(console.get_by_role("columnheader", name="Lost")).to_be_visible()
+
+
 def test_a_user_without_permissions_is_not_told_to_create_a_topic(console: Page) -> None:
     overview = {"cluster": "c", "timeMs": 0, "brokers": [], "topics": [], "offline": 0, "status": "none"}
     console.route("**/v1/overview", lambda route: route.fulfill(json={**overview, "restricted": True}))

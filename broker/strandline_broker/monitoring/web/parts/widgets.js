@@ -95,9 +95,9 @@ export function lagTrend(samples, lost) {
 
 const lostCount = (lost) => (lost > 0 ? h("strong.bad", number(lost)) : number(lost));
 
-/** Return a table's column of the records that were deleted before a group read them, or false if no row has any. */
+/** Return a table's column of the records that were deleted before a group read them, or false if no row has any or an unknown number. */
 export function lostColumn(rows, lostOf) {
-  return rows.some((row) => lostOf(row) > 0) && { title: "Lost", numeric: true, cell: (row) => lostCount(lostOf(row)), sort: lostOf };
+  return rows.some((row) => lostOf(row) > 0 || lostOf(row) === null) && { title: "Lost", numeric: true, cell: (row) => lostCount(lostOf(row)), sort: lostOf };
 }
 
 export function groupState(state) {
