@@ -79,13 +79,24 @@ def parse(text: str) -> tuple[Condition, ...]:
                 "write the field filter as in customer.name = Ada and total > 100; its operators are =, !=, <, <=, >, "
                 ">= and ~ (contains), and only `and` joins conditions"
             )
-        dotted = re.sub(r"\[([0-9]+)\]", r".\1", match["path"].removeprefix("$."))
-        path = tuple(map(_unquote, re.findall(_NAME, dotted)))
+        path = _parse_path(match["path"])
         conditions.append(
             Condition(path, match["operator"], _unquote(match["value"]), _number(match["value"]))
         )
         position = match.end()
     return tuple(conditions)
+
+
+def _parse_path(text: str) -> tuple[str, ...]:
+    """Return the names and array indexes of a path. Raises ValueError."""
+    path: list[str] = []
+    for name in re.findall(_NAME, text.removeprefix("$.")):
+        # A path reaches every item of an array anyway, so JSONPath's `[*]` and jq's `[]` add no step.
+        steps = [name] if name.startswith('"') else re.split(r"\[(?:([0-9]+)|\*?)\]", name)
+        path += [_unquote(step) for step in steps if step]
+    if not path:
+        raise ValueError(f"{text} in the field filter names no field")
+    return tuple(path)
 
 
 def matches(conditions: Sequence[Condition], key: bytes | None, value: bytes | None) -> bool:

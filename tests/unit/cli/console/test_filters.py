@@ -7,8 +7,8 @@ import pytest
 from strandline_cli.console import filters
 
 VALUE = rb"""{"id": 9007199254740993, "sku": "9007199254740993", "zip": "007", "total": 19.90, "paid": true, "note": null,
-    "customer": {"name": "Zo\u00eb and \"Ada\" \ud83d\ude00", "a.b": 1}, "lines": [{"n": 1}, {"n": 5}], "url": "a\/b",
-    "at": "2026-12-24T18:00:00Z", "city": "New York"}"""
+    "customer": {"name": "Zo\u00eb and \"Ada\" \ud83d\ude00", "a.b": 1, "c[0]": 2}, "lines": [{"n": 1}, {"n": 5}],
+    "url": "a\/b", "at": "2026-12-24T18:00:00Z", "city": "New York"}"""
 
 
 @pytest.mark.parametrize(
@@ -29,6 +29,8 @@ VALUE = rb"""{"id": 9007199254740993, "sku": "9007199254740993", "zip": "007", "
         ("lines.n = 5", True),
         ("lines.0.n = 5", False),
         ("lines[1].n = 5", True),
+        ("lines[*].n = 5 and lines[].n = 1", True),
+        ('customer."c[0]" = 2', True),
         ("at >= 2026-12-24 and at < 2026-12-25", True),
         ("city = New York and city = 'New York' ", True),
         ("@key.region = eu", True),
@@ -45,7 +47,8 @@ def test_a_value_that_is_not_json_has_no_fields(value):
 
 
 @pytest.mark.parametrize(
-    "text", ["id", "id =", "= 1", "a = 1 or b = 2", 'a = "open', r'a = "\q"', "a = 1 and b", "a=" * 2000]
+    "text",
+    ["id", "id =", "= 1", "a = 1 or b = 2", 'a = "open', r'a = "\q"', "a = 1 and b", "[] = 1", "a=" * 2000],
 )
 def test_an_invalid_field_filter_is_explained(text):
     with pytest.raises(ValueError, match="field filter"):
