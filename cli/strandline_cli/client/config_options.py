@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from strandline_cli.client.connection import Option
+from strandline_cli.client.connection import Option, check_encoding
 from strandline_cli.output import warn
 
 if TYPE_CHECKING:
@@ -49,6 +49,7 @@ def parse_assignments(assignments: Sequence[str]) -> dict[str, str]:
 
     config = {}
     for assignment in assignments:
+        check_encoding(assignment)
         key, equals, value = assignment.partition("=")
         if not equals:
             raise click.UsageError(f"--config {assignment}: expected KEY=VALUE")
@@ -64,6 +65,7 @@ def parse_changes(assignments: Sequence[str], unset: Sequence[str]) -> dict[str,
 
 
 def _config_name(text: str) -> str:
+    check_encoding(text)
     if not text.strip():
         raise click.UsageError("the name of a config must not be empty")
     return text.strip()

@@ -86,8 +86,20 @@ class Option(click.Option):
             self.opts = shown
 
 
+def check_encoding(argument: str) -> None:
+    """Raise UsageError for an argument with bytes that are not UTF-8, which can crash librdkafka's Python binding."""
+    try:
+        argument.encode()
+    except UnicodeEncodeError:
+        shown = argument.encode(errors="replace").decode()
+        raise click.UsageError(
+            f"{shown} is not valid UTF-8; check the encoding of your terminal or script"
+        ) from None
+
+
 def check_name(kind: str, name: str | None) -> None:
-    """Raise UsageError if a name is given but empty, which usually comes from an unset shell variable."""
+    """Raise UsageError if a name is not UTF-8, or is empty, which usually comes from an unset shell variable."""
+    check_encoding(name or "")
     if name == "":
         raise click.UsageError(f"the name of a {kind} must not be empty; list them with: strandline {kind}s")
 

@@ -20,7 +20,7 @@ import click
 
 from strandline_cli.client.admin import protocol_admin
 from strandline_cli.client.admin.acls import Acl, create_acls, delete_acls, list_acls
-from strandline_cli.client.connection import Target, cluster_options, names_of
+from strandline_cli.client.connection import Target, check_encoding, cluster_options, names_of
 from strandline_cli.client.denials import needs
 from strandline_cli.commands.words import Commands, is_spelled
 from strandline_cli.output import (
@@ -159,6 +159,8 @@ def _selection_options(command: Command) -> Command:
             *(Resource("TransactionalId", name) for name in options.pop("transactional_id")),
             *([Resource("Cluster", CLUSTER_NAME)] if cluster else []),
         ]
+        for _, name in (*principals, *resources):
+            check_encoding(name)
         operations = [_operation(name) for name in _split(options.pop("operation"))]
         hosts = _split(options.pop("host"))
         return command(*args, selection=Selection(principals, resources, operations, hosts), **options)

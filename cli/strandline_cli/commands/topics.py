@@ -475,20 +475,23 @@ def _read_description(admin: AdminClient, name: str) -> _RemoteDescription:
 # -- changes ----------------------------------------------------------------------------------------------------------
 
 
+# librdkafka cannot send larger numbers. The cluster may have lower limits.
+_PARTITION_COUNT = click.IntRange(1, 100_000)
+_REPLICA_COUNT = click.IntRange(1, 10_000)
 _config_option = config_option("Topic setting, such as retention.ms=7d.")
 
 
 @topics.command()
 @names_argument("topic", required=True)
 @click.option(
-    "-p", "--partitions", type=click.IntRange(1), help="Number of partitions.  [default: the cluster's]"
+    "-p", "--partitions", type=_PARTITION_COUNT, help="Number of partitions.  [default: the cluster's]"
 )
 @click.option(
     "-r",
     "--replicas",
     cls=Option,
     aliases=("--replication-factor",),
-    type=click.IntRange(1),
+    type=_REPLICA_COUNT,
     help="Replication factor.  [default: the cluster's]",
 )
 @_config_option
@@ -516,7 +519,7 @@ def create(
 @topics.command()
 @names_argument("topic", required=True)
 @click.option(
-    "-p", "--partitions", type=click.IntRange(1), help="New number of partitions. It can only increase."
+    "-p", "--partitions", type=_PARTITION_COUNT, help="New number of partitions. It can only increase."
 )
 @_config_option
 @unset_option

@@ -350,6 +350,8 @@ class _FileUsers:
         self._document = _read_file(file)
 
     def mechanisms_by_user(self) -> Mapping[str, Iterable[str]]:
+        if not self._file.exists():
+            warn(f"{self._file} does not exist")
         return {name: list(credentials) for name, credentials in self._document["users"].items()}
 
     def set_password(self, name: str, password: _NewPassword) -> bool:

@@ -428,3 +428,22 @@ def topic_lags(monkeypatch, admin, described):
     monkeypatch.setattr(all_groups, "with_losses", lambda *arguments: arguments[-1])
     progress = all_groups.AllGroups(None, admin, None).topic_progress(described)
     return {name: {topic: lag for topic, (lag, _) in topics.items()} for name, topics in progress.items()}
+
+
+@pytest.mark.parametrize(
+    ("command", "message"),
+    [
+        ("topics create orders --partitions 1000000", "not in the range"),
+        ("topics create orders --replicas 65537", "not in the range"),
+        ("topics alter orders --partitions 9223372036854775807", "not in the range"),
+        ("groups describe b\udcfcro", "not valid UTF-8"),
+        ("consume orders --group b\udcfcro", "not valid UTF-8"),
+        ("acls create --allow-principal ann --operation read --group b\udcfcro", "not valid UTF-8"),
+        ("acls create --allow-principal j\udcf6rg --operation read --group a", "not valid UTF-8"),
+        ("topics alter orders --config retention.ms=7\udca0d", "not valid UTF-8"),
+        ("mirror plan -f mirror.yaml --source ''", "pass --filename and --source"),
+        ("users list --file misspelled.yaml", "misspelled.yaml does not exist"),
+    ],
+)
+def test_an_unusable_argument_is_explained_before_any_request(tmp_path, command, message):
+    assert message in invoke(*shlex.split(command), folder=tmp_path).stderr
