@@ -938,12 +938,17 @@ class Partition:
 
         Raises KafkaError LEADER_NOT_AVAILABLE or KAFKA_STORAGE_ERROR if the bucket is needed but cannot be read.
         """
-        remote = await self._search_bucket(
-            end, lambda bucket, upper: bucket.offset_for_timestamp(timestamp, upper)
-        )
-        if remote is not None:
+
+        def lookup(bucket: RemoteLog, upper: int) -> Awaitable[OffsetAt | None]:
+            return bucket.offset_for_timestamp(timestamp, upper)
+
+        local_start = self.log.start_offset
+        if remote := await self._search_bucket(end, lookup):
             return remote
         found = await self.log.offset_for_timestamp(timestamp, end)
+        # Neither search may have seen the records that were offloaded meanwhile.
+        if self.log.start_offset != local_start and (remote := await self._search_bucket(end, lookup)):
+            return remote
         return OffsetAt(*found) if found is not None else None
 
     async def max_timestamp(self, end: int) -> OffsetAt | None:
@@ -951,8 +956,9 @@ class Partition:
 
         Raises KafkaError as `offset_for_timestamp` does.
         """
-        remote = await self._search_bucket(end, lambda bucket, upper: bucket.max_timestamp(upper))
+        # The bucket comes last, so that its search includes the records that were offloaded meanwhile.
         found = await self.log.max_timestamp(end)
+        remote = await self._search_bucket(end, lambda bucket, upper: bucket.max_timestamp(upper))
         if remote is not None and (found is None or remote.timestamp >= found[0]):
             return remote
         return OffsetAt(*found) if found is not None else None
@@ -970,15 +976,10 @@ class Partition:
         """Run a lookup on the records below `end` that exist only in the bucket. Raises KafkaError."""
         if self.tier is None or self.tier.is_fully_local:
             return None
-        while True:
-            local_start = self.log.start_offset
-            try:
-                found = await lookup(self.tier.loaded(), min(end, local_start))
-            except RemoteError as error:
-                raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, str(error)) from error
-            if found is not None or self.log.start_offset == local_start:
-                return found
-            # Local segments were deleted during the lookup, so their records must now be searched in the bucket.
+        try:
+            return await lookup(self.tier.loaded(), min(end, self.log.start_offset))
+        except RemoteError as error:
+            raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, str(error)) from error
 
     # -- offsets, epochs and producers ---------------------------------------------------------------------------------
 

@@ -152,6 +152,21 @@ def test_a_lookup_falls_back_to_the_bucket_after_a_local_deletion() -> None:
     run(test)
 
 
+def test_lookups_find_a_record_that_is_offloaded_during_the_local_search(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    when_cached = Log.when_cached
+
+    async def after_local_retention(log: Log, read: Callable[[], Any]) -> Any:
+        log.advance_start(8)
+        return await when_cached(log, read)
+
+    monkeypatch.setattr(Log, "when_cached", after_local_retention)
+    monkeypatch.setattr(Remote, "_records", lambda _, end: [OffsetAt(n, n, 1) for n in range(end)])
+    assert asyncio.run(led()[0].offset_for_timestamp(7, COUNT)) == (7, 7, 1)
+    assert asyncio.run(led()[0].max_timestamp(8)) == (7, 7, 1)
+
+
 def test_a_bucket_outage_returns_a_retriable_error() -> None:
     async def test(partition: Partition, remote: Remote) -> None:
         remote.away = True
