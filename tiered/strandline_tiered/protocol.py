@@ -516,7 +516,8 @@ def _loaded(
         loading=None,
         draft=manifest,
         published=manifest,
-        is_dirty=bool(manifest.parts) or state.recovering,
+        # Only a confirmed manifest of this epoch releases local records, or moves the log start of the replicas.
+        is_dirty=bool(manifest.parts) or state.recovering or manifest.log_start > local.log_start,
     )
     if state.may_write:
         state = _raise_log_start(state, log_start, context)

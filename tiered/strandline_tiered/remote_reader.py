@@ -260,9 +260,10 @@ class RemoteReader:
         """Return a position at or before the batch that holds `offset`. Raises the same errors as `read`."""
         return (await self.tail(segment)).position_of(offset)
 
-    def forget(self, key: str) -> None:
-        """Drop the cached data of a deleted object."""
-        self._discard(key.__eq__)
+    def forget(self, *keys: str) -> None:
+        """Drop the cached data of deleted objects, in one pass over the caches."""
+        if keys:
+            self._discard(frozenset(keys).__contains__)
 
     def forget_topics(self, topic_ids: Collection[UUID]) -> None:
         """Drop the cached data of purged topics, which would otherwise stay until other reads fill the cache."""

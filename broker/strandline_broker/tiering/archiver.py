@@ -35,7 +35,7 @@ from strandline_broker.tiering.uploader import compaction_of, producers_at, stab
 from strandline_broker.wire.fetch import TierStart
 from strandline_cluster.backoff import Backoff
 from strandline_tiered.epochs import history_of
-from strandline_tiered.keys import ClaimName, ManifestName
+from strandline_tiered.keys import ClaimName, ManifestName, SegmentName
 from strandline_tiered.manifest import Entry
 from strandline_tiered.object_store import ObjectStoreError
 from strandline_tiered.point_pins import Pins
@@ -276,6 +276,7 @@ class Archiver:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
+        self.uploader.forget(self.partition, self.leader_epoch)
 
     # -- events --------------------------------------------------------------------------------------------------------
 
@@ -603,8 +604,8 @@ class Archiver:
         if isinstance(event, NotFound | Damaged) and isinstance(effect, ReadPage):
             self._scrub.suspect(effect.page.end_offset - 1)
         if isinstance(event, Deleted):
-            for name in event.names:
-                self.reader.segments.forget(self.keys.key(name))
+            keys = [self.keys.key(name) for name in event.names if isinstance(name, SegmentName)]
+            self.reader.segments.forget(*keys)
         await self._report_result(effect, event, failure)
 
     async def _run_repair(self, effect: Repair) -> None:

@@ -166,6 +166,10 @@ class SegmentUploader:
             end = min(end, log.segments[number + 1].base_offset)
             return await self._upload(partition, keys, number, range(start, end), is_partial=True)
 
+    def forget(self, partition: Partition, leader_epoch: int) -> None:
+        """Free the rebuilt producer states of an epoch that has ended."""
+        self._producers.pop((partition.topic_id, partition.index, leader_epoch), None)
+
     @asynccontextmanager
     async def _slot(self, log: Log, offset: int) -> AsyncIterator[None]:
         """Wait for the turn of the segment that contains `offset`, and translate the errors of the upload."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from unittest.mock import patch
 from uuid import UUID
 
 import pytest
@@ -31,6 +32,7 @@ from strandline_broker.tiering.archiver import (
 from strandline_broker.tiering.batch_check import BatchCheck
 from strandline_broker.tiering.scrub import LOSSES_INTERVAL_S, LOSSES_RECHECK_S
 from strandline_broker.wire.fetch import TierStart
+from strandline_tiered.chunk_cache import ChunkCache
 from strandline_tiered.keys import ClaimName, ManifestName, SegmentName
 from strandline_tiered.protocol import ArchiverPhase
 from strandline_tiered.verify import check_deeply
@@ -97,6 +99,39 @@ def test_the_log_start_moves_when_the_bucket_has_it() -> None:
         assert max(base for base in bases if base <= 50) == min(bases), (
             "what is below is gone from the bucket"
         )
+
+    run(test)
+
+
+def test_a_successor_completes_the_deletion_of_all_records() -> None:
+    async def test(world: World) -> None:
+        archiver, _ = world.archive(led())
+        await settled(archiver)
+        log_start = await archiver.partition.delete_records(-1)
+        await archiver.close()
+        archiver, tier = world.archive(successor())
+        await settled(archiver)
+        assert tier.log_start == log_start
+
+    run(test)
+
+
+def test_a_deletion_scans_the_cache_once_and_only_for_segments() -> None:
+    async def test(world: World) -> None:
+        with patch.object(ChunkCache, "discard_objects") as scan:
+            archiver, _ = world.archive(led())
+            await settled(archiver)
+            await archiver.partition.delete_records(-1)
+            await settled(archiver)
+        assert scan.call_count == 1
+
+    run(test)
+
+
+def test_rebuilt_producer_states_are_freed_with_their_archiver() -> None:
+    async def test(world: World) -> None:
+        await tiered(world)
+        assert not world.uploader._producers
 
     run(test)
 
