@@ -6,9 +6,9 @@ only if all its records are obsolete, and a new one is rolled first. A segment w
 
 **Tiered logs** delete only local segments that are in the bucket. They use `local.retention.ms` and
 `local.retention.bytes`, even if `cleanup.policy` is empty. The log start across both tiers is decided elsewhere, and
-segments below it are deleted too. While uploads are stopped (`remote.log.copy.disable`, or an unavailable bucket), all
-segments that are not in the bucket are kept. Future timestamps do not keep a segment on the local disk, because it ages
-from its sealing at the latest. As in Kafka, they do delay total retention and the retention of untiered logs.
+segments below it are deleted too. Above that log start, all segments that are not in the bucket are kept, also while
+uploads are switched off or failing. Future timestamps do not keep a segment on the local disk, because it ages from its
+sealing at the latest. As in Kafka, they do delay total retention and the retention of untiered logs.
 
 **Schedule.** Every log is checked each `log.retention.check.interval.ms` (five minutes, as in Kafka). A busy broker writes
 gigabytes in that time, so `LocalRetention` also checks tiered logs once a second. It acts when more segments have been

@@ -932,8 +932,8 @@ _TOPIC_TIER: Final[tuple[_Row[TopicTier], ...]] = (
     _Row(
         "strandline_tier_unprotected_age_seconds",
         _GAUGE,
-        "Age of the oldest record that is not in the bucket yet.",
-        lambda tier: tier.unprotected_age_s,
+        "Age of the oldest record that is not in the bucket yet. Absent if the topic has switched uploads off.",
+        lambda tier: tier.unprotected_age_s if tier.should_copy else None,
         "topic",
     ),
     _Row(

@@ -216,6 +216,7 @@ class TopicTier:
     object_bytes: int = 0
     unprotected_bytes: int = 0
     unprotected_age_s: float = 0.0
+    should_copy: bool = True
     not_loaded: int = 0
     stuck: int = 0
     lost: int = 0
@@ -227,6 +228,7 @@ class TopicTier:
         self.lost += bool(stats.problems) and stats.phase != ArchiverPhase.STUCK.value
         self.problems += stats.problems[: MAX_TOPIC_PROBLEMS - len(self.problems)]
         self.unprotected_age_s = max(self.unprotected_age_s, stats.unprotected_age_ms / 1000)
+        self.should_copy &= stats.should_copy
         if stats.remote_end < 0:
             self.not_loaded += 1
             return

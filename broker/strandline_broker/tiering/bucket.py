@@ -21,9 +21,10 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from uuid import UUID
 
 from strandline_broker.config.broker import DIRECTORY_PREFIX
-from strandline_broker.errors import IdentityError, KafkaError
+from strandline_broker.errors import ErrorCode, IdentityError, KafkaError
 from strandline_broker.log.record_times import read_hidden_times
 from strandline_broker.problems import Problems
+from strandline_broker.replica.partition import Recovery
 from strandline_broker.replica.remote import RemoteCorrupt, RemoteUnavailable
 from strandline_broker.seams.local_disk import LocalDisk
 from strandline_broker.tasks import in_groups
@@ -118,6 +119,7 @@ class TierStats(NamedTuple):
     """The tiering status of one partition on its leader. Unknown values are -1.
 
     `compacted_bytes` is the size of a compacted log that is complete on the volume, and None for any other log.
+    `should_copy` is false if the topic has switched its uploads off.
     """
 
     phase: str
@@ -130,6 +132,7 @@ class TierStats(NamedTuple):
     problem: str
     problems: tuple[TierProblem, ...] = ()
     compacted_bytes: int | None = None
+    should_copy: bool = True
 
 
 def unprotected_bytes(log: Log, end_offset: int) -> int:
@@ -493,34 +496,45 @@ class Tiering:
         return log.age_ms(offset, self._clock.now_ms(), unknown_ms=self._deadline_ms(log))
 
     def _apply_retention(self, archiver: Archiver) -> None:
+        """Request the log start that the total retention requires. Raises KafkaError."""
         manifest, partition = archiver.state.draft, archiver.partition
         if (
             archiver.state.phase is not ArchiverPhase.READY
             or manifest is None
             or not archiver.state.may_write
+            or partition.recovery is Recovery.LOG
             or not self.store.ownership.may_delete_records
         ):
             return
-        config, tier, remote = partition.log.config, partition.tier, archiver.remote
+        log, tier, remote = partition.log, partition.tier, archiver.remote
+        config = log.config
         if not config.delete or tier is None or remote is None or self._is_temporary():
             return
         now_ms = self._retention_time_ms(config.retention_ms)
         cutoff_ms = now_ms - config.retention_ms if config.retention_ms >= 0 else NO_TIMESTAMP
-        if config.compact and tier.is_fully_local:
-            read_hidden_times(partition.log, partition.log.segments, cutoff_ms, self._clock.now_ms())
-            log_start = expired_below(partition.log, partition.high_watermark, now_ms)
-            if log_start > manifest.log_start:
+        if not (config.compact and tier.is_fully_local):
+            policy = Policy(retention_ms=config.retention_ms, retention_bytes=config.retention_bytes)
+            pending_bytes = bytes_from(log, manifest.end_offset)
+            if remote.times.needs_reading(remote.manifest, cutoff_ms):
+                archiver.spawn(remote.times.read(remote, cutoff_ms, self.uploader.read_slots))
+            plan = remote_retention(manifest, pending_bytes, now_ms, policy, remote.times.newest_ms)
+            # The protocol would cut a request down to a new leader's high watermark, and its repetition would be ignored.
+            if (log_start := min(plan.log_start, partition.high_watermark)) > manifest.log_start:
                 tier.request_log_start(log_start)
-            return
-        policy = Policy(retention_ms=config.retention_ms, retention_bytes=config.retention_bytes)
-        pending_bytes = bytes_from(partition.log, manifest.end_offset)
-        if remote.times.needs_reading(remote.manifest, cutoff_ms):
-            archiver.spawn(remote.times.read(remote, cutoff_ms, self.uploader.read_slots))
-        plan = remote_retention(manifest, pending_bytes, now_ms, policy, remote.times.newest_ms)
-        if plan.log_start > manifest.log_start:
-            tier.request_log_start(plan.log_start)
-        if plan.needs_page is not None:
-            archiver.handle(PageNeeded())
+            if plan.needs_page is not None:
+                archiver.handle(PageNeeded())
+            if archiver.should_copy or log_start < manifest.end_offset:
+                return
+        # The local log decides, because the bucket has only a copy of it, or will not receive the remaining records.
+        try:
+            read_hidden_times(log, log.segments, cutoff_ms, self._clock.now_ms())
+            log_start = expired_below(log, partition.high_watermark, now_ms)
+        except OSError as error:
+            raise KafkaError(
+                ErrorCode.KAFKA_STORAGE_ERROR, f"retention cannot read a time index: {error}"
+            ) from error
+        if log_start > manifest.log_start:
+            tier.request_log_start(log_start)
 
     def _retention_time_ms(self, retention_ms: int) -> int:
         """Return the current time for retention. After a restore it is 0 for a while, so that no record expires unread.
@@ -571,7 +585,9 @@ class Tiering:
             return TierStats(state.phase.value, -1, -1, -1, -1, -1, -1, problem, (stuck,))
         age_ms = self._age_ms(log, _first_unprotected(archiver))
         if manifest is None:
-            return TierStats(state.phase.value, -1, -1, -1, -1, -1, age_ms, problem)
+            return TierStats(
+                state.phase.value, -1, -1, -1, -1, -1, age_ms, problem, should_copy=archiver.should_copy
+            )
         pending_bytes = unprotected_bytes(log, manifest.end_offset)
         return TierStats(
             state.phase.value,
@@ -593,6 +609,7 @@ class Tiering:
                 for loss in archiver.losses[:MAX_PROBLEMS]
             ),
             log.size_bytes if log.config.compact and log.start_offset <= partition.log_start_offset else None,
+            archiver.should_copy,
         )
 
 

@@ -10,6 +10,7 @@ from tests.harness.doubles.faulty_store import FaultyStore
 from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.in_process import run, until
 from tests.harness.raw_client import FETCH_V, fetch, row, values
+from tests.harness.replica.archiver_world import Always
 from tests.harness.tiered_trio import (
     CONFIG,
     FIRST_MS,
@@ -208,6 +209,24 @@ def test_records_are_deleted_in_both_tiers(tmp_path: Path) -> None:
             assert gone.error_code == ErrorCode.OFFSET_OUT_OF_RANGE
             await until(lambda: len(segments(bucket)) < len(before) - 3)
             assert min(segments(bucket)).base_offset > 30
+
+    run(scenario())
+
+
+def test_records_are_out_of_range_while_their_deletion_awaits_its_confirmation(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        bucket = FaultyStore(MemoryStore())
+        async with trio(tmp_path, bucket=bucket) as three:
+            await started(three)
+            await write(three, 0, 40)
+            leader = await tiered(three, 20)
+            leader_tier = tier(three, leader.config.broker_id)
+            bucket.plan = Always("list")
+            leader_tier.request_log_start(15)
+            await until(lambda: leader_tier.loaded().log_start == 15)
+            async with three.client(leader) as client:
+                response = row(await client.ask(ApiKey.FETCH, FETCH_V, fetch(TOPIC, {0: 3}, max_wait_ms=200)))
+            assert (response.error_code, leader_tier.log_start) == (ErrorCode.OFFSET_OUT_OF_RANGE, 0)
 
     run(scenario())
 

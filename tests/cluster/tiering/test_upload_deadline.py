@@ -11,11 +11,13 @@ from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.in_process import now, run, until
 from tests.harness.raw_client import PRODUCE_V, produce, row
 from tests.harness.tiered_trio import Away
-from tests.harness.trio import TOPIC, trio
+from tests.harness.trio import TOPIC, patch_spec, trio
 
+from strandline_broker.monitoring.metrics import MetricsRegistry, take_snapshot
 from strandline_broker.monitoring.reports import TopicTier
 from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.batch import Record, build_batch
+from strandline_cluster import model
 from strandline_tiered.keys import SegmentName, parse_key
 
 DEADLINE_S = 40
@@ -89,6 +91,25 @@ def test_restarts_neither_delay_the_upload_nor_seal_early(tmp_path, replicas, cr
                 await topic.restart_leader(crash=crash)
                 await topic.write()
             await topic.assert_uploaded_at_deadline(written_at)
+
+    run(scenario())
+
+
+def test_a_topic_that_has_opted_out_exports_no_age_for_the_alert(tmp_path):
+    async def scenario():
+        async with tiered(tmp_path, 1) as topic:
+
+            def has_age():
+                metrics = MetricsRegistry().render(take_snapshot(topic.three.leader()))
+                return b"strandline_tier_unprotected_age_seconds{" in metrics
+
+            await topic.write()
+            assert has_age()
+            await patch_spec(
+                topic.three.made.store, model.TOPIC, TOPIC, "config", {"remote.storage.enable": "false"}
+            )
+            await asyncio.sleep(SLACK_S)
+            assert not has_age()
 
     run(scenario())
 

@@ -14,7 +14,7 @@ from tests.harness.doubles.bucket_objects import write_offsets
 from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.log.batch_shapes import batch_at, raw_batch
 from tests.harness.replica.support import lead_alone
-from tests.harness.replica.tiered_support import KEYS, NOW_MS, InlineThreads, LoopClock, Waiter, led
+from tests.harness.replica.tiered_support import KEYS, NOW_MS, InlineThreads, LoopClock, Waiter, append, led
 from tests.harness.tiered.virtual_time import virtually
 
 from strandline_broker.config.broker import load
@@ -154,6 +154,52 @@ def test_retention_deletes_by_size_and_by_age() -> None:
         await asyncio.sleep(600)
         assert partition.log_start_offset == partition.log.end_offset
         assert world.bases() == []
+        await world.close()
+
+    run(test)
+
+
+@pytest.mark.parametrize("opt_out", [{"remote_storage_enable": False}, {"remote_log_copy_disable": True}])
+def test_retention_continues_after_uploads_are_switched_off(opt_out: dict[str, Any]) -> None:
+    async def test() -> None:
+        world = World(led())
+        partition, log = world.partition, world.partition.log
+        await asyncio.sleep(10)
+        uploaded_end = world.tier.tiered_through
+        log.config = LogConfig(segment_bytes=1000, local_retention_bytes=1, **opt_out)
+        append(partition, 40, 40)
+        total_bytes = log.size_bytes
+        for _ in range(3):
+            await asyncio.sleep(10)
+            apply_retention(log, LoopClock().now_ms(), log.end_offset)
+        assert (partition.log_start_offset, log.start_offset) == (0, uploaded_end)
+
+        log.config = LogConfig(retention_bytes=total_bytes // 4, **opt_out)
+        await asyncio.sleep(10)
+        assert 170 <= partition.log_start_offset <= 180
+        assert world.bases() == []
+
+        log.config = LogConfig(retention_ms=60_000, **opt_out)
+        await asyncio.sleep(220)  # the record at offset n has the timestamp n seconds
+        assert 195 <= partition.log_start_offset <= 210
+        await asyncio.sleep(60)
+        apply_retention(log, LoopClock().now_ms(), log.end_offset)
+        assert log.size_bytes == 0
+        await world.close()
+
+    run(test)
+
+
+def test_retention_continues_when_a_lagging_high_watermark_has_caught_up() -> None:
+    async def test() -> None:
+        world = World(led(), "tiering_max_unuploaded_age_ms=60000")
+        partition = world.partition
+        await asyncio.sleep(300)
+        partition.log.config = LogConfig(retention_ms=1)
+        for high_watermark in (30, partition.log.end_offset):
+            partition.high_watermark = high_watermark
+            await asyncio.sleep(10)
+            assert partition.log_start_offset == high_watermark
         await world.close()
 
     run(test)
