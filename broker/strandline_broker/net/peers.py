@@ -238,7 +238,7 @@ class SocketPeers:
         stream = TlsStream(raw, tls.client_context, self._scratch, loop, server_hostname=host)
         done: asyncio.Future[OSError | None] = loop.create_future()
         try:
-            stream.handshake(done.set_result)
+            stream.handshake(lambda error: None if done.cancelled() else done.set_result(error))
             error = await done
             if error is not None:
                 raise PeerError(f"{name}: no TLS: {error}")

@@ -1,0 +1,29 @@
+"""The TLS handshake of a connection to another broker."""
+
+from __future__ import annotations
+
+import asyncio
+from unittest.mock import Mock
+
+import pytest
+from tests.harness import virtual_run
+
+from strandline_broker.net import peers
+
+
+def test_a_handshake_may_end_before_its_cancelled_task_has_closed_the_stream(monkeypatch):
+    stream = Mock()
+    monkeypatch.setattr(peers, "TlsStream", Mock(return_value=stream))
+
+    async def scenario():
+        connecting = asyncio.create_task(
+            peers.SocketPeers._encrypt(Mock(), Mock(), "broker 1", "host", Mock(), "")
+        )
+        await asyncio.sleep(0)
+        (on_done,) = stream.handshake.call_args.args
+        connecting.cancel()
+        on_done(None)
+        with pytest.raises(asyncio.CancelledError):
+            await connecting
+
+    virtual_run.run(scenario())
