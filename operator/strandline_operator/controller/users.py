@@ -383,14 +383,14 @@ class UserController:
             certificate = await self._passwords.ca_certificate(namespace, connection.tls_secret)
         except StoreError as error:
             return connection._replace(obstacle=store_problem(place, error))
-        if certificate is None or (connection.needs_ca and not certificate):
-            advice = (
-                f"see the status of Cluster {self._cluster}" if connection.needs_ca else "create that Secret"
-            )
-            message = f"waiting for the certificate in {place}; {advice}"
+        if connection.needs_ca and not certificate:
+            message = f"waiting for the certificate in {place}; see the status of Cluster {self._cluster}"
             return connection._replace(
                 obstacle=Problem(Reason.APPLYING, message, listing=Listing.OWN_CONDITION)
             )
+        if certificate is None:
+            message = f"waiting for the certificate in {place}; create that Secret in namespace {namespace}"
+            return connection._replace(obstacle=Problem(Reason.SECRET_NOT_FOUND, message))
         return connection._replace(ca_certificate=certificate)
 
     async def _login(self, enforcement: Enforcement, key: str, connection: Connection | Problem) -> Login:

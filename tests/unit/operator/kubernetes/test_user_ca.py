@@ -100,8 +100,8 @@ def test_an_unreadable_ca_keeps_the_secret_and_does_not_delay_a_revocation():
     virtual_run.run(scenario())
 
 
-@pytest.mark.parametrize("issuer", [{"issuer": "Operator"}, {}])
-def test_client_settings_never_lack_the_ca_because_the_listeners_secret_is_missing(tmp_path, issuer):
+@pytest.mark.parametrize(("issuer", "reason"), [({"issuer": "Operator"}, "Applying"), ({}, "SecretNotFound")])
+def test_client_settings_never_lack_the_ca_because_the_listeners_secret_is_missing(tmp_path, issuer, reason):
     ca = Authority(tmp_path).ca_path.read_bytes()
     cluster = cluster_of({"listeners": [LISTENER | {"tls": {"secretName": "tls", **issuer}}]})
 
@@ -109,7 +109,7 @@ def test_client_settings_never_lack_the_ca_because_the_listeners_secret_is_missi
         bench.connection = login_connection(cluster)._replace(bootstrap="demo:9093")
         await bench.declare("alice")
         await asyncio.sleep(1)
-        assert (await bench.said("alice")).startswith("False Applying: waiting for the certificate")
+        assert (await bench.said("alice")).startswith(f"False {reason}: waiting for the certificate")
         assert not bench.api.objects
         await bench.api.put(f"{SECRETS}/tls", new_secret("tls", {"ca.crt": base64.b64encode(ca).decode()}))
         await asyncio.sleep(20)
