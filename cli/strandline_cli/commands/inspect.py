@@ -51,6 +51,7 @@ from strandline_cluster.model import (
 from strandline_cluster.reasons import Reason
 from strandline_cluster.sqlite_store import SqliteStore
 from strandline_cluster.store import NotFound
+from strandline_cluster.validation.quantity import parse_time_ms
 from strandline_operator.controller.conditions import plural
 
 Command = Callable[..., Any]
@@ -182,9 +183,16 @@ def _print_status(found: dict[str, Any], brokers: list[summary.Row], partitions:
 def _broker_row(
     layout: DataDir, lease: BrokerLease, leads: Mapping[int, int], *, supervised: bool, mark: str
 ) -> summary.Row:
-    process = layout.pid_file(lease.broker_id).exists()
+    process = layout.pid_file(lease.broker_id).exists() and not _has_expired(lease)
     led = leads.get(lease.broker_id, 0)
     return summary.broker_row(lease, led, supervised=supervised, process=process, mark=mark)
+
+
+def _has_expired(lease: BrokerLease) -> bool:
+    """Return whether a broker has stopped renewing its Lease. A local broker has the same clock as this command."""
+    if not lease.renew_time:
+        return False
+    return time.time_ns() // 1_000_000 > parse_time_ms(lease.renew_time) + lease.lease_duration_ms
 
 
 async def _state(store: SqliteStore, cluster: Object) -> ClusterState | None:

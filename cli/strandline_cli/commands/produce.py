@@ -124,7 +124,9 @@ class InputError(ValueError):
     metavar="NAME=VALUE",
     help="Header for all records. Repeatable.",
 )
-@click.option("-p", "--partition", type=click.IntRange(0), help="Partition to write to.  [default: by key]")
+@click.option(
+    "-p", "--partition", type=click.IntRange(0, 2**31 - 1), help="Partition to write to.  [default: by key]"
+)
 @click.option(
     "--json", "as_json", is_flag=True, help="Each line is an object, as `consume --json` prints it."
 )

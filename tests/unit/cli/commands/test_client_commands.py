@@ -436,6 +436,7 @@ def topic_lags(monkeypatch, admin, described):
         ("topics create orders --partitions 1000000", "not in the range"),
         ("topics create orders --replicas 65537", "not in the range"),
         ("topics alter orders --partitions 9223372036854775807", "not in the range"),
+        ("produce orders --partition 4294967296", "not in the range"),
         ("groups describe b\udcfcro", "not valid UTF-8"),
         ("consume orders --group b\udcfcro", "not valid UTF-8"),
         ("acls create --allow-principal ann --operation read --group b\udcfcro", "not valid UTF-8"),

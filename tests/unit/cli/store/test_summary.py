@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import time
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any, cast
@@ -11,11 +12,13 @@ import pytest
 from rich.console import Console
 from tests.harness.cluster.support import offline, partition, partition_set, refs
 
+from strandline_cli.commands import inspect
 from strandline_cli.dev import session as dev_session
 from strandline_cli.output import format_table
 from strandline_cli.store import summary
 from strandline_cluster.model import BrokerLease, BrokerPhase, Endpoint, PartitionState
 from strandline_cluster.transitions import request_reassignment, start_reassignment
+from strandline_cluster.validation.quantity import format_time
 
 TWO = {"min.insync.replicas": "2"}
 
@@ -227,3 +230,11 @@ def test_the_live_table_never_hides_an_unhealthy_topic() -> None:
     assert "its Topic object is gone" in shown[first]
     assert r"\x1b spec.config[user_events]" in shown[first + 1]
     assert "and 8 more topics, all ready (strandline topics shows them)" in shown[-1]
+
+
+@pytest.mark.parametrize(("age_s", "state"), [(0, "running"), (3600, "down")])
+def test_a_process_that_does_not_renew_its_lease_is_down(tmp_path, age_s: int, state: str) -> None:
+    renew_time = format_time(int(time.time() - age_s) * 1000)
+    lease = replace(LEASE, state=BrokerPhase.RUNNING, renew_time=renew_time, lease_duration_ms=600_000)
+    layout = SimpleNamespace(pid_file=lambda _: tmp_path)
+    assert inspect._broker_row(layout, lease, {}, supervised=True, mark="")[1] == state
