@@ -42,6 +42,10 @@ OPTIONS = ("--config", "group.initial.rebalance.delay.ms=0", "--config", "offset
 CANNOT_RUN = {
     "strandline dev ": "runs until it is stopped; this test's cluster is one",
     "strandline console": "runs until it is stopped; test_console.py starts it",
+    "strandline broker ": "needs Kubernetes and the operator",
+    "strandline topics create tide --server": "needs the standalone broker",
+    "echo high | strandline produce tide --server": "needs the standalone broker",
+    "strandline consume tide --server": "needs the standalone broker",
     "strandline topics copy": "needs the records of an earlier day; tests/cluster/mirrors/test_topic_copy.py has them",
     "strandline consume orders --partition 2 --from 42": "needs a malformed batch that an earlier version stored",
     "strandline groups reset billing --topic orders --partition 2": "needs a group that such a batch blocks",
