@@ -270,7 +270,7 @@ SCENARIOS = (bucket_outage, hung_disk, stalled_topic, overtaken_consumer, health
 @pytest.fixture(scope="module")
 def outcomes(request, tmp_path_factory):
     selected = [
-        item.callspec.params["scenario"] for item in request.session.items if hasattr(item, "callspec")
+        item.callspec.params["scenario"] for item in request.session.items if "outcomes" in item.fixturenames
     ]
     with ThreadPoolExecutor(len(SCENARIOS)) as pool:
         yield {
