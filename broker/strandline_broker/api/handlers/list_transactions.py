@@ -64,7 +64,7 @@ def _parts(pattern: str) -> list[re.Pattern[str]] | None:
     for piece in _TOKEN.findall(pattern):
         if piece == ".*":
             parts.append("")
-        elif piece in _SPECIAL:
+        elif piece in _SPECIAL or piece[1:].isalnum():  # an escape such as `\d` is not a literal
             return None
         else:
             parts[-1] += piece if piece == "." else re.escape(piece[-1])

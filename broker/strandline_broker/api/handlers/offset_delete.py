@@ -38,7 +38,7 @@ def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest:
             continue
         indexes = [part.partition_index for part in topic.partitions]
         known = [index for index in indexes if groups.has_partition(broker.view, topic.name, index)]
-        missing = [index for index in indexes if index not in known]
+        missing = [index for index in indexes if not groups.has_partition(broker.view, topic.name, index)]
         if known:
             wanted.append(TopicPartitions(topic.name, tuple(known)))
         if missing:

@@ -203,6 +203,7 @@ def test_transactions_are_shown() -> None:
         ("(a+)+b", None),
         ("x|y", None),
         ("a{2}", None),
+        (r"orders-\d", None),
     ],
 )
 def test_transactions_are_found_by_a_pattern(pattern: str | None, found: list[str] | None) -> None:
