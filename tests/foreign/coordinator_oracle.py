@@ -13,7 +13,7 @@ from tests.harness.group.consumers import GROUP, Coordinator, TransactionalCommi
 
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.group import requests
-from strandline_broker.group.consumer import embedded
+from strandline_broker.group.consumer import embedded, patterns
 from strandline_broker.wire import cold
 from strandline_broker.wire.apis import ApiKey
 
@@ -112,11 +112,26 @@ class ComparedCoordinator(Coordinator):
         super().run_until(now_ms)
         self._call(do="wait", now=now_ms)
 
+    def fire(self, key):
+        group = self.group
+        may_strand = (
+            key[0] == patterns.RESOLVE
+            and self.shard.is_consumer_group(GROUP)
+            and patterns.may_strand_partitions(group)
+        )
+        unresolved = group.patterns.keys() - group.resolved.keys() if may_strand else ()
+        super().fire(key)
+        if unresolved and not any(group.resolved[pattern].topics for pattern in unresolved):
+            raise KnownDifferenceError("a new pattern without matches releases the member's partitions")
+
     def start(self, request):
         self._check_comparable(request)
         self._uuids.advance()
         before = getattr(self.group, "group_type", None), getattr(self.group, "is_empty", True)
+        classic = self.group if before == ("classic", False) else None
         ticket = super().start(request)
+        if classic is not None and self.shard.is_consumer_group(GROUP):
+            self._check_upgrade_comparable(classic, request)
         self.history.append(f"{ticket} at {self.now_ms}: {request} -> {self.answers.get(ticket)}")
         targets = getattr(self.group, "targets", {})
         given = {
@@ -135,6 +150,14 @@ class ComparedCoordinator(Coordinator):
             self.counts[f"conversions to {self.group.group_type}"] += 1
         return ticket
 
+    def _check_upgrade_comparable(self, classic, request):
+        replaced = classic.members.get(classic.static_members.get(request.instance_id))
+        topics = frozenset()
+        if replaced is not None:
+            topics = embedded.decode_subscription(replaced.protocols[0][1], self.cluster).topics
+        if request.topic_names == topics and self.group.epoch > classic.generation:
+            raise KnownDifferenceError("an upgrade replaces an unfinished assignment")
+
     def _check_comparable(self, request):
         group = self.group
         if group is None or group.group_type != "consumer":
@@ -149,6 +172,8 @@ class ComparedCoordinator(Coordinator):
             )
             if is_last and group.epoch > group.assignment_epoch:
                 raise KnownDifferenceError("a downgrade with an outdated target rebalances")
+            if is_last and not all(map(group.is_reconciled, group.members.keys() - {holder})):
+                raise KnownDifferenceError("a downgrade with moving partitions rebalances")
 
     def _request(self, ticket, api, version, body, **more):
         body = {name: value for name, value in body.items() if name not in _NOT_ON_THE_WIRE}

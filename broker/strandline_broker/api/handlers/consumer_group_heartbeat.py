@@ -2,7 +2,9 @@
 
 Differences from Kafka: a large group's target assignment is computed after the heartbeat, so the member receives it with a
 later one. A static member may rejoin with epoch 0 under its current member id. Regular expressions are also resolved again
-when ACLs change, and never with the permissions of a classic member. As in Kafka, the assignors ignore racks.
+when ACLs change, and never with the permissions of a classic member. If a member changes to an expression that matches
+nothing, its partitions move to the other members. A classic group that is upgraded with an unfinished assignment always
+gets a new one. As in Kafka, the assignors ignore racks.
 
 Version notes: v1 regular expressions, and member ids that the client generates (KIP-1082).
 """

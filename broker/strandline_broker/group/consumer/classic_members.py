@@ -71,9 +71,8 @@ def join(
         if not resubscribed:
             membership.reconcile(group, member_id, subscription.owned, out, resubscribed=False)
         membership.stop_timers(group, list(group.members), out)
-        migration.downgrade(
-            groups, group, (), out, rebalance=resubscribed or group.epoch > group.assignment_epoch
-        )
+        # In a classic group, only a rebalance tells a member about the partitions that it is still waiting for.
+        migration.downgrade(groups, group, (), out, rebalance=resubscribed or group.state_name != "Stable")
     else:
         group.update_epoch(out, bump=resubscribed)
         target.update_target(group, out)

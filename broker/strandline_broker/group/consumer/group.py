@@ -127,6 +127,12 @@ class ConsumerGroup(ModernGroup[Member]):
         """Whether a member has the partition assigned, or has not confirmed its revocation yet."""
         return partition in self._owners.get(topic_id, ())
 
+    @property
+    def is_fully_assigned(self) -> bool:
+        """Whether every partition of the subscribed topics has an owner."""
+        topics = filter(None, map(self.cluster.by_name.get, self.subscribed_topics))
+        return all(len(self._owners.get(topic.topic_id, ())) >= topic.partition_count for topic in topics)
+
     def matched_topics(self, member: Member) -> frozenset[str]:
         """Return the topics that a member's regular expression matches, or none if it is not resolved yet."""
         resolved = self.resolved.get(member.pattern)

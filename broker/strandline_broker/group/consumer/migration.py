@@ -134,7 +134,11 @@ def upgrade(groups: GroupRegistry, classic: ClassicGroup, out: Outbox) -> Consum
     for member_id in classic.members:
         for key, value in draft.records[member_id]:
             out.record(key, value)
-    group.write(Part.EPOCH, "", GroupEpoch(epoch, groups.cluster.hash_of(group.subscribed_topics)), out)
+    # No classic leader will complete an unfinished assignment. Without the topics' hash, this heartbeat increases the group
+    # epoch even if it changes no subscription, as when a static member restarts.
+    is_finished = classic.state is GroupState.STABLE and group.is_fully_assigned
+    metadata_hash = groups.cluster.hash_of(group.subscribed_topics) if is_finished else 0
+    group.write(Part.EPOCH, "", GroupEpoch(epoch, metadata_hash), out)
     group.write(Part.TARGET_EPOCH, "", epoch, out)
     out.note(f"group {quoted(group.group_id)}: upgrading to the consumer protocol in generation {epoch}")
     return group

@@ -149,7 +149,7 @@ def continue_resolving(group: ConsumerGroup, out: Outbox) -> None:
         return
     group.oversized_result = None
     out.when_failed(partial(_delay_if_oversized, group, results))
-    changed = False
+    changed = may_strand_partitions(group)
     for pattern, resolved in results.items():
         if pattern in group.patterns:
             previous = group.resolved.get(pattern)
@@ -158,6 +158,25 @@ def continue_resolving(group: ConsumerGroup, out: Outbox) -> None:
     group.update_epoch(
         out, bump=changed or group.cluster.hash_of(group.subscribed_topics) != group.metadata_hash
     )
+
+
+def may_strand_partitions(group: ConsumerGroup) -> bool:
+    """Whether a member with an unresolved pattern may have topics of its previous pattern in its target.
+
+    The member revokes those partitions at once. Other members get them only with a new group epoch, which is therefore
+    needed even if the new pattern matches nothing.
+    """
+    if group.patterns.keys() <= group.resolved.keys():
+        return False
+    if group.epoch > group.assignment_epoch:
+        # A running computation may use the previous pattern. One that has not started will use the new pattern.
+        return group.target_update is not None
+    for member_id, member in group.members.items():
+        if member.pattern and member.pattern not in group.resolved:
+            topics = map(group.cluster.by_id.get, group.targets.get(member_id, ()))
+            if any(topic is not None and topic.name not in member.topic_names for topic in topics):
+                return True
+    return False
 
 
 def _delay_if_oversized(

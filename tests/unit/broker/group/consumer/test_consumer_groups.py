@@ -370,3 +370,39 @@ def test_a_classic_member_cannot_join_a_consumer_group_if_migration_is_disabled(
     coordinator, _ = stable_group("first", config=GroupConfig(consumer_migration_policy="disabled"))
     response = coordinator.send(coordinator.join_of(Consumer("", is_classic=True)))
     assert response["error_code"] is ErrorCode.INCONSISTENT_GROUP_PROTOCOL
+
+
+def test_partitions_move_when_a_members_new_pattern_matches_nothing():
+    coordinator = Coordinator(a=4)
+    staying, changing = Consumer("staying"), Consumer("changing", topics=frozenset(), pattern="a.*")
+    for pattern, expected in (("a.*", [2, 2]), ("x.*", [4, 0])):
+        changing.pattern = pattern
+        for _ in range(2):
+            coordinator.wait(11_000)
+            coordinator.settle(staying, changing)
+        assert coordinator.group.state_name == "Stable"
+        assert [sum(map(len, consumer.owned.values())) for consumer in (staying, changing)] == expected
+
+
+@pytest.mark.parametrize("unfinished", ["nothing", "rebalance", "new partitions"])
+def test_an_upgrade_by_a_static_member_leaves_no_partition_unassigned(unfinished):
+    coordinator = Coordinator(a=4)
+    classic = Consumer("", "pod-0", is_classic=True)
+    coordinator.rebalance(classic, sync=unfinished != "rebalance")
+    if unfinished == "new partitions":
+        coordinator.cluster.put_topic("a", coordinator.cluster.by_name["a"].topic_id, 6)
+    restarted = Consumer("restarted", "pod-0")
+    coordinator.settle(restarted)
+    assert sum(map(len, restarted.owned.values())) == coordinator.cluster.by_name["a"].partition_count
+    assert restarted.epoch == classic.epoch + (unfinished != "nothing")
+
+
+def test_a_downgrade_rebalances_if_a_member_still_waits_for_partitions():
+    coordinator = Coordinator(a=4)
+    coordinator.settle(Consumer("modern", "pod-0"))
+    waiting = Consumer("", is_classic=True)
+    coordinator.rebalance(waiting)
+    assert not waiting.assigned
+    coordinator.start_join(Consumer("", "pod-0", is_classic=True))
+    assert coordinator.group.group_type == "classic"
+    assert coordinator.classic_beat(waiting) is ErrorCode.REBALANCE_IN_PROGRESS
