@@ -10,7 +10,14 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 # What the suites were last run with by their authors.
-PIP_TEST_TOOLS: Final = ("pytest==9.0.2", "pytest-asyncio==1.3.0", "pytest-mock", "pytest-timeout", "py")
+PIP_TEST_TOOLS: Final = (
+    "pytest==9.0.2",
+    "pytest-asyncio==1.3.0",
+    "pytest-mock",
+    "pytest-timeout",
+    "py",
+    "psutil",
+)
 
 
 @dataclass(frozen=True, slots=True)

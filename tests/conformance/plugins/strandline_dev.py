@@ -1,7 +1,7 @@
 """Starts `strandline dev` for the plugins of third-party test suites.
 
 Plugins run in the suite's own environment, where Strandline is not installed and `tests` is the suite's package. This
-module therefore imports only the standard library, and loads our helper by its path.
+module therefore loads the harness by its path, and both import only the standard library and `suites.PIP_TEST_TOOLS`.
 """
 
 from __future__ import annotations
