@@ -2,7 +2,7 @@
 
 A broker of a large cluster has replicas in a small share of the slices. Parsing the others would cost time for every
 change, and the garbage collector would scan the results. The view already holds each object's JSON for the copy on disk,
-so `LazyPartitions` adds only the position of each partition in it.
+so `LazyPartitions` adds only the position of each partition in it, and the set of their leaders.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import Any, Final, overload
 
 import orjson
 
-from strandline_cluster.model import Object, PartitionSet, PartitionState
+from strandline_cluster.model import NO_LEADER, Object, PartitionSet, PartitionState
 
 # The fields of a partition that has no reassignment and no eligible former replicas.
 _USUAL_FIELDS: Final = frozenset(PartitionState((), ()).to_object())
@@ -27,7 +27,7 @@ _PARTITIONS_PER_STEP: Final = 250
 class LazyPartitions(Sequence[PartitionState]):
     """A sequence that parses a partition whenever it is read, and keeps no result. No partition lists `absent_broker`."""
 
-    __slots__ = ("_encoded", "_starts", "absent_broker", "is_usual")
+    __slots__ = ("_encoded", "_starts", "absent_broker", "is_usual", "leaders")
 
     def __init__(self, encoded: bytes, partitions: Sequence[Any], absent_broker: int) -> None:
         """Index `encoded`, the compact JSON of an object that contains `partitions`. Raises `MALFORMED`."""
@@ -36,6 +36,7 @@ class LazyPartitions(Sequence[PartitionState]):
         for row in unusual:
             PartitionState.from_object(row)
         self.is_usual = not unusual
+        self.leaders: frozenset[int] = frozenset(row.get("leader", NO_LEADER) for row in partitions)
         rows = list(map(orjson.dumps, partitions))
         first = encoded.index(b",".join(rows))
         self._encoded = encoded
@@ -89,6 +90,13 @@ def may_list(part: PartitionSet, broker_id: int) -> bool:
 def may_be_reassigning(part: PartitionSet) -> bool:
     """Return False if the slice is known, without parsing it, to have no reassignment."""
     return not (isinstance(part.partitions, LazyPartitions) and part.partitions.is_usual)
+
+
+def leaders_of(part: PartitionSet) -> Iterable[int]:
+    """Return the distinct leaders of a slice's partitions, without parsing it."""
+    if isinstance(part.partitions, LazyPartitions):
+        return part.partitions.leaders
+    return {state.leader for state in part.partitions}
 
 
 async def in_steps(slices: Iterable[PartitionSet]) -> AsyncIterator[PartitionSet]:

@@ -22,7 +22,7 @@ import logging
 import operator
 import random
 import zlib
-from collections import OrderedDict
+from collections import Counter, OrderedDict
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Iterable, Iterator, Mapping
 from functools import partial
 from types import MappingProxyType
@@ -36,7 +36,7 @@ from strandline_cluster.cluster_settings import count_replicas
 from strandline_cluster.formats import FORMAT_7
 from strandline_cluster.internal_topics import CONSUMER_OFFSETS
 from strandline_cluster.joined_json import Document, join_json
-from strandline_cluster.lazy_partitions import may_list, read_slice
+from strandline_cluster.lazy_partitions import leaders_of, may_list, read_slice
 from strandline_cluster.model import (
     ACCESS_RULES,
     CLIENT_QUOTAS_MANAGER,
@@ -261,6 +261,8 @@ class ClusterCache:
         self._malformed: dict[str, dict[str, str]] = {kind: {} for kind in KINDS}
         self._leases: dict[int, BrokerLease] = {}
         self._slices: dict[UUID, dict[int, PartitionSet]] = {}
+        # The number of slices in which a broker leads a partition, by broker id.
+        self._led_slices: Counter[int] = Counter()
         self._ids_by_name: dict[str, dict[UUID, None]] = {}
         self._by_id: dict[UUID, TopicView] = {}
         self._by_name: dict[str, TopicView] = {}
@@ -555,8 +557,10 @@ class ClusterCache:
         elif change.kind == PARTITION_SET:
             if isinstance(change.old, PartitionSet):
                 self._slices[change.old.topic_id].pop(change.old.slice_index, None)
+                self._led_slices.subtract(leaders_of(change.old))
             if isinstance(change.new, PartitionSet):
                 self._slices.setdefault(change.new.topic_id, {})[change.new.slice_index] = change.new
+                self._led_slices.update(leaders_of(change.new))
             for part in (change.old, change.new):
                 if isinstance(part, PartitionSet):
                     self._index_topic(part.topic_id, part.topic_name)
@@ -964,6 +968,10 @@ class ClusterView(ClusterCache):
             for broker_id, lease in self.leases.items()
             if lease.held and self._is_stale(lease, self.fresh_since, now)
         )
+
+    def fenced_brokers(self) -> frozenset[int]:
+        """Return the stale brokers that lead no partition. Clients need none of them, so responses omit them."""
+        return frozenset(broker_id for broker_id in self.stale_brokers() if not self._led_slices[broker_id])
 
     def _is_stale(self, lease: BrokerLease, observed_since: float, now: float) -> bool:
         changed_at = max(self._lease_changed_at.get(lease.broker_id, now), observed_since)

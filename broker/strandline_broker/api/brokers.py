@@ -1,9 +1,11 @@
-"""Selects the brokers that responses advertise to clients. All functions are pure.
+"""Selects the brokers that responses advertise to clients.
 
 A broker is advertised if its Lease is held and its state is `running` or `draining`. Its address is that of the listener
-which the client connected to. Liveness does not depend on time here: the controller removes a dead broker from the ISR and
-moves its leaderships, and a client that cannot reach it tries another broker. Only `controller_id` and
-`offline_replicas` consider stale Leases.
+which the client connected to.
+
+A broker whose machine is lost keeps its Lease, which becomes *stale*. Once the controller has moved its leaderships, the
+broker is *fenced* and is omitted, as in Kafka. Clients would otherwise wait for it when they list groups or transactions.
+A stale leader is still advertised, because it may have lost only its connection to the store.
 
 The responding broker (`own_id`) always lists itself, although the store may still show its previous run or its startup. A
 client that receives an empty broker list drops the broker it is connected to, and librdkafka never recovers from that.
@@ -18,7 +20,7 @@ from typing import NamedTuple
 from strandline_broker.txn.transaction import EPOCH_PER_TRANSACTION
 from strandline_cluster.formats import FORMAT_5
 from strandline_cluster.model import NO_LEADER, BrokerLease, BrokerPhase, PartitionState
-from strandline_cluster.view import ClusterCache
+from strandline_cluster.view import ClusterCache, ClusterView
 
 _SERVING = (BrokerPhase.RUNNING, BrokerPhase.DRAINING)
 
@@ -37,12 +39,23 @@ def is_live(lease: BrokerLease | None) -> bool:
     return lease is not None and lease.held and lease.state in _SERVING
 
 
-def live_brokers(view: ClusterCache, listener: str, own_id: int = -1) -> list[BrokerAddress]:
+def live_ids(view: ClusterView, own_id: int) -> frozenset[int]:
+    """Return the ids of the responding broker and of the live brokers that are not fenced."""
+    fenced = view.fenced_brokers()
+    return frozenset(
+        broker_id
+        for broker_id, lease in view.leases.items()
+        if broker_id == own_id or (is_live(lease) and broker_id not in fenced)
+    )
+
+
+def live_brokers(view: ClusterView, listener: str, own_id: int = -1) -> list[BrokerAddress]:
     """Return the live brokers that advertise `listener`, sorted by id."""
+    live = live_ids(view, own_id)
     return [
         BrokerAddress(broker_id, *lease.listeners[listener], lease.rack)
         for broker_id, lease in sorted(view.leases.items())
-        if (is_live(lease) or broker_id == own_id) and listener in lease.listeners
+        if broker_id in live and listener in lease.listeners
     ]
 
 
@@ -66,17 +79,17 @@ def share_version(view: ClusterCache) -> int:
     return int(view.format_version >= FORMAT_5)
 
 
-def controller_id(view: ClusterCache, listener: str, own_id: int, stale: AbstractSet[int]) -> int:
+def controller_id(view: ClusterView, listener: str, own_id: int, stale: AbstractSet[int]) -> int:
     """Return the broker that clients send admin requests to, or -1.
 
-    Every broker accepts admin requests, so this is the live broker with the lowest id. A broker whose machine is lost keeps
-    its Lease, and admin clients try no other broker, so the `stale` brokers, which have stopped renewing, come last.
+    Every broker accepts admin requests, so this is the live broker with the lowest id. Admin clients try no other
+    broker, so the `stale` brokers come last.
     """
     broker_ids = [broker.broker_id for broker in live_brokers(view, listener, own_id)]
     return min(set(broker_ids) - stale or broker_ids, default=-1)
 
 
-def leader_endpoints(view: ClusterCache, listener: str, leaders: Collection[int]) -> list[BrokerAddress]:
+def leader_endpoints(view: ClusterView, listener: str, leaders: Collection[int]) -> list[BrokerAddress]:
     """Return the addresses of `leaders` for the hints of KIP-951. Clients ignore a leader without an address."""
     return [broker for broker in live_brokers(view, listener) if broker.broker_id in leaders]
 
@@ -86,8 +99,8 @@ def offline_replicas(
 ) -> list[int]:
     """Return the replicas of a partition to report as offline.
 
-    `stale` holds the brokers that have stopped renewing their Leases (`ClusterView.stale_brokers`). Such a broker is
-    still reported as online if it is in the ISR and the partition has a leader.
+    `stale` holds the brokers that have stopped renewing their Leases (`ClusterView.stale_brokers`). Until it is fenced,
+    such a broker is reported as online if it is in the ISR and the partition has a leader.
     """
     in_sync = state.isr_ids if state.leader != NO_LEADER else ()
     return [

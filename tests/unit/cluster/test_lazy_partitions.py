@@ -8,7 +8,7 @@ from uuid import UUID
 import pytest
 from tests.harness.cluster.support import offline, partition, partition_set, refs
 
-from strandline_cluster.lazy_partitions import LazyPartitions, may_be_reassigning
+from strandline_cluster.lazy_partitions import LazyPartitions, leaders_of, may_be_reassigning
 from strandline_cluster.model import PARTITION_SET, PartitionState, TopicOwner
 from strandline_cluster.store import Event, EventType
 from strandline_cluster.view import ClusterCache
@@ -39,6 +39,7 @@ def test_a_lazy_slice_reads_like_a_parsed_one():
     assert lazy == part
     assert part == lazy
     assert lazy != partition_set(*reversed(STATES))
+    assert leaders_of(lazy) == leaders_of(part) == {state.leader for state in STATES}
     assert lazy.to_object() == part.to_object()
     assert (lazy.partitions[-1], lazy.partitions[1:3]) == (STATES[-1], STATES[1:3])
     assert [cache.partition("orders", index) for index in range(5)] == [*STATES, None]

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from strandline_broker.api.authorization import NOT_REQUESTED
-from strandline_broker.api.brokers import controller_id, is_live
+from strandline_broker.api.brokers import controller_id, live_ids
 from strandline_broker.api.context import BrokerApi, Request
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
@@ -46,8 +46,9 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
 
 def _brokers(broker: BrokerApi, listener: str, *, fenced: bool) -> list[dict[str, Any]]:
     rows = []
+    unfenced_ids = live_ids(broker.view, broker.config.broker_id)
     for broker_id, lease in sorted(broker.view.leases.items()):
-        live = is_live(lease) or broker_id == broker.config.broker_id
+        live = broker_id in unfenced_ids
         address = lease.listeners.get(listener)
         if address is None or not (live or fenced):
             continue

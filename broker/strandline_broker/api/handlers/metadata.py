@@ -29,7 +29,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from uuid import UUID
 
 from strandline_broker.api.authorization import CREATE_ON_CLUSTER, CREATE_TOPIC, DESCRIBE_TOPIC, NOT_REQUESTED
-from strandline_broker.api.brokers import controller_id, is_live, live_brokers, offline_replicas
+from strandline_broker.api.brokers import controller_id, live_brokers, live_ids, offline_replicas
 from strandline_broker.api.changes import create_topic, rejection_of
 from strandline_broker.api.context import BrokerApi
 from strandline_broker.api.topics import (
@@ -64,7 +64,7 @@ from strandline_cluster.cluster_settings import (
 )
 from strandline_cluster.model import NO_LEADER, PARTITION_SET, PartitionState
 from strandline_cluster.store import StoreError
-from strandline_cluster.view import Changed, ClusterCache, TopicView
+from strandline_cluster.view import Changed, ClusterView, TopicView
 
 if TYPE_CHECKING:
     from strandline_broker.net.connection import Connection
@@ -237,13 +237,11 @@ class _Cache:
 
     __slots__ = ("brokers", "controller_id", "everything", "live", "reachable", "stale", "topics")
 
-    def __init__(self, view: ClusterCache, listener: str, own_id: int, stale: frozenset[int]) -> None:
+    def __init__(self, view: ClusterView, listener: str, own_id: int, stale: frozenset[int]) -> None:
         """See `offline_replicas` for `stale`."""
         self.brokers = [MetadataBroker(*address) for address in live_brokers(view, listener, own_id)]
         self.controller_id = controller_id(view, listener, own_id, stale)
-        self.live = frozenset(
-            broker_id for broker_id, lease in view.leases.items() if is_live(lease) or broker_id == own_id
-        )
+        self.live = live_ids(view, own_id)
         self.reachable = frozenset(broker.node_id for broker in self.brokers)
         self.stale = stale
         # By topic name, then by the authorized operations field.
@@ -349,7 +347,8 @@ class MetadataHandler:
         if changes is None:
             self._caches.clear()
             return
-        if any(change.kind != PARTITION_SET for change in changes):
+        # An election changes the brokers only if it fences a stale one.
+        if self._stale or any(change.kind != PARTITION_SET for change in changes):
             # Most changes of a Lease only update its broker's reports, and a large cluster has many.
             view, own_id = self._broker.view, self._broker.config.broker_id
             self._caches = {

@@ -367,3 +367,25 @@ def test_admin_requests_avoid_a_broker_that_died_with_its_lease(monkeypatch, sta
             assert ask(handler, None).controller_id == controller
 
     run(main())
+
+
+def test_a_stale_broker_is_listed_only_while_it_leads(monkeypatch) -> None:
+    async def main() -> None:
+        async with broker(brokers=3) as fake:
+            handler = MetadataHandler(fake)
+
+            def listed():
+                return [row.node_id for row in ask(handler, None).brokers]
+
+            assert listed() == [0, 1, 2]
+            monkeypatch.setattr(type(fake.view), "stale_brokers", lambda _: frozenset({0, 1, 2}))
+            assert listed() == [0], "the responding broker always lists itself"
+            await add_topic(fake, partition_set("t", [led(1)]))
+            assert listed() == [0, 1]
+            assert one(fake, 13).leader_id == 1
+            stored = fake.view.topics["t"].slices[0]
+            await fake.store.delete_if(PARTITION_SET, stored.name, uid=stored.uid)
+            await fake.view.wait_until(lambda view: not view.topics, 10)
+            assert listed() == [0]
+
+    run(main())
