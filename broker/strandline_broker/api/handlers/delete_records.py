@@ -28,22 +28,32 @@ KEY = ApiKey.DELETE_RECORDS
 _HIGH_WATERMARK = -1
 _NO_LOW_WATERMARK = -1
 _MIN_TIMEOUT_MS = 1000
+_MAX_CONCURRENCY = 16
 
 
 async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     """Advance log start offsets and return the low watermarks."""
     timeout_ms = min(request.timeout_ms, broker.config.request_timeout_max_ms)
     timeout_s = max(timeout_ms, _MIN_TIMEOUT_MS) / 1000
-    rows = []
-    for topic in request.body.topics:
-        error = broker.access.denial(request.connection, DELETE_TOPIC, topic.name)
-        if error is not None:
-            partitions = [_row(part, _NO_LOW_WATERMARK, error.code) for part in topic.partitions]
-            rows.append({"name": topic.name, "partitions": partitions})
-            continue
-        error = await _policy_error(broker, topic.name)
+    gate = asyncio.Semaphore(_MAX_CONCURRENCY)
+
+    async def delete_from(topic: Any, row: dict[str, Any]) -> None:
+        async with gate:
+            error = await _policy_error(broker, topic.name)
         deletions = (_delete(broker, topic.name, part, timeout_s, error) for part in topic.partitions)
-        rows.append({"name": topic.name, "partitions": await asyncio.gather(*deletions)})
+        row["partitions"] = await asyncio.gather(*deletions)
+
+    rows, allowed = [], []
+    for topic in request.body.topics:
+        row = {"name": topic.name}
+        rows.append(row)
+        denial = broker.access.denial(request.connection, DELETE_TOPIC, topic.name)
+        if denial is None:
+            allowed.append((topic, row))
+        else:
+            row["partitions"] = [_row(part, _NO_LOW_WATERMARK, denial.code) for part in topic.partitions]
+    # If a topic waited for the deletion in another, its offset -1 would include records that were produced meanwhile.
+    await asyncio.gather(*(delete_from(topic, row) for topic, row in allowed))
     return {"topics": rows}
 
 

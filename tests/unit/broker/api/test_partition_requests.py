@@ -153,3 +153,22 @@ def test_no_id_to_be_had_is_retriable() -> None:
             assert await init(fake) == (ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, -1, -1)
 
     run(main())
+
+
+def test_a_slow_topic_does_not_extend_the_deletion_of_another_to_later_records() -> None:
+    async def main() -> None:
+        async with broker() as fake:
+            busy = fake.partitions["busy", 0] = FakePartition(high_watermark=50)
+
+            async def wait_for_bucket(offset: int) -> int:
+                await asyncio.sleep(1)
+                busy.high_watermark = 90
+                return await asyncio.sleep(3600, offset)
+
+            fake.partitions["slow", 0] = FakePartition(delete=wait_for_bucket)
+            everything = [{"partition_index": 0, "offset": -1}]
+            topics = [{"name": name, "partitions": everything} for name in ("slow", "busy")]
+            response = await fake.call(ApiKey.DELETE_RECORDS, 2, {"topics": topics, "timeout": 5000})
+            assert [topic.partitions[0].low_watermark for topic in response.topics] == [-1, 50]
+
+    run(main())
