@@ -214,9 +214,9 @@ class AclFilter(NamedTuple):
             and self.operation in (ANY, rule.operation)
             and self.permission in (ANY, rule.permission)
             and self.principal in (None, rule.principal)
-            and self.host in (None, rule.host)
             and self.pattern_type in (ANY, MATCH, rule.pattern_type)
             and self._names(rule)
+            and (self.host in (None, rule.host) or (":" in rule.host and self.host == normal_host(rule.host)))
         )
 
     def _names(self, rule: AclRule) -> bool:

@@ -337,6 +337,7 @@ async def write_topic(broker: BrokerApi, topic: TopicView, decide: DecideTopic) 
         operations = decide(current)
         if not operations:
             return Written(current, changed=False)
+        await _check_not_deleted(broker, topic, found)
         check_owner(topic)
         check_change(broker.view, found)
         if found is None:
@@ -352,6 +353,24 @@ async def write_topic(broker: BrokerApi, topic: TopicView, decide: DecideTopic) 
         return await _change(f"Topic '{topic.topic_name}'", attempt, _TOPIC_CHANGED)
     except Invalid as error:
         raise _invalid_topic(error) from error
+
+
+async def _check_not_deleted(broker: BrokerApi, topic: TopicView, found: Topic | None) -> None:
+    """Raise KafkaError if the store no longer serves a topic of this broker's view. Raises Unavailable.
+
+    `found` is the Topic object of that name, which the caller has just read. After a deletion, that object belongs to a
+    new topic, and creating a missing object would recreate the deleted topic.
+    """
+    with contextlib.suppress(NotFound):
+        stored = PartitionSet.from_object(await broker.store.get(PARTITION_SET, topic.slices[0].name))
+        if stored.topic_id == topic.topic_id and not stored.deleting:
+            return
+    if found is None:
+        raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"Topic '{topic.topic_name}' was deleted.")
+    raise KafkaError(
+        ErrorCode.REQUEST_TIMED_OUT,
+        f"This broker's metadata of topic '{topic.topic_name}' differs from the cluster store; try again.",
+    )
 
 
 async def current_topic(broker: BrokerApi, topic: TopicView) -> Topic:
@@ -396,7 +415,8 @@ async def wait_until_done(
 async def delete_topic(broker: BrokerApi, topic: TopicView, deadline: float) -> None:
     """Delete a topic; return once it is hidden from clients. `deadline` is in loop time.
 
-    Raises KafkaError: POLICY_VIOLATION, or REQUEST_TIMED_OUT. After a timeout the topic may still be deleted.
+    Raises KafkaError: POLICY_VIOLATION, UNKNOWN_TOPIC_OR_PARTITION, or REQUEST_TIMED_OUT. After a timeout the topic may
+    still be deleted.
     """
     if is_internal(topic.topic_name):
         raise KafkaError(
@@ -431,6 +451,8 @@ async def _delete_object(broker: BrokerApi, name: str, topic: TopicView | None) 
         found = await find_topic(broker.store, broker.view.cluster_name, name)
         if topic is None and (found is None or found.deleting):
             raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, "This server does not host this topic.")
+        if topic is not None and (found is None or not found.deleting):
+            await _check_not_deleted(broker, topic, found)
         check_change(broker.view, found)
         if found is None:
             assert topic is not None, "checked"
@@ -457,12 +479,20 @@ async def _delete_object(broker: BrokerApi, name: str, topic: TopicView | None) 
 async def _create_missing_object(broker: BrokerApi, topic: TopicView) -> Topic:
     """Create a Topic object for a topic that has none, and return it as stored.
 
-    Raises AlreadyExists if all candidate names are taken, or another StoreError.
+    Raises AlreadyExists if a concurrent request has created it or all candidate names are taken, or another StoreError.
     """
-    for object_name in object_names(broker.view.cluster_name, topic.topic_name):
-        with contextlib.suppress(AlreadyExists):
+    cluster = broker.view.cluster_name
+    for object_name in object_names(cluster, topic.topic_name):
+        try:
             wanted = _object_of(broker, topic, object_name)
             return Topic.from_object(await broker.store.create(TOPIC, wanted))
+        except AlreadyExists:
+            existing = read_topic(await broker.store.get(TOPIC, object_name))
+            if existing is not None and (existing.cluster, existing.topic_name) == (
+                cluster,
+                topic.topic_name,
+            ):
+                raise
     raise AlreadyExists(f"no name is free for the Topic object of '{topic.topic_name}'")
 
 
@@ -689,17 +719,33 @@ async def create_rules(broker: BrokerApi, rules: Collection[AclRule]) -> None:
     await _wait_until_seen(broker, lambda view: _rules_in(view).issuperset(rules))
 
 
+async def read_client_rules(broker: BrokerApi) -> list[AccessRules]:
+    """Read the ACLs of Kafka clients from the store, because the view may lag. Raises KafkaError(REQUEST_TIMED_OUT)."""
+    try:
+        return (await _rules_of_clients(broker))[0]
+    except Unavailable as error:
+        raise unreachable(error) from error
+
+
 async def delete_rules(broker: BrokerApi, rules: Collection[AclRule]) -> None:
     """Delete ACLs that Kafka clients created, and wait until the view shows it. Raises KafkaError(REQUEST_TIMED_OUT)."""
+    not_stored = set(rules)
 
     async def attempt() -> None:
         for part in (await _rules_of_clients(broker))[0]:
+            not_stored.difference_update(part.rules)
             left = tuple(rule for rule in part.rules if rule not in rules)
             if left != part.rules:
                 await _write_rules(broker, part, left)
 
     await _change("The ACLs", attempt, _RULES_CHANGED)
     await _wait_until_seen(broker, lambda view: _rules_in(view, CREATED_BY_KAFKA_ADMIN).isdisjoint(rules))
+    if not_stored & _rules_in(broker.view, CREATED_BY_KAFKA_ADMIN):
+        raise KafkaError(
+            ErrorCode.REQUEST_TIMED_OUT,
+            "This broker still enforces a matching ACL whose AccessRules object is missing, malformed or has changed; "
+            "check the Cluster's status and try again.",
+        )
 
 
 def _rules_in(view: ClusterCache, managed_by: str | None = None) -> set[AclRule]:

@@ -13,7 +13,7 @@ from typing import Any
 
 from strandline_broker.api import topics
 from strandline_broker.api.authorization import ALTER_CLUSTER
-from strandline_broker.api.changes import delete_rules
+from strandline_broker.api.changes import delete_rules, read_client_rules
 from strandline_broker.api.context import BrokerApi, Request
 from strandline_broker.api.handlers.describe_acls import check_enabled, entry_of, filter_of
 from strandline_broker.errors import ErrorCode, KafkaError
@@ -31,11 +31,12 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
         broker.access.check(request.connection, ALTER_CLUSTER)
         check_enabled(broker)
         topics.check_rules(broker.view)
+        stored = await read_client_rules(broker)
     except KafkaError as error:
         return {"filter_results": [_error_row(error)] * len(filters)}
     wanted = [_read(item) for item in filters]
     owners: dict[AclRule, set[str]] = {}
-    for part in broker.view.access_rules() or ():
+    for part in (*stored, *(broker.view.access_rules() or ())):
         for rule in part.rules:
             owners.setdefault(rule, set()).add(part.managed_by)
     found = [

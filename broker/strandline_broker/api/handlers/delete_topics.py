@@ -161,7 +161,8 @@ async def _delete(
         )
         await delete_topic(broker, topic, deadline)
     except KafkaError as error:
-        return _error_row(found, error)
+        was_deleted = error.code is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+        return _error_row(found, _not_hosted(unknown) if was_deleted else error)
     return _error_row(found, KafkaError(ErrorCode.NONE))
 
 
