@@ -216,7 +216,7 @@ async def _get(
                     raise TokenIssuerError(f"{url} returned more than {_MAX_RESPONSE_BYTES} bytes")
             return _object(url, data)
     except (aiohttp.ClientError, OSError, TimeoutError, ValueError) as error:
-        raise TokenIssuerError(f"{url}: {error or type(error).__name__}") from None
+        raise TokenIssuerError(f"{url}: {str(error) or type(error).__name__}") from None
 
 
 def _read(url: str) -> bytes:
