@@ -57,6 +57,7 @@ def run(config: BrokerConfig) -> int:
     """Run one broker until SIGTERM or SIGINT. Return the exit code: 0 after a clean stop, 1 after a reported failure."""
     _configure_logging(config.log_level)
     warn_of_open_listeners(config)
+    warn_of_literal_data_dir(config.data_dir)
     configure_malloc()
     raise_gc_threshold()
     if not config.core_dumps:
@@ -123,6 +124,21 @@ async def with_stored_name(config: BrokerConfig, store: SqliteStore) -> BrokerCo
         return config
     logger.info("the cluster in %s is %s, not %s", config.store, name, config.cluster_name)
     return replace(config, cluster_name=name)
+
+
+def warn_of_literal_data_dir(data_dir: str) -> None:
+    """Warn about a path that looks like a list of directories or like a home directory."""
+    if "," in data_dir:
+        cause = "a broker has one directory, so commas are part of its name"
+    elif data_dir.startswith("~"):
+        cause = "`~` is not expanded"
+    else:
+        return
+    logger.warning(
+        "data_dir (log.dirs): %s. All data is in %s. To use another directory, stop the broker and move the data there",
+        cause,
+        Path(data_dir).absolute(),
+    )
 
 
 def warn_of_open_listeners(config: BrokerConfig) -> None:

@@ -121,6 +121,16 @@ def load_documents(text: str, *, quote: bool = True) -> list[Any]:
         raise TextError("has a value that does not match its YAML tag, such as `!!int x`") from None
 
 
+def written_values(text: str) -> dict[str, Any]:
+    """Return the mapping of a text that `load_documents` accepts, with every scalar as text. It is empty for JSON."""
+    if text.lstrip()[:1] in ("{", "["):
+        return {}
+    import yaml
+
+    documents = yaml.load_all(text, getattr(yaml, "CBaseLoader", yaml.BaseLoader))
+    return next((document for document in documents if isinstance(document, dict)), {})
+
+
 def load_json(text: str, *, quote: bool = True) -> Any:
     """Return the one value that a JSON text holds. Raises TextError."""
     try:

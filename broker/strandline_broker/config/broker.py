@@ -10,6 +10,7 @@ here. They apply to the whole cluster and belong in `Cluster.spec.config`.
 
 from __future__ import annotations
 
+import logging
 import os
 import re
 import socket
@@ -29,6 +30,8 @@ from strandline_cluster.topic_config import TOPIC_CONFIGS, Unit, parse_whole_num
 from strandline_tiered.bucket_url import URL_FORMS, BucketUrl, is_bucket_url
 from strandline_tiered.counting_store import Prices
 from strandline_tiered.encryption import ENCRYPTION_TYPES, Encryption
+
+logger = logging.getLogger(__name__)
 
 INT_MAX = (1 << 31) - 1
 LONG_MAX = (1 << 63) - 1
@@ -1072,19 +1075,38 @@ def parse_setting(spelling: str, raw: object) -> dict[str, object]:
 def from_file(path: str | Path) -> dict[str, object]:
     """Return the keys of a YAML file. Raises ConfigError, OSError."""
     # Imported lazily, so that a broker without a file does not load the parser.
-    from strandline_cluster.yaml_text import TextError, decode, load_documents
+    from strandline_cluster.yaml_text import TextError, decode, load_documents, written_values
 
     try:
-        documents = [
-            document for document in load_documents(decode(Path(path).read_bytes())) if document is not None
-        ]
+        text = decode(Path(path).read_bytes())
+        documents = [document for document in load_documents(text) if document is not None]
     except TextError as error:
         raise ConfigError(f"{path}: {error}") from None
     if len(documents) > 1:
         raise ConfigError(f"{path}: holds more than one document; put all keys into one")
     if documents and not isinstance(documents[0], dict):
         raise ConfigError(f"{path}: expected `key: value` lines")
-    return {str(name): value for name, value in documents[0].items()} if documents else {}
+    values = {str(name): value for name, value in documents[0].items()} if documents else {}
+    for name, written in written_values(text).items():
+        if _is_changed_by_yaml(name, written, values.get(name)):
+            logger.warning(
+                "%s: YAML reads `%s: %s` as %s; put the value in quotes to use it as written",
+                path,
+                name,
+                written,
+                _text(values[name]),
+            )
+    return values
+
+
+def _is_changed_by_yaml(spelling: str, written: object, value: object) -> bool:
+    """Return whether a number or boolean would give another valid setting if it were quoted."""
+    if not isinstance(value, int | float):
+        return False
+    try:
+        return parse_setting(spelling, written) != parse_setting(spelling, value)
+    except ValueError:
+        return False
 
 
 def from_environment(environment: Mapping[str, str]) -> dict[str, object]:

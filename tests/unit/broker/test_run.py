@@ -51,3 +51,11 @@ def test_a_broker_belongs_to_the_one_cluster_of_its_store(tmp_path: Path) -> Non
         await store.close()
 
     asyncio.run(test())
+
+
+@pytest.mark.parametrize(("path", "cause"), [("/a,/b", "commas"), ("~/data", "`~`"), ("/a~b", "")])
+def test_a_data_directory_that_is_taken_literally_causes_a_warning(
+    caplog: pytest.LogCaptureFixture, path: str, cause: str
+) -> None:
+    run.warn_of_literal_data_dir(path)
+    assert cause in caplog.text if cause else not caplog.text

@@ -191,3 +191,26 @@ def test_kafka_configs_show_kafkas_names_and_defaults() -> None:
     assert shown["auto.create.topics.enable"][3] == "true"
     assert shown["queued.max.request.bytes"][1] == "LONG"
     assert shown["strandline.flush"][0] == "Fsync"
+
+
+@pytest.mark.parametrize(
+    ("line", "warning"),
+    [
+        ("rack: 010", "YAML reads `rack: 010` as 8"),
+        ("broker.rack: no", "YAML reads `broker.rack: no` as false"),
+        ("rack: 1.10", "as 1.1;"),
+        ("num_partitions: 010", "as 8;"),
+        ("rack: '010'", ""),
+        ("rack: 1", ""),
+        ("rack: null", ""),
+        ("core_dumps: no", ""),
+        ("num_partitions: 3.0", ""),
+    ],
+)
+def test_a_value_that_yaml_changes_causes_a_warning(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, line: str, warning: str
+) -> None:
+    file = tmp_path / "broker.yaml"
+    file.write_text(f"---\n{line}\n---\n")
+    load(file, NEEDED, {})
+    assert warning in caplog.text if warning else not caplog.text
