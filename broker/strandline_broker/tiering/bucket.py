@@ -512,7 +512,9 @@ class Tiering:
             return
         now_ms = self._retention_time_ms(config.retention_ms)
         cutoff_ms = now_ms - config.retention_ms if config.retention_ms >= 0 else NO_TIMESTAMP
-        if not (config.compact and tier.is_fully_local):
+        # After `compact` is removed, the bucket still holds removed records until its last rewrite.
+        is_copy = (config.compact or manifest.compacted) and tier.is_fully_local
+        if not is_copy:
             policy = Policy(retention_ms=config.retention_ms, retention_bytes=config.retention_bytes)
             pending_bytes = bytes_from(log, manifest.end_offset)
             if remote.times.needs_reading(remote.manifest, cutoff_ms):

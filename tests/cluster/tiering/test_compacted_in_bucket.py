@@ -36,6 +36,7 @@ from strandline_tiered.verify import check_deeply
 
 BIG = b"v" * 2_000
 OFFLOADING = {"local.retention.bytes": "1", "retention.ms": "-1"}
+UPLOADS_OFF = {"remote.storage.enable": "false"}
 
 
 def assert_restores_to(tmp_path, bucket, expected):
@@ -434,6 +435,43 @@ def test_a_topic_that_becomes_compacted_keeps_the_tombstones_of_its_offloaded_re
 
     run(lost())
     assert_restores_to(tmp_path, bucket, {b"other": b"2"})
+
+
+def test_removed_records_in_an_outdated_copy_do_not_count_for_retention(tmp_path):
+    async def scenario():
+        async with table(tmp_path, MemoryStore()) as topic:
+            for key in (b"oldest", b"a", b"b", b"c"):
+                await topic.put(key, BIG)
+                await topic.upload()
+            await topic.configure(CONFIG | UPLOADS_OFF)
+            for key in (b"a", b"b", b"c"):
+                await topic.put(key, b"small")
+            await topic.clean(rounds=1)
+            limit = 2 * len(BIG)
+            assert topic.leader.log.size_bytes < limit < topic.manifest.size
+            by_size = {"cleanup.policy": "delete", "retention.bytes": str(limit), "retention.ms": "-1"}
+            await topic.configure(CONFIG | UPLOADS_OFF | by_size)
+            await asyncio.sleep(15)
+            assert topic.leader.log_start_offset == 0
+
+    run(scenario())
+
+
+def test_the_repair_of_a_copy_is_reported_until_uploads_are_switched_on(tmp_path):
+    async def scenario():
+        async with table(tmp_path, bucket := MemoryStore()) as topic:
+            await topic.put(b"key", b"1")
+            await topic.upload()
+            await topic.configure(CONFIG | UPLOADS_OFF)
+            await bucket.delete(topic.segment_keys())
+            topic.archiver.scrub()
+            await asyncio.sleep(15)
+            problems = topic.archiver.problems
+            assert [problem.kind for problem in problems] == [Kind.OBJECT_DAMAGED]
+            await topic.configure(CONFIG)
+            await until(lambda: problems.repairs and not list(problems))
+
+    run(scenario())
 
 
 def test_a_topic_that_is_no_longer_compacted_is_offloaded(tmp_path):

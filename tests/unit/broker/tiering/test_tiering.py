@@ -7,6 +7,7 @@ import random
 from collections.abc import Callable, Coroutine
 from types import SimpleNamespace
 from typing import Any, cast
+from unittest.mock import PropertyMock
 from uuid import UUID
 
 import pytest
@@ -21,6 +22,7 @@ from strandline_broker.config.broker import load
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import Log
 from strandline_broker.log.retention import apply_retention
+from strandline_broker.log.segment import Segment
 from strandline_broker.replica.partition import Partition
 from strandline_broker.replica.remote import RemoteCorrupt
 from strandline_broker.replica.tier import PartitionTier
@@ -185,6 +187,44 @@ def test_retention_continues_after_uploads_are_switched_off(opt_out: dict[str, A
         await asyncio.sleep(60)
         apply_retention(log, LoopClock().now_ms(), log.end_offset)
         assert log.size_bytes == 0
+        await world.close()
+
+    run(test)
+
+
+def test_retention_waits_while_the_log_is_being_recovered(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def test() -> None:
+        world = World(led())
+        partition = world.partition
+        await asyncio.sleep(10)
+        partition.log.config = LogConfig(retention_bytes=0, remote_log_copy_disable=True)
+        with monkeypatch.context() as unfinished:
+            unfinished.setattr(Partition, "recovered", lambda _: None)
+            partition.await_recovery()
+            await asyncio.sleep(30)
+        assert partition.log_start_offset == 0
+        partition.recovered()
+        await asyncio.sleep(10)
+        assert partition.log_start_offset == partition.log.end_offset
+        await world.close()
+
+    run(test)
+
+
+def test_an_unreadable_time_index_only_delays_retention(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def test() -> None:
+        partition = led()
+        partition.log.config = LogConfig(retention_ms=60_000, remote_log_copy_disable=True)
+        world = World(partition)
+        with monkeypatch.context() as unreadable:
+            unreadable.setattr(Segment, "max_timestamp", PropertyMock(side_effect=OSError("I/O error")))
+            await asyncio.sleep(300)
+        assert (partition.log_start_offset, world.tier.renewal) == (0, None)
+        assert "retention cannot read a time index" in caplog.text
+        await asyncio.sleep(20)
+        assert partition.log_start_offset == partition.log.end_offset
         await world.close()
 
     run(test)
