@@ -11,6 +11,7 @@ from tests.simulation.combined.mutants import delete_topic
 from tests.simulation.combined.points import Points
 from tests.simulation.combined.status import Status
 from tests.simulation.combined.tiering import QUIET_TOPIC
+from tests.simulation.combined.upload_pauses import UploadPauses
 from tests.simulation.combined.volumes import Volumes
 from tests.simulation.mutant import step
 from tests.simulation.schedule import Schedule, Step, draw, topics
@@ -28,7 +29,9 @@ def original_schedule(number: int) -> Schedule:
     later = {"start-workers", "kill-worker", "pause-worker", "reset-share-offset", "create-unclean-topic"}
     later |= {"elect-unclean", "enable-authorization", "deny-workers", "add-tenants"}
     later |= {"share-tenant-topic", "claim-access", "overload", "contend"}
-    schedule = draw_combined(COMBINED_SEEDS + number, without=(BucketDamage, Points, Status, Volumes))
+    schedule = draw_combined(
+        COMBINED_SEEDS + number, without=(BucketDamage, Points, Status, UploadPauses, Volumes)
+    )
     return dataclasses.replace(schedule, steps=tuple(one for one in schedule.steps if one.kind not in later))
 
 

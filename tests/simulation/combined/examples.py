@@ -38,6 +38,7 @@ from tests.simulation.combined.suspension import Suspension
 from tests.simulation.combined.tenants import Tenants
 from tests.simulation.combined.tiering import QUIET_TOPIC, TIERED, Tiering
 from tests.simulation.combined.unclean import Unclean
+from tests.simulation.combined.upload_pauses import UploadPauses
 from tests.simulation.combined.volumes import SCRUB_SETTINGS, Volumes
 from tests.simulation.mutant import step
 from tests.simulation.schedule import BROKERS, Schedule, TopicPlan
@@ -55,6 +56,7 @@ _LOGS = fixed_schedule(
     delete_topic(3.0, "undelete", hidden=1.5, stall=1.0),
     delete_topic(8.0, "recreate", hidden=0.3, stall=1.0, grace="1s"),
     step(11.0, "scale", brokers=BROKERS + 1),
+    step(11.5, "pause-uploads", topic=TIERED, setting="remote.storage.enable", lasts=3.0),
     step(12.5, "move", topic=TIERED, brokers=[3, 0, 2], count=3),
     step(13.0, "delete-oldest", topic=TIERED, share=0.5),
     step(14.0, "change-policy", policy="compact,delete", lasts=1.0, share=0),
@@ -123,7 +125,7 @@ _ROLLBACKS = fixed_schedule(
 
 EXAMPLES = {
     "logs": Example(
-        (Compaction, Tiering, Deletion, Moves, Policies, Suspension, Records),
+        (Compaction, Tiering, Deletion, Moves, Policies, UploadPauses, Suspension, Records),
         dataclasses.replace(_LOGS, machines=BROKERS + 1),
     ),
     "groups": Example((Groups, Unclean, Shares, Restore, Access, Tenants, Flush, Points), _GROUPS),

@@ -46,7 +46,9 @@ _FINAL_TIMEOUT_S = 120.0
 
 
 def _skippable(part: PartitionSet) -> list[tuple[UUID, int]]:
-    """Return the offline partitions of a deleted topic."""
+    """Return the offline partitions of a deleted topic, and all partitions of a topic whose uploads are off."""
+    if is_opted_out(part.config):
+        return [(part.topic_id, index) for index in range(len(part.partitions))]
     states = enumerate(part.partitions if part.deleting else ())
     return [(part.topic_id, index) for index, state in states if state.leader == NO_LEADER]
 
@@ -64,7 +66,7 @@ class Flush(Feature):
         self._last_offset = self._committed = 0
         # The time of each request, and the offset that was committed by then.
         self._requests: dict[str, tuple[float, int]] = {}
-        # When each partition was last seen hidden and offline. A flush skips such partitions.
+        # When each partition was last seen opted out, or hidden and offline. A flush skips such partitions.
         self._skippable_at: dict[tuple[UUID, int], float] = {}
 
     @staticmethod
@@ -121,7 +123,7 @@ class Flush(Feature):
         now = self.world.cluster.loop.time()
         if kind == PARTITION_SET:
             for obj in (old, new):
-                if obj is not None and obj["spec"].get("deleting"):
+                if obj is not None:
                     self._skippable_at |= dict.fromkeys(_skippable(PartitionSet.from_object(obj)), now)
         elif kind == CLUSTER and new is not None and (request := request_of(Cluster.from_object(new))):
             self._requests.setdefault(request, (now, self._committed))

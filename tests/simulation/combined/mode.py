@@ -36,6 +36,7 @@ from tests.simulation.combined.suspension import Suspension
 from tests.simulation.combined.tenants import Tenants
 from tests.simulation.combined.tiering import QUIET_TOPIC, TIERED, Tiering, tiered_config
 from tests.simulation.combined.unclean import Unclean
+from tests.simulation.combined.upload_pauses import UploadPauses
 from tests.simulation.combined.volumes import Volumes
 from tests.simulation.mutant import patched
 from tests.simulation.schedule import FAULTS, Schedule, Step, TopicPlan, TransactionPlan, allowed, draw_step
@@ -64,6 +65,7 @@ FEATURES: tuple[type[Feature], ...] = (
     Deletion,
     Moves,
     Policies,
+    UploadPauses,
     Groups,
     Losses,
     Unclean,

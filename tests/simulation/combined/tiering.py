@@ -89,6 +89,8 @@ class Tiering(Feature):
             for partition in self._tiered():
                 leader, log = partition.leader, partition.log
                 assert leader is not None
+                if not leader.log.config.tierable or leader.log.config.remote_log_copy_disable:
+                    continue
                 # An open transaction holds back its whole segment, and a failed request waits for its backoff. Both
                 # have a limit of their own, which `pending` enforces.
                 if leader.last_stable_offset < leader.log.end_offset or self.world.tiers.failing(leader):
