@@ -29,6 +29,7 @@ from strandline_cluster.transitions import (
     high_watermark_replicas,
     may_advance_high_watermark,
     shrink_isr,
+    supersede_writes,
 )
 
 NOW = 0.0
@@ -369,6 +370,10 @@ class BrokerMoves:
             yield Attempt(f"broker {number}, whose log failed, sends: no leader", broker, depose(view))
         if not broker.leads:
             return
+        if self.bounds.superseded_writes:
+            target = supersede_writes(view)
+            assert target.partition_epoch > view.partition_epoch, "earlier writes could still land"
+            yield self._attempt(broker, target, f"leader {number} sends: only a new partition epoch")
         others = [ref.broker_id for ref in view.isr if ref.broker_id != number]
         subsets = [[other] for other in others] + ([others] if len(others) > 1 else [])
         for out_of_sync in subsets:

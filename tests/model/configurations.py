@@ -34,5 +34,8 @@ OLD_COPIES = tuple(
     replace(_RESTORING, epochs=epochs, log_length=log_length, min_isr=min_isr)
     for (epochs, log_length), min_isr in product(((3, 2), (4, 1)), (1, 2))
 )
+# A write that raises only the partition epoch races with an ISR change, also across a clean restart.
+_SUPERSEDING = replace(_PUNCTUAL, log_length=1, clean_restarts=1, writes_in_flight=2, superseded_writes=True)
+SUPERSEDED = tuple(replace(_SUPERSEDING, min_isr=min_isr) for min_isr in (1, 2))
 
-ALL = (*TWO_BROKERS, *LATE, *RESUMED, *THREE_BROKERS, *OLD_COPIES)
+ALL = (*TWO_BROKERS, *LATE, *RESUMED, *THREE_BROKERS, *OLD_COPIES, *SUPERSEDED)

@@ -72,6 +72,7 @@ def describe(bounds: Bounds) -> str:
         "failed logs": bounds.failed_logs,
         "followers' watermarks": bounds.follower_watermarks,
         "old copies": bounds.old_copies,
+        "superseded writes": bounds.superseded_writes,
     }
     flush = "Replicated" if bounds.flush_replicated else "Fsync"
     cells = (

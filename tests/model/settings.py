@@ -26,6 +26,7 @@ class Bounds:
     - `failed_logs`: a sync may fail, after which the log is reopened at its synced end.
     - `follower_watermarks`: followers learn the high watermark, serve consumers up to it, and keep it when elected.
     - `old_copies`: a crash may also restore a directory or a volume from a backup (`old_logs.py`).
+    - `superseded_writes`: a leader may raise only the partition epoch, which settles its earlier attempts.
     """
 
     brokers: int = 2
@@ -42,6 +43,7 @@ class Bounds:
     failed_logs: bool = False
     follower_watermarks: bool = False
     old_copies: bool = False
+    superseded_writes: bool = False
 
 
 @dataclass(frozen=True, slots=True)
