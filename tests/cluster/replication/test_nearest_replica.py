@@ -6,6 +6,7 @@ import asyncio
 from pathlib import Path
 from typing import Any
 
+from tests.harness.doubles.unavailable_store import BrokerStore, UnavailableStore
 from tests.harness.in_process import eventually, now, run, until
 from tests.harness.racks import MIN_ISR_2, RACKS, everywhere, in_racks, leader_and_follower
 from tests.harness.raw_client import FETCH_V, Client, fetch, row, values
@@ -93,5 +94,32 @@ def test_a_follower_rejects_offsets_that_it_does_not_have(tmp_path: Path) -> Non
                 assert (at_end.error_code, values(at_end)) == (0, [])
                 not_sent = await ask(at_leader, 1, RACKS[near_id])
                 assert (not_sent.preferred_read_replica, values(not_sent)) == (-1, [(1, b"b")])
+
+    run(scenario())
+
+
+def test_a_leader_does_not_send_consumers_to_a_follower_that_metadata_omits(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        async with in_racks(tmp_path) as three:
+            await three.made.create_topic(TOPIC, config={**MIN_ISR_2, "retention.ms": "-1"}, replicas=3)
+            leader, near = await leader_and_follower(three)
+            near_id = near.config.broker_id
+            await three.stop(near_id)
+            store = BrokerStore(three.made.store)
+            await three.start(near_id, store=store)
+            await three.in_sync(3)
+            assert await three.write(b"a") == [0]
+            await everywhere(three, 1)
+
+            # The follower cannot renew its Lease, but it keeps fetching and stays in sync.
+            await three.made.stop_controller()
+            store._store = UnavailableStore()
+            await asyncio.sleep(30)
+            assert near_id in three.isr()
+            async with three.client(leader) as client:
+                metadata = await client.ask(ApiKey.METADATA, 12, {"topics": None})
+                assert near_id not in [broker.node_id for broker in metadata.brokers]
+                response = await ask(client, 0, RACKS[near_id])
+                assert (response.preferred_read_replica, values(response)) == (-1, [(0, b"a")])
 
     run(scenario())

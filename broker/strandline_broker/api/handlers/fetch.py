@@ -666,6 +666,8 @@ class FetchHandler:
                 and follower.generation == generation
                 and follower.log_start <= offset <= follower.log_end
                 and follower.log_end > best_end
+                # A consumer cannot reach a broker that Metadata omits, so it would be redirected endlessly.
+                and broker_id not in self._view.fenced_brokers()
             ):
                 best, best_end = broker_id, follower.log_end
         return best
