@@ -62,7 +62,7 @@ from strandline_operator.kopf_app.restore import (
     volume_problems,
 )
 from strandline_operator.kopf_app.rolling import Progress, RollingUpdate, Turns
-from strandline_operator.kopf_app.volumes import grow_volumes
+from strandline_operator.kopf_app.volumes import deletion_problems, grow_volumes, read_claims
 from strandline_operator.kubernetes.addresses import (
     ANNOTATION_PLACEMENT,
     cluster_bootstrap,
@@ -306,12 +306,13 @@ class ResourceLoop:
         removals_done = await self._attempt(
             "a read of the removed brokers' pods", self._report_present(stateful_set, state), default=False
         )
-        expansion_problems = await self._attempt(
-            "the expansion of volumes", grow_volumes(self._client, blueprint, self._notify), default=()
-        )
+        claims = await self._attempt("a read of the claims", read_claims(self._client, blueprint), default=[])
+        deleted_claims = tuple(deletion_problems(claims))
+        expansion = grow_volumes(self._client, blueprint, claims, self._notify)
+        expansion_problems = await self._attempt("the expansion of volumes", expansion, default=())
         running_set = None if blueprint.cluster.suspended or not blueprint.replicas else stateful_set
         unapplied = obstacles.unapplied
-        if any(problem.reason is Reason.VOLUMES_DELETED for problem in expansion_problems):
+        if deleted_claims:
             unapplied = "new volume claims"  # A restart would destroy a volume.
         restart = self._rolling.step(running_set, self.pods.pods.values(), unapplied=unapplied)
         rollout = await self._attempt("the restart of a broker", restart, default=Progress(done=True))
@@ -324,6 +325,7 @@ class ResourceLoop:
             *removals(blueprint, state, pods, now_ms=int(time.time() * 1000)),
             *outside_problems(blueprint, obstacles.conflicts),
             *template_problems(template, serving=serving),
+            *deleted_claims,
             *expansion_problems,
             *rollout.problems,
             *routing_problems,

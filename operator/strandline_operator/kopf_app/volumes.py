@@ -45,10 +45,9 @@ async def has_claims(client: KubernetesClient, namespace: str, cluster_name: str
 
 
 async def grow_volumes(
-    client: KubernetesClient, blueprint: Blueprint, notify: Callable[[Notice], None]
+    client: KubernetesClient, blueprint: Blueprint, claims: Sequence[Object], notify: Callable[[Notice], None]
 ) -> tuple[Problem, ...]:
     """Expand the claims that allow it, and return the problems. Raises ApiRejection, Unavailable."""
-    claims = await _read_claims(client, blueprint)
     names = {claim["spec"].get("storageClassName") or "" for claim in claims} - {""}
     classes: dict[str, Object | None] = {}
     found = growth(blueprint, claims, classes)
@@ -67,7 +66,6 @@ async def grow_volumes(
         message = f"expanding volumes to {found.size}: {names_of(found.enlarge)}"
         notify(Notice(CLUSTER, blueprint.name, "VolumesGrow", message))
     problems = [
-        *_deletion_problems(claims),
         *await _reconcile_unbound(client, blueprint, found.unbound, classes),
         *_expansion_failures(found.pending),
     ]
@@ -83,7 +81,7 @@ async def grow_volumes(
     return tuple(problems)
 
 
-async def _read_claims(client: KubernetesClient, blueprint: Blueprint) -> list[Object]:
+async def read_claims(client: KubernetesClient, blueprint: Blueprint) -> list[Object]:
     """Return the brokers' claims, including those that an administrator has created without the Cluster's label."""
     names = _claim_names(blueprint)
     claims, _ = await client.list(
@@ -99,7 +97,7 @@ def _claim_names(blueprint: Blueprint) -> set[str]:
     return {f"{DATA_VOLUME}-{blueprint.pod_name(broker_id)}" for broker_id in blueprint.broker_ids}
 
 
-def _deletion_problems(claims: Iterable[Object]) -> Iterator[Problem]:
+def deletion_problems(claims: Iterable[Object]) -> Iterator[Problem]:
     """Report deleted claims. Kubernetes keeps them until their pods end, so the brokers notice nothing."""
     if deleted := [
         claim for claim in claims if claim["metadata"].get("deletionTimestamp") and not _is_unbound(claim)

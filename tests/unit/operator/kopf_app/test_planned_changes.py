@@ -12,6 +12,7 @@ from tests.harness.operator.kopf_app.bench import PODS, ROOT, bench
 from tests.harness.operator.kopf_app.pods import pod
 from tests.harness.operator.kubernetes.builders import SETTINGS, blueprint_of_spec
 
+from strandline_cluster.kubernetes_api import ApiRejection
 from strandline_cluster.model import LEASE, BrokerLease, BrokerPhase, ClusterState, Leaving
 from strandline_cluster.reasons import Effect
 from strandline_cluster.validation.quantity import parse_time_ms
@@ -290,6 +291,29 @@ def test_an_update_does_not_destroy_the_volume_of_a_deleted_claim():
             await asyncio.sleep(3)
             assert f"{PODS}/demo-broker-0" in b.api.objects
             await b.api.remove(path)
+            await evicted(b, 0)
+
+    virtual_run.run(scenario())
+
+
+def test_a_rejected_expansion_does_not_hide_a_deleted_claim():
+    claims = "/api/v1/namespaces/shop/persistentvolumeclaims"
+    spec = {"volumeName": "v", "storageClassName": "fast", "resources": {"requests": {"storage": "1Gi"}}}
+    deleted = {"name": "data-demo-broker-0", "deletionTimestamp": "2026-01-01T00:00:00Z"}
+
+    async def scenario():
+        async with bench() as b:
+            await start_all(b)
+            storage_class = {"metadata": {"name": "fast"}, "allowVolumeExpansion": True}
+            b.api.objects["/apis/storage.k8s.io/v1/storageclasses/fast"] = storage_class
+            b.api.refusals["persistentvolumeclaims"] = ApiRejection(403, "Forbidden", "exceeded quota")
+            await b.api.put(f"{claims}/data-demo-broker-0", {"metadata": deleted, "spec": spec})
+            too_small = {"metadata": {"name": "data-demo-broker-1"}, "spec": spec}
+            await b.api.put(f"{claims}/data-demo-broker-1", too_small)
+            await set_revision(b, "two")
+            await asyncio.sleep(3)
+            assert f"{PODS}/demo-broker-0" in b.api.objects
+            await b.api.remove(f"{claims}/data-demo-broker-0")
             await evicted(b, 0)
 
     virtual_run.run(scenario())

@@ -8,7 +8,13 @@ from tests.harness.operator.kopf_app.fake_api import FakeApi
 from tests.harness.operator.kubernetes.builders import blueprint_of_spec
 
 from strandline_cluster.model import Object
-from strandline_operator.kopf_app.volumes import grow_volumes, growth, names_of
+from strandline_operator.kopf_app.volumes import (
+    deletion_problems,
+    grow_volumes,
+    growth,
+    names_of,
+    read_claims,
+)
 from strandline_operator.kubernetes.client import KubernetesClient
 
 LABELS = {"strandline.io/cluster": "demo"}
@@ -74,7 +80,10 @@ def reconciled(stored, **metadata):
     stored["metadata"] |= metadata
     virtual_run.run(api.put(path, stored))
     blueprint = blueprint_of_spec({"storage": {"size": "20Gi", "className": "fast"}})
-    problems = virtual_run.run(grow_volumes(KubernetesClient(api), blueprint, lambda _: None))
+    client = KubernetesClient(api)
+    claims = virtual_run.run(read_claims(client, blueprint))
+    problems = virtual_run.run(grow_volumes(client, blueprint, claims, lambda _: None))
+    problems += tuple(deletion_problems(claims))
     stalling = {problem.reason: problem.message for problem in problems if problem.effect.is_stalled}
     return api.objects.get(path), stalling
 
