@@ -306,15 +306,21 @@ class ResourceLoop:
         removals_done = await self._attempt(
             "a read of the removed brokers' pods", self._report_present(stateful_set, state), default=False
         )
-        claims = await self._attempt("a read of the claims", read_claims(self._client, blueprint), default=[])
-        deleted_claims = tuple(deletion_problems(claims))
-        expansion = grow_volumes(self._client, blueprint, claims, self._notify)
+        claims = await self._attempt(
+            "a read of the claims", read_claims(self._client, blueprint), default=None
+        )
+        deleted_claims = tuple(deletion_problems(claims or ()))
+        expansion = grow_volumes(self._client, blueprint, claims or (), self._notify)
         expansion_problems = await self._attempt("the expansion of volumes", expansion, default=())
         running_set = None if blueprint.cluster.suspended or not blueprint.replicas else stateful_set
-        unapplied = obstacles.unapplied
-        if deleted_claims:
-            unapplied = "new volume claims"  # A restart would destroy a volume.
-        restart = self._rolling.step(running_set, self.pods.pods.values(), unapplied=unapplied)
+        # A restart would destroy the volume of a deleted claim.
+        if claims is None:
+            wait_until = "their volume claims can be read"
+        elif deleted_claims:
+            wait_until = "the deleted volume claims are replaced"
+        else:
+            wait_until = f"{obstacles.unapplied} can be applied" if obstacles.unapplied else ""
+        restart = self._rolling.step(running_set, self.pods.pods.values(), wait_until=wait_until)
         rollout = await self._attempt("the restart of a broker", restart, default=Progress(done=True))
         serving = stateful_set is not None
         pod_warnings = await self._read_pod_warnings(blueprint) if serving else {}

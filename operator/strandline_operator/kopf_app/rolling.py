@@ -82,11 +82,11 @@ class RollingUpdate:
         self._restart_deadline = 0.0
 
     async def step(
-        self, stateful_set: Object | None, pods: Iterable[Object], *, unapplied: str = ""
+        self, stateful_set: Object | None, pods: Iterable[Object], *, wait_until: str = ""
     ) -> Progress:
         """Restart a broker if one is due. Raises ApiRejection, Unavailable.
 
-        `unapplied` names an object that new pods need and that could not be applied. No broker is restarted then.
+        No broker is restarted if `wait_until` is given. It describes the condition that must hold first.
         `stateful_set` is None if there is none or if the Cluster is suspended. Other Clusters then get its turn.
         """
         if stateful_set is None:
@@ -107,7 +107,7 @@ class RollingUpdate:
             for broker_id in self._restarting
             if not self._restart_is_over(broker_id, stateful_set, known)
         }
-        progress = await self._advance(stateful_set, known, unapplied)
+        progress = await self._advance(stateful_set, known, wait_until)
         if not self._restarting:
             return progress
         problems = list(progress.problems)
@@ -128,7 +128,7 @@ class RollingUpdate:
                 return True
         return asyncio.get_running_loop().time() > self._restart_deadline
 
-    async def _advance(self, stateful_set: Object, known: Sequence[BrokerPod], unapplied: str) -> Progress:
+    async def _advance(self, stateful_set: Object, known: Sequence[BrokerPod], wait_until: str) -> Progress:
         if not is_settled(stateful_set):
             message = "Kubernetes has not acted on the last change of the StatefulSet yet"
             return Progress(done=False, problems=(Problem(Reason.APPLYING, message, Effect.CHANGING),))
@@ -138,8 +138,8 @@ class RollingUpdate:
         expected = expected_brokers(stateful_set["spec"]["replicas"], view.leases, view.state)
         outcome = next_restart(stateful_set, known, view.partition_sets(), self._controller.live(), expected)
         cluster = f"{self._namespace}/{self._cluster_name}"
-        if unapplied and isinstance(outcome, Restart):
-            outcome = Wait(f"brokers are not restarted until {unapplied} can be applied")
+        if wait_until and isinstance(outcome, Restart):
+            outcome = Wait(f"brokers are not restarted until {wait_until}")
         is_serving = isinstance(outcome, Restart) and outcome.broker_id in self._controller.live()
         if is_serving and is_store_older(view.state, view.leases):
             outcome = Wait("brokers are not restarted until the cluster's state is recovered")

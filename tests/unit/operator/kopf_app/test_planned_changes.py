@@ -296,6 +296,27 @@ def test_an_update_does_not_destroy_the_volume_of_a_deleted_claim():
     virtual_run.run(scenario())
 
 
+def test_an_update_waits_while_the_claims_cannot_be_read(monkeypatch):
+    async def scenario():
+        async with bench() as b:
+            await start_all(b)
+            list_objects = b.api._list
+
+            async def deny_claims(path, query):
+                if path.endswith("/persistentvolumeclaims"):
+                    raise ApiRejection(403, "Forbidden", "cannot list persistentvolumeclaims")
+                return await list_objects(path, query)
+
+            monkeypatch.setattr(b.api, "_list", deny_claims)
+            await set_revision(b, "two")
+            await asyncio.sleep(10)
+            assert f"{PODS}/demo-broker-0" in b.api.objects
+            monkeypatch.undo()
+            await evicted(b, 0)
+
+    virtual_run.run(scenario())
+
+
 def test_a_rejected_expansion_does_not_hide_a_deleted_claim():
     claims = "/api/v1/namespaces/shop/persistentvolumeclaims"
     spec = {"volumeName": "v", "storageClassName": "fast", "resources": {"requests": {"storage": "1Gi"}}}
