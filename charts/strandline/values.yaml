@@ -1,4 +1,5 @@
 # The image runs both the operator and the brokers. An empty tag means the chart's appVersion. `digest` (sha256:...) pins it.
+# No image is published, so build one and set `repository`.
 image:
   repository: ghcr.io/strandline/strandline
   tag: ""
