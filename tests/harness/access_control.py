@@ -5,7 +5,8 @@
 1. **No error grants access.** Whatever the broker allows, some valid state since the last convergence allowed. An invalid
    or conflicting User counts with its earlier valid specs.
 2. **No error in one object delays the revocation of another.** A second after a change, every revocation is in effect
-   unless a fault affects the object that it must be written to.
+   unless a fault affects the object that it must be written to. A new operator must first read the ClusterState, because
+   the Users may come from a backup (limitation *revocations at a start*).
 """
 
 from __future__ import annotations
@@ -145,6 +146,8 @@ class FaultyStore(MemoryStore):
     async def get(self, kind, name):
         if self._fault(kind, name) == UNREADABLE:
             raise Unavailable("unreadable")
+        if kind == CLUSTER_STATE:
+            self._world.note_state_read()
         return await super().get(kind, name)
 
     async def create(self, kind, obj):
@@ -219,6 +222,7 @@ class AccessWorld:
         self._states = set()
         self._violations = []
         self._due = 0.0
+        self._has_read_state = False
         self._writes_until_crash = None
         self.operator = self.broker = None
         self._volume = b""
@@ -329,7 +333,13 @@ class AccessWorld:
             rng=random.Random(2),
         )
         self.operator = self.loop.create_task(keeper.run())
+        self._has_read_state = False
         self._changed()
+
+    def note_state_read(self):
+        if not self._has_read_state and STATE in self.faults:
+            self._due = max(self._due, self.loop.time() + REVOCATION_DEADLINE_S)
+        self._has_read_state = True
 
     def stop_operator(self):
         self._writes_until_crash = None
@@ -523,6 +533,8 @@ class AccessWorld:
 
     def _check_revocations(self):
         """Check deleted Users, and the Users whose spec must be in effect."""
+        if not self._has_read_state and STATE in self.faults:
+            return
         expected = {user.name: set() for user in self._deleted if user.name not in self.users}
         logins = dict.fromkeys(user.uid for user in self._deleted)
         for user in self.users.values():

@@ -154,6 +154,7 @@ class Enforcement:
         unreadable, unlisted = await asyncio.gather(self._read_credentials(), self._list_rules())
         # This read follows the list, so rules that a broker has written back are never planned without their hold.
         await self._read_recovery()
+        # If the recovery is unknown, a User may be missing only because a backup was restored.
         if self.recovery is None or self.recovery.is_frozen:
             return
         plans = plan_users(declared, self.stored, revoke_only=revoke_only)

@@ -264,6 +264,26 @@ def test_invalid_listeners_keep_passwords_and_do_not_delay_a_revocation(world):
     assert world.password_holder("alice") is None
 
 
+def test_a_running_operator_revokes_acls_while_the_cluster_state_is_unreadable(world):
+    world.fail(STATE, model.UNREADABLE)
+    world.delete("a")
+    world.run()
+    assert SALARIES.for_user("alice") not in world.stored_rules("a")
+
+
+def test_a_new_operator_changes_no_user_until_it_has_read_the_cluster_state(world):
+    """The User may be missing only because a backup was restored, and then its Deny rules must stay."""
+    world.stop_operator()
+    world.delete("a")
+    world.fail(STATE, model.UNREADABLE)
+    world.start_operator()
+    world.run(30.0)
+    assert world.stored_rules("a") == {rule.for_user("alice") for rule in ALICE.rules}
+    world.heal()
+    world.run(model.RETRY_DEADLINE_S)
+    assert (world.stored_rules("a"), world.password_holder("alice")) == (set(), None)
+
+
 @pytest.mark.parametrize("value", ["apps", 7, ["Apps!"]])
 def test_invalid_allowed_namespaces_remove_no_user(world, value):
     world.set_authorization(allow_everyone=True, allowedNamespaces=value)
