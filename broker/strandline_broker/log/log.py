@@ -620,15 +620,16 @@ class Log:
         assert not self.staged, "a leader's batches are staged"
         try:
             self._stage_follower(batches, leader_epoch, gaps_below)
+            if not self.staged:
+                return -1
+            self.commit()
         except (DecodeError, KafkaError) as error:
             self._unstage()
+            # Staging has recorded the batches' epochs, which the next fetch must not report.
             self.epochs.truncate_from_end(self.end_offset)
             if isinstance(error, KafkaError):
                 raise
             raise KafkaError(ErrorCode.CORRUPT_MESSAGE, f"{self.directory}: {error}") from error
-        if not self.staged:
-            return -1
-        self.commit()
         return self.end_offset - 1
 
     def _stage_follower(self, batches: memoryview, leader_epoch: int, gaps_below: int) -> None:

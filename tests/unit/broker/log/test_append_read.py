@@ -238,6 +238,22 @@ def test_follower_appends_reject_out_of_order_batches(open_log: OpenLog) -> None
     assert log.append_follower(memoryview(make_batch(1, base_offset=12, epoch=3))) == 12
 
 
+def test_a_follower_can_repeat_a_failed_append_of_several_epochs(
+    open_log: OpenLog, disk: FailingDisk
+) -> None:
+    log = open_log()
+    log.append_follower(memoryview(make_batch(2, base_offset=0, epoch=0)), 2)
+    response = make_batch(1, base_offset=2, epoch=0) + make_batch(1, base_offset=3, epoch=2)
+    disk.room = 0
+    with pytest.raises(KafkaError) as caught:
+        log.append_follower(memoryview(response), 2)
+    assert caught.value.code is ErrorCode.KAFKA_STORAGE_ERROR
+    assert log.epochs.entries == [(0, 0)]
+    disk.room = None
+    assert log.append_follower(memoryview(response), 2) == 3
+    assert log.epochs.entries == [(0, 0), (2, 3)]
+
+
 def test_a_dynamic_change_takes_effect_with_the_next_append(open_log: OpenLog) -> None:
     log = open_log()
     for _ in range(4):
