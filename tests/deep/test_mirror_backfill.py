@@ -13,6 +13,7 @@ from tests.harness.mirrors import SPEC, Pair, site, site_of
 from tests.harness.tenants import tenant_site
 from tests.harness.trio import TOPIC, ask, states, trio
 
+from strandline_broker.server import disk_health, disk_space
 from strandline_broker.wire.apis import ApiKey
 from strandline_cli.mirror import calls, records
 from strandline_cli.mirror.spec import MirrorSpec, Selector
@@ -23,8 +24,10 @@ ORDERS = "shop.orders"
 VALUES = [bytes([number]) * 40_000 for number in range(40)]
 
 
-def test_a_backfill_waits_for_the_bucket_and_follows_a_move_and_an_election(tmp_path, monkeypatch):
+def test_a_backfill_waits_for_the_bucket_and_follows_a_move_and_an_election(tmp_path, monkeypatch, caplog):
     monkeypatch.setattr(records, "FETCH_BYTES", 50_000)
+    # The copier could fill these small disks between two regular measurements.
+    monkeypatch.setattr(disk_space, "CHECK_INTERVAL_S", 0.02)
     bucket = FaultyStore(MemoryStore())
 
     async def scenario():
@@ -36,15 +39,14 @@ def test_a_backfill_waits_for_the_bucket_and_follows_a_move_and_an_election(tmp_
             await source.create(TOPIC, 1, {"internal.segment.bytes": "100000"})
             for value in VALUES:
                 await source.produce(TOPIC, value)
-            disks = [three.made.disk(broker_id) for broker_id in three.brokers]
-            for disk in disks:
+            for disk in map(three.made.disk, three.brokers):
+                disk.remove(disk_health.RESERVE_FILE)  # A broker keeps no reserve on so small a disk.
                 disk.capacity = 1_200_000
             bucket.plan = SimpleNamespace(draw=lambda *_: Fault(Kind.UNAVAILABLE))
             both = Pair(source, site_of(three.made, *three.brokers.values()))
             await both.start(MirrorSpec((Selector(TOPIC),)))
             assert "not in the bucket yet" in await both.problem(Reason.TARGET_UNAVAILABLE)
             assert 0 < both.copier.status().lag < len(VALUES)
-            assert all(disk.free_bytes() for disk in disks)
 
             bucket.plan = None
             old, kept = states(three)[0].replicas
@@ -61,6 +63,7 @@ def test_a_backfill_waits_for_the_bucket_and_follows_a_move_and_an_election(tmp_
             await both.kill()
 
     run(scenario())
+    assert "No space left on device" not in caplog.text
 
 
 def test_a_tenants_limit_is_reported_and_holds_back_no_other_change(tmp_path):
