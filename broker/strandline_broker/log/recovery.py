@@ -27,7 +27,9 @@ from __future__ import annotations
 import logging
 from bisect import bisect_right
 from dataclasses import dataclass
+from heapq import merge
 from itertools import groupby, pairwise
+from operator import attrgetter
 from typing import TYPE_CHECKING
 
 from strandline_broker.log.config import LONG_MAX
@@ -166,6 +168,8 @@ class _Loader:
         self.epoch_changes: list[tuple[int, int]] = []
         self.newest_batch = (-1, -1)
         """The leader epoch and the base offset of the batch that was validated last."""
+        self.flipped_headers: list[BatchHeader] = []
+        """The true headers of the batches that are wrong in one bit. Such a batch may be the first of its epoch."""
         self.start_offset = decision.bounds.local_start
         self.checked_from = LONG_MAX
         """Base offset of the first validated segment. Earlier segments are known to be synced."""
@@ -506,6 +510,8 @@ class _Loader:
                 return
             if (header := flipped_batch(file, item.start, size, item.first_offset)) is not None:
                 item = item._replace(end=item.start + header.size, end_offset=header.next_offset)
+                self.flipped_headers.append(header)
+                self._note_epoch(header)
             elif item.end_offset > recovery_point or (item.end == size and not _is_whole_batch(file, item)):
                 self.report.reason = f"{segment.path} at byte {item.start}: {item.reason}"
                 return
@@ -559,14 +565,18 @@ class _Loader:
 
     def _scan_epochs(self) -> list[tuple[int, int]]:
         changes: list[tuple[int, int]] = []
+        for header in merge(self._intact_headers(), self.flipped_headers, key=attrgetter("base_offset")):
+            if not changes or header.leader_epoch > changes[-1][0]:
+                changes.append((header.leader_epoch, header.base_offset))
+        return changes
+
+    def _intact_headers(self) -> Iterator[BatchHeader]:
         for segment in self.segments:
             try:
                 for _, header in segment.intact_headers():
-                    if not changes or header.leader_epoch > changes[-1][0]:
-                        changes.append((header.leader_epoch, header.base_offset))
+                    yield header
             except CorruptBatch as error:
                 logger.warning("cannot recover the leader epochs after a corrupt batch: %s", error)
-        return changes
 
     def _sync(self) -> None:
         """Sync the recovered data, unless it is already known to be durable."""

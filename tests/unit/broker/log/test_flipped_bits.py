@@ -43,6 +43,24 @@ def test_the_log_keeps_its_end_and_its_epochs(clean, recovery_point, number):
             assert damaged.first_offset <= 2 * number < damaged.end_offset, position
 
 
+@pytest.mark.parametrize("has_epoch_file", [False, True])
+@pytest.mark.parametrize("batches_after", [0, 1])
+def test_a_damaged_first_batch_of_an_unsynced_epoch_keeps_its_epoch(has_epoch_file, batches_after):
+    """A repair accepts only a copy with the epoch that the log has for the offset."""
+    for position in range(SIZE):
+        if LEADER_EPOCH_OFFSET <= position < MAGIC_OFFSET:
+            continue
+        disk = SimDisk()
+        log = Log.open(disk, "t-0", CONFIG, now_ms=NOW_MS, clean=True)
+        append(log, make_batch(2), epoch=3)
+        if has_epoch_file:
+            log.sync()
+        append(log, *(make_batch(2) for _ in range(1 + batches_after)), epoch=5)
+        dict(disk.files())[f"t-0/{0:020d}.log"].flip(SIZE + position, 1 << position % 8)
+        log = Log.open(disk, "t-0", CONFIG, now_ms=NOW_MS, clean=False, recovery_point=2 * has_epoch_file)
+        assert (len(log.damage), log.epochs.entries) == (1, [(3, 0), (5, 2)]), position
+
+
 def test_a_wrong_time_index_does_not_make_retention_delete_a_segment():
     disk = written(close=False)
     log = Log.open(disk, "t-0", CONFIG, now_ms=NOW_MS, clean=False)
