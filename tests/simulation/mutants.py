@@ -147,10 +147,12 @@ def _generations_do_not_matter() -> list[Patch]:
             "_may_lead",
             lambda self, state: (
                 state.leader == self._broker_id
-                and state.leader_incarnation in self._incarnations
+                and state.leader_incarnation in (self._incarnation, self._resumable_incarnation)
                 and self._broker_id in state.isr_ids
             ),
         ),
+        # The comparison of logs before a replica leads is a second defence, which would hide this mutant.
+        (ReplicaManager, "_check_candidate", lambda *_: True),
     ]
 
 
