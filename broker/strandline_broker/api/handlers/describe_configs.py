@@ -2,7 +2,8 @@
 
 Differences from Kafka: settings that Kafka does not have are named `strandline.*`. Broker settings are read-only unless
 IncrementalAlterConfigs can change them. Topic defaults are reported as static if `Cluster.spec.config` sets them, and as
-dynamic if a Kafka client did. Loggers return INVALID_REQUEST, and client metrics return an empty result.
+dynamic if a Kafka client did. A group's setting is reported as static if a broker setting determines it, as in Kafka since
+KAFKA-20289. Loggers return INVALID_REQUEST, and client metrics return an empty result.
 A request for a group may name keys `strandline.dropped.TOPIC-PARTITION`. The partition's leader then reports how many
 records the share group has dropped since that broker started.
 
