@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import Any
 
 from tests.simulation.combined import status
 from tests.simulation.combined.compaction import COMPACTED, compacted_config
@@ -70,10 +71,10 @@ def _age_restarts_at_open() -> list[Patch]:
     init = AppendTimes.__init__
 
     def mutated(
-        self: AppendTimes, disk: Disk, changes: FileChanges, directory: str, now_ms: int, *, has_records: bool
+        self: AppendTimes, disk: Disk, changes: FileChanges, directory: str, now_ms: int, **keywords: Any
     ) -> None:
-        init(self, disk, changes, directory, now_ms, has_records=has_records)
-        self._set([Mark(0, now_ms, is_known=True)] if has_records else [])
+        init(self, disk, changes, directory, now_ms, **keywords)
+        self._set([Mark(0, now_ms, is_known=True)] if keywords["has_records"] else [])
 
     return [(AppendTimes, "__init__", mutated), (AppendTimes, "learn", lambda *args: None)]
 
