@@ -52,7 +52,11 @@ class Shop:
     def __init__(self, kube: Kube, bucket: Bucket, directory: Path) -> None:
         self.kube, self.demo, self._directory = kube, Demo(kube, NAMESPACE, CLUSTER), directory
         self.host = self.demo.node_addresses()[0]
-        if kube.custom(NAMESPACE, "clusters", CLUSTER) is None:
+        # The tests share a Cluster, unless a failed test has left it in a recovery.
+        if (
+            kube.custom(NAMESPACE, "clusters", CLUSTER) is None
+            or self._recovery().get("phase", "Done") != "Done"
+        ):
             installation.remove_namespace(kube, NAMESPACE)
             kube.kubectl("create", "namespace", NAMESPACE)
             self.apply([bucketed.secret(bucket), self._cluster(bucket)])
