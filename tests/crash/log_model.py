@@ -86,7 +86,6 @@ class LogModel:
     start_at_most: int = 0
     producers: dict[int, ProducerModel] = field(default_factory=dict)
     newest_epoch: int = -1
-    refused_retries: int = 0
 
     @property
     def end_offset(self) -> int:
@@ -234,8 +233,8 @@ class LogModel:
             if batch.header.producer_id in self.producers and batch.header.base_offset >= log.start_offset:
                 by_producer[batch.header.producer_id].append(batch)
         for producer_id, batches in by_producer.items():
-            for age, batch in enumerate(reversed(batches[-DEDUPLICATED_BATCHES:])):
-                self._check_retry(log, batch, now_ms, is_last=age == 0)
+            for batch in batches[-DEDUPLICATED_BATCHES:]:
+                self._check_retry(log, batch, now_ms)
             producer = self.producers[producer_id]
             gap = make_batch(producer.next_sequence + 3, producer=producer)
             try:
@@ -245,19 +244,14 @@ class LogModel:
             else:
                 raise Violation(f"{log}: producer {producer_id} may skip sequences")
 
-    def _check_retry(self, log: Log, batch: Written, now_ms: int, *, is_last: bool) -> None:
+    def _check_retry(self, log: Log, batch: Written, now_ms: int) -> None:
         header = batch.header
         again = bytearray(batch.content)
         again[:8] = bytes(8)
         try:
             staged = log.stage(memoryview(again), max(0, log.last_epoch), now_ms)
         except KafkaError as error:
-            # As in Kafka, a snapshot keeps one batch per producer. A retry of an older batch may be rejected, but must
-            # never be appended.
-            old = error.code is ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER and not is_last
-            demand(old, f"{log}: the retry of {header.base_offset} gave {error}")
-            self.refused_retries += 1
-            return
+            raise Violation(f"{log}: the retry of {header.base_offset} gave {error}") from error
         demand(staged.duplicate, f"{log}: the retry of {header.base_offset} would be written again")
         demand(
             (staged.base_offset, staged.last_offset) == (header.base_offset, header.last_offset),

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from tests.crash.history import UNKNOWN_OFFSET, Key
@@ -76,13 +75,9 @@ class Lane:
 class IdempotentProducer:
     """An idempotent producer. `lanes` holds the partitions to which it writes."""
 
-    def __init__(
-        self, client: SimClient, lanes: list[Lane], holds: Callable[[TopicPartition, Key], bool]
-    ) -> None:
-        """`holds` returns whether the leader of a partition has a record; see `_take`."""
+    def __init__(self, client: SimClient, lanes: list[Lane]) -> None:
         self.client = client
         self.lanes = lanes
-        self._holds = holds
         self._producer_id = -1
         self._epoch = -1
 
@@ -208,13 +203,6 @@ class IdempotentProducer:
         client.journal.count(f"produce error {error}")
         if error == _SEQUENCE_GAP and not is_head:
             return False
-        if error == _SEQUENCE_GAP and self._holds(lane.partition, batch.keys[-1]):
-            # This is a known limitation that Kafka shares. A snapshot keeps only the last batch of each producer, so a
-            # leader that started from one does not recognize retries of older batches. A client could only resend them
-            # under a new epoch, which would duplicate them.
-            client.journal.count("retries not recognised")
-            batch.acked = True
-            return True
         if error not in _retriable:
             first = batch.keys[0]
             client.journal.violation(

@@ -17,7 +17,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.crash.history import Key, Read
+from tests.crash.history import Read
 from tests.harness.doubles.sim_disk import PowerLoss
 from tests.simulation.admin import Admin
 from tests.simulation.alarms import alarm_probes
@@ -30,7 +30,7 @@ from tests.simulation.combined.mode import Combined
 from tests.simulation.consumer import Consumer
 from tests.simulation.faults import Faults
 from tests.simulation.group import GroupMember
-from tests.simulation.journal import Journal, TopicPartition, Violation, parse_value, value_of
+from tests.simulation.journal import Journal, TopicPartition, Violation, parse_value
 from tests.simulation.loop import (
     Deadlock,
     Halted,
@@ -256,7 +256,7 @@ class Simulation:
                 for partition in partitions
                 if self.rng.random() < 0.8
             ]
-            producer = IdempotentProducer(client, lanes, self._holds)
+            producer = IdempotentProducer(client, lanes)
             self.producers.append(producer)
             client.process.spawn(producer.run())
         client = self._client("careless")
@@ -392,16 +392,6 @@ class Simulation:
                 if found is not None and found.is_leader:
                     return found
         return None
-
-    def _holds(self, partition: TopicPartition, key: Key) -> bool:
-        leader = self._leader(partition)
-        if leader is None:
-            return False
-        value = value_of(key)
-        if self.tiers is not None and self.tiers.holds(partition, value):
-            return True
-        batches = read_batches(leader, leader.log.end_offset).values()
-        return any(record.value == value for batch in batches for record in iter_records(batch))
 
     def _batches(self, partition: TopicPartition) -> list[bytes]:
         """Return all committed batches of a partition, as its leader and the bucket have them."""

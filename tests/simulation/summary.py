@@ -18,7 +18,7 @@ from tests.simulation.mirroring.schedule import COUNTS as MIRROR_COUNTS
 
 _SHOWN = (
     "records sent", "records acked", "records in the logs", "commits", "group joins", "elections",
-    "truncations", "logs started over", "comparisons", "failed starts", "retries not recognised",
+    "truncations", "logs started over", "comparisons", "failed starts",
     "stale offsets",
 )  # fmt: skip
 _TIERING = {

@@ -48,11 +48,6 @@ class Tiers:
                 return slice_.partitions[index].leader_epoch
         return -1
 
-    def holds(self, partition: TopicPartition, value: bytes) -> bool:
-        """Whether a record is known to be committed, in either tier."""
-        number = self.journal.number_of(partition)
-        return any(place[0] == number and known == value for place, known in self.journal.seen.items())
-
     # -- final checks --
 
     def missing(self, leader: Partition, reader: ColdReader) -> list[str]:

@@ -41,6 +41,10 @@ flexible), big-endian:
 An entry: producer id i64, epoch i16, last sequence i32, last offset i64, offset delta i32, timestamp i64, coordinator
 epoch i32, first offset of the open transaction i64 (-1: none).
 
+Kafka writes one entry for each producer, with its last batch. After a restart it rejects the retries of the four batches
+before that one, which is fatal for librdkafka. This module writes one entry for each batch, oldest first. A reader that
+expects one entry keeps the producer's last, so it loads the same state as from Kafka's snapshot.
+
 Source: Kafka `ProducerStateManager.truncateAndReload`, `UnifiedLog.rebuildProducerState`.
 """
 
@@ -665,6 +669,9 @@ _ENTRY = struct.Struct(">qhiqiqiq")
 _CRC_OFFSET = 2
 _ENTRIES_OFFSET = 6
 _COUNT = struct.Struct(">i")
+MAX_PRODUCERS_WITH_ALL_BATCHES = 1_000
+"""A snapshot has all batches of this many producers, those that wrote last. It has only the last batch of the others."""
+_NO_BATCH = ProducerBatch(NO_SEQUENCE, NO_OFFSET, 0, NO_TIMESTAMP)
 
 
 class CorruptSnapshot(ValueError):  # noqa: N818 # named after Kafka's exception
@@ -673,27 +680,22 @@ class CorruptSnapshot(ValueError):  # noqa: N818 # named after Kafka's exception
 
 def encode(entries: Iterable[ProducerEntry]) -> bytes:
     """Return the bytes of a snapshot."""
+    entries = list(entries)
+    last_offsets = sorted(entry.last_offset for entry in entries if len(entry.batches) > 1)
+    recent_offsets = set(last_offsets[-MAX_PRODUCERS_WITH_ALL_BATCHES:])
     body = bytearray()
-    count = 0
-    for entry in entries:
-        last = entry.batches[-1] if entry.batches else None
-        body += _ENTRY.pack(
-            entry.producer_id,
-            entry.epoch,
-            entry.last_sequence,
-            entry.last_offset,
-            last.offset_delta if last is not None else 0,
-            entry.last_timestamp,
-            entry.coordinator_epoch,
-            entry.txn_first_offset,
-        )
-        count += 1
-    content = _COUNT.pack(count) + body
+    for producer_id, epoch, batches, timestamp, coordinator, txn in entries:
+        sequence, offset, delta, _ = batches[-1] if batches else _NO_BATCH
+        if offset in recent_offsets:
+            for earlier_batch in batches[:-1]:
+                body += _ENTRY.pack(producer_id, epoch, *earlier_batch, coordinator, txn)
+        body += _ENTRY.pack(producer_id, epoch, sequence, offset, delta, timestamp, coordinator, txn)
+    content = _COUNT.pack(len(body) // _ENTRY.size) + body
     return struct.pack(">hI", VERSION, crc32c(content)) + content
 
 
 def decode(data: bytes) -> list[ProducerEntry]:
-    """Return the entries of a snapshot. Raises CorruptSnapshot."""
+    """Return the state of each producer in a snapshot. Raises CorruptSnapshot."""
     if len(data) < _HEADER.size:
         raise CorruptSnapshot(f"{len(data)} bytes are too short for a producer snapshot")
     version, checksum, count = _HEADER.unpack_from(data)
@@ -703,10 +705,14 @@ def decode(data: bytes) -> list[ProducerEntry]:
         raise CorruptSnapshot("wrong checksum")
     if count < 0 or len(data) != _HEADER.size + count * _ENTRY.size:
         raise CorruptSnapshot(f"{count} entries in {len(data)} bytes")
-    entries = []
+    entries: list[ProducerEntry] = []
     for producer_id, epoch, sequence, offset, delta, timestamp, coordinator, txn in _ENTRY.iter_unpack(
         memoryview(data)[_HEADER.size :]
     ):
-        batches = (ProducerBatch(sequence, offset, delta, timestamp),) if offset >= 0 else ()
+        batches: tuple[ProducerBatch, ...] = ()
+        if entries and entries[-1].producer_id == producer_id:
+            batches = entries.pop().batches[1 - BATCHES_KEPT :]
+        if offset >= 0:
+            batches += (ProducerBatch(sequence, offset, delta, timestamp),)
         entries.append(ProducerEntry(producer_id, epoch, batches, timestamp, coordinator, txn))
     return entries

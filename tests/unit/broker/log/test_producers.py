@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 import random
+import struct
 from collections import deque
 from dataclasses import dataclass, field
 
@@ -153,26 +154,43 @@ def test_made_up_producer_ids_evict_only_each_other() -> None:
     assert state.get(2) is None
 
 
+BATCHES = st.builds(
+    ProducerBatch, st.integers(0, LAST), st.integers(0, 2**62), st.integers(0, 1000), st.integers(-1, 2**62)
+)
 ENTRIES = st.lists(
     st.builds(
-        lambda producer_id, epoch, batch, coordinator, txn: ProducerEntry(
-            producer_id, epoch, (batch,) if batch else (), batch.timestamp if batch else -1, coordinator, txn
+        lambda producer_id, epoch, batches, coordinator, txn: ProducerEntry(
+            producer_id, epoch, tuple(batches), batches[-1].timestamp if batches else -1, coordinator, txn
         ),
         st.integers(0, 2**63 - 1),
         st.integers(0, 2**15 - 1),
-        st.none()
-        | st.builds(
-            ProducerBatch,
-            st.integers(0, LAST),
-            st.integers(0, 2**62),
-            st.integers(0, 1000),
-            st.integers(-1, 2**62),
-        ),
+        st.lists(BATCHES, max_size=5),
         st.integers(-1, 2**31 - 1),
         st.integers(-1, 2**62),
     ),
     max_size=5,
+    unique_by=lambda entry: entry.producer_id,
 )
+
+
+@given(ENTRIES)
+def test_a_reader_that_keeps_one_entry_for_each_producer_gets_its_last_batch(entries) -> None:
+    def read_like_older_versions(data):
+        return {fields[0]: fields for fields in struct.iter_unpack(">qhiqiqiq", data[10:])}
+
+    last_batches = producers.encode(entry._replace(batches=entry.batches[-1:]) for entry in entries)
+    assert read_like_older_versions(producers.encode(entries)) == read_like_older_versions(last_batches)
+
+
+def test_a_snapshot_has_all_batches_only_of_the_producers_that_wrote_last(monkeypatch) -> None:
+    monkeypatch.setattr(producers, "MAX_PRODUCERS_WITH_ALL_BATCHES", 2)
+    state = ProducerState()
+    writes = [(1, 0), (2, 0), (2, 1), (3, 0), (3, 1), (1, 1), (4, 0), (5, 0)]
+    for offset, (producer_id, sequence) in enumerate(writes):
+        state.note(producer_id, 0, sequence, 0, offset, NOW_MS)
+    loaded = producers.decode(producers.encode(state))
+    offsets = {entry.producer_id: [batch.last_offset for batch in entry.batches] for entry in loaded}
+    assert offsets == {1: [0, 5], 2: [2], 3: [3, 4], 4: [6], 5: [7]}
 
 
 @given(ENTRIES)
@@ -250,7 +268,9 @@ class TestInTheLog:
             entry = again.producers.get(producer_id)
             assert entry is not None
             assert entry.last_sequence == last
-        assert again.stage(memoryview(make_batch(3, producer=(4, 1, 27))), 0, NOW_MS).duplicate
+        for number in range(5, 10):
+            retry = again.stage(memoryview(make_batch(3, producer=(4, 1, 3 * number))), 0, NOW_MS)
+            assert (retry.duplicate, retry.base_offset) == (True, 4 * number)
 
     def test_a_corrupt_snapshot_falls_back_to_the_one_before(
         self, open_log: OpenLog, disk: FailingDisk
