@@ -38,6 +38,8 @@ OPEN_PORT, PASSWORD_PORT = 30040, 30050
 HOUR_MS, UNLIMITED = "3600000", "-1"
 BOBS_ACL = ("topic", TOPIC, "literal", "User:bob", "*", "write", "allow")
 NEWER_RECORDS = range(300)
+# librdkafka fails the records of a topic that Metadata has reported as unknown for this long.
+UNKNOWN_TOPIC_TOLERATED_S = 30
 # In the order in which Velero restores them: its priority list first, and then by name.
 VELERO_KINDS = (
     "serviceaccounts,secrets,configmaps,pods,services,accessrules.strandline.io,clusters.strandline.io,"
@@ -276,6 +278,7 @@ def test_lost_partition_sets_return_when_the_cluster_state_is_deleted(shop: Shop
         drill.outdate_backup()
         shop.kube.kubectl("delete", "partitionsets.strandline.io", "--all", "--namespace", NAMESPACE)
         wait_for(lambda: condition(shop.demo.cluster(), "PartitionsLost"), READY_S, "the condition")
+        time.sleep(UNKNOWN_TOPIC_TOLERATED_S + 5)
         with drill.restoring():
             shop.kube.kubectl("delete", "clusterstates.strandline.io", CLUSTER, "--namespace", NAMESPACE)
         drill.accept()

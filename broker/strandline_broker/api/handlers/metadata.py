@@ -32,6 +32,7 @@ from strandline_broker.api.authorization import CREATE_ON_CLUSTER, CREATE_TOPIC,
 from strandline_broker.api.brokers import controller_id, live_brokers, live_ids, offline_replicas
 from strandline_broker.api.changes import create_topic, rejection_of
 from strandline_broker.api.context import BrokerApi
+from strandline_broker.api.lost_partitions import LostTopics, omitted_partitions
 from strandline_broker.api.topics import (
     NewTopic,
     find_topic,
@@ -71,6 +72,7 @@ if TYPE_CHECKING:
     from strandline_broker.wire.apis import RequestHeader
 
 _FIRST_WITH_LISTENER_NOT_FOUND = 6
+_UNKNOWN_EPOCH = -1
 
 
 # After a failover every topic changes, but most partitions of a small cluster have one of a few states. A large cluster
@@ -270,6 +272,7 @@ class MetadataHandler:
     def __init__(self, broker: BrokerApi) -> None:
         self._broker = broker
         self._auto_creation = AutoCreation(broker)
+        self._lost_topics = LostTopics(broker.view)
         self._caches: dict[tuple[int, str, bool, bool], _Cache] = {}
         self._view_version = -1
         self._stale: frozenset[int] = frozenset()
@@ -280,7 +283,7 @@ class MetadataHandler:
     def handle(self, connection: Connection, header: RequestHeader, frame: memoryview) -> bytes | Pending:
         """Handle one request. Raises DecodeError."""
         request = decode_metadata(frame, header.body_offset, header.api_version)
-        builder = _ResponseBuilder(self._broker, header.api_version, connection, request)
+        builder = _ResponseBuilder(self._broker, self._lost_topics, header.api_version, connection, request)
         cache = self._cache(builder)
         is_everything = request.topics is None and builder.permissions is None
         if is_everything and cache.everything is not None:
@@ -372,6 +375,7 @@ class _ResponseBuilder:
 
     __slots__ = (
         "_creations_tried",
+        "_lost_topics",
         "_uncached_partitions",
         "broker",
         "connection",
@@ -383,9 +387,15 @@ class _ResponseBuilder:
     )
 
     def __init__(
-        self, broker: BrokerApi, version: int, connection: Connection, request: MetadataRequest
+        self,
+        broker: BrokerApi,
+        lost_topics: LostTopics,
+        version: int,
+        connection: Connection,
+        request: MetadataRequest,
     ) -> None:
         self._creations_tried = self._uncached_partitions = 0
+        self._lost_topics = lost_topics
         self.broker = broker
         self.connection = connection
         self.version = version
@@ -450,6 +460,9 @@ class _ResponseBuilder:
         for index, state in topic.partitions():
             error, _, *rest = _describe_state(state, cache.live, cache.reachable, cache.stale, self.version)
             yield encode_partition(self.version, MetadataPartition._make((error, index, *rest)))
+        for index in omitted_partitions(self.broker.view, topic):
+            lost = MetadataPartition(ErrorCode.LEADER_NOT_AVAILABLE, index, NO_LEADER, _UNKNOWN_EPOCH, (), ())
+            yield encode_partition(self.version, lost)
 
     def _finish_topic(self, cache: _Cache, topic: TopicView, rows: list[bytes], allowed: int) -> bytes:
         """Encode a topic around its partitions, and cache it unless it changed between the steps."""
@@ -492,6 +505,8 @@ class _ResponseBuilder:
             return self.topic(cache, name)
         if not is_valid(name):
             error = ErrorCode.INVALID_TOPIC_EXCEPTION
+        elif self._lost_topics.is_awaited(name):
+            error = ErrorCode.LEADER_NOT_AVAILABLE
         elif self.request.allow_auto_topic_creation and is_enabled(self.broker):
             error = self._create(name, auto_creation)
         else:
