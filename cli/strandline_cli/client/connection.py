@@ -59,6 +59,7 @@ _NEXT_STEPS = {
     "_UNKNOWN_PARTITION": "count them with: strandline topics describe NAME",
     "INVALID_RECORD": "a compacted topic needs a key in every record: use --key or --key-separator",
     "INVALID_TIMESTAMP": "see message.timestamp.before.max.ms and message.timestamp.after.max.ms of the topic",
+    "LEADER_NOT_AVAILABLE": "retry, or find the cause with: strandline status",
     "MSG_SIZE_TOO_LARGE": "raise max.message.bytes of the topic",
 }
 
@@ -591,7 +592,7 @@ def permitted_topics(admin: AdminClient, names: Collection[str], operation: str)
     found = {
         name: result_of(future).authorized_operations
         for name, future in futures.items()
-        if not is_error(future, KafkaError.UNKNOWN_TOPIC_OR_PART)
+        if not is_error(future, KafkaError.UNKNOWN_TOPIC_OR_PART, KafkaError.LEADER_NOT_AVAILABLE)
     }
     # If the broker does not report operations, the caller must try the operation.
     return {

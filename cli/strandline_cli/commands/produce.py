@@ -244,7 +244,7 @@ def _describe(admin: AdminClient, topic: str) -> Any:
     future = admin.describe_topics(
         TopicCollection([topic]), include_authorized_operations=True, request_timeout=TIMEOUT_S
     )[topic]
-    if is_error(future, KafkaError.UNKNOWN_TOPIC_OR_PART, KafkaError.LEADER_NOT_AVAILABLE):
+    if is_error(future, KafkaError.UNKNOWN_TOPIC_OR_PART):
         return None
     try:
         return result_of(future)

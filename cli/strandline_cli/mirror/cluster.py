@@ -93,13 +93,30 @@ class Cluster(Router):
         """The cluster id, or None until the first metadata has arrived."""
         self.topics: dict[str, TopicInfo] = {}
         """The selected topics, as of the last metadata."""
-        self.denied: dict[str, RequestError] = {}
-        """Topics that were requested by name and that the user may not describe."""
+        self.topic_errors: dict[str, RequestError] = {}
+        """Topics that may exist but were not described, because access is denied or they are unavailable."""
         self._coordinators: dict[str, Address] = {}
 
     async def refresh(self, names: Collection[str] | None, selected: Callable[[str], bool]) -> None:
         """Read the metadata of these topics, or of all topics, and keep the selected ones."""
         self.connections.expire()
+        response = await self._read_metadata(names)
+        if names is None:
+            # A list omits topics with errors, so only a request by name shows whether a missing topic was deleted.
+            listed = {topic.name for topic in response.topics if selected(topic.name)}
+            if missing := {*self.topics, *self.topic_errors} - listed:
+                response = await self._read_metadata(listed | missing)
+        self.topics, self.topic_errors = {}, {}
+        for topic in response.topics:
+            if topic.is_internal or not selected(topic.name):
+                continue
+            if topic.partitions:
+                self.topics[topic.name] = _topic_info(topic)
+            elif topic.error_code in (ErrorCode.TOPIC_AUTHORIZATION_FAILED, ErrorCode.LEADER_NOT_AVAILABLE):
+                self.topic_errors[topic.name] = error_of(self.side, topic)
+
+    async def _read_metadata(self, names: Collection[str] | None) -> Any:
+        """Return a Metadata response, and keep its cluster id and brokers."""
         topics = None if names is None else [{"name": name} for name in sorted(names)]
         for attempts_left in reversed(range(_METADATA_ATTEMPTS)):
             try:
@@ -117,20 +134,15 @@ class Cluster(Router):
             raise RequestError(self.side, message)
         self.id = response.cluster_id or "unknown"
         self.update_brokers(response)
-        found, self.denied = {}, {}
-        for topic in response.topics:
-            if topic.is_internal or not selected(topic.name):
-                continue
-            if topic.error_code == ErrorCode.TOPIC_AUTHORIZATION_FAILED:
-                self.denied[topic.name] = error_of(self.side, topic)
-            elif topic.partitions:
-                found[topic.name] = _topic_info(topic)
-        self.topics = found
+        return response
 
     async def describe(self, names: Collection[str]) -> dict[str, TopicInfo]:
         """Return the current metadata of those of the topics that exist, without keeping it."""
         body = {"topics": [{"name": name} for name in names], "allow_auto_topic_creation": False}
         response = await self.send(ApiKey.METADATA, body)
+        for topic in response.topics:
+            if topic.error_code == ErrorCode.LEADER_NOT_AVAILABLE:
+                raise error_of(self.side, topic)
         return {topic.name: _topic_info(topic) for topic in response.topics if topic.partitions}
 
     def leader(self, key: Key) -> Leader:

@@ -282,8 +282,8 @@ class TopicCopier:
         source = self._request.source
         for cluster, name in ((self._source, source), (self._target, self._request.name)):
             await cluster.refresh([name], {name}.__contains__)
-            if denial := cluster.denied.get(name):
-                raise RequestError(cluster.side, f"{name}: {denial}", denial.code)
+            if error := cluster.topic_errors.get(name):
+                raise RequestError(cluster.side, f"{name}: {error}", error.code)
         if source not in self._source.topics:
             option = "" if self._is_one_cluster else f" --server {self._source_endpoint.servers}"
             raise CommandError(f"there is no topic {source}; list topics with: strandline topics{option}")

@@ -138,8 +138,8 @@ class Topics:
         errors = (
             theirs,
             ours,
-            mirror.source.denied.get(topic.source_name),
-            mirror.target.denied.get(topic.name),
+            mirror.source.topic_errors.get(topic.source_name),
+            mirror.target.topic_errors.get(topic.name),
         )
         error = next((error for error in errors if isinstance(error, RequestError)), None)
         topic.note("describe", problem_of(error, topic.name) if error and not topic.promoted else None, now)
@@ -156,7 +156,7 @@ class Topics:
             not topic.follows or (source_id is not None and topic.follows.rpartition("/")[0] != source_id)
         ):
             return Problem(Reason.TARGET_EXISTS, _explain_conflict(topic, source_id, self._mirror.target.id))
-        if source_id is None or topic.source_name in self._mirror.source.denied:
+        if source_id is None or topic.source_name in self._mirror.source.topic_errors:
             return None
         if not topic.origin and topic.target is None and not topic.promoted:
             return Problem(

@@ -15,6 +15,7 @@ from strandline_cli.mirror import calls, offsets
 from strandline_cli.mirror.copier import Copier
 from strandline_cli.mirror.state import Mirror
 from strandline_cli.mirror.status import Reason, TopicState
+from strandline_cluster.model import PARTITION_SET
 
 LOGIN = {"sasl.mechanism": "PLAIN", "sasl.username": "rotated", "sasl.password": "new"}
 ORDERS = "shop.orders"
@@ -255,5 +256,28 @@ def test_the_copier_reads_its_settings_again(tmp_path, monkeypatch):
             await asyncio.sleep(connections._RELOAD_S)
             await copier.mirror.source.connections.bootstrap()
             assert copier.mirror.source.connections.user == "rotated"
+
+    run(scenario())
+
+
+def test_a_source_topic_with_lost_partition_sets_is_unavailable_and_not_deleted(tmp_path):
+    async def scenario():
+        async with pair(tmp_path) as both:
+            await both.source.create(ORDERS)
+            await both.source.produce(ORDERS, b"a")
+            await both.start()
+            await both.copied(1)
+            store = both.source.made.store
+            (part,) = both.source.made.controller.view.topics[ORDERS].slices
+            backup = await store.get(PARTITION_SET, part.name)
+            await store.delete_if(PARTITION_SET, part.name, uid=part.uid)
+            await both.problem(Reason.SOURCE_UNAVAILABLE)
+            for _ in range(50):  # includes a list of all topics
+                assert set(reasons(both.copier.status())[ORDERS]) == {Reason.SOURCE_UNAVAILABLE}
+                await asyncio.sleep(0.25)
+            del backup["metadata"]["resourceVersion"]
+            await store.create(PARTITION_SET, backup)
+            await both.source.produce(ORDERS, b"b")
+            await both.copied(2)
 
     run(scenario())

@@ -1,0 +1,28 @@
+"""Commands do not mistake an unavailable topic for a new one, and still work on the other topics."""
+
+from concurrent.futures import Future
+from types import SimpleNamespace
+
+import click
+import pytest
+from confluent_kafka import KafkaError, KafkaException
+
+from strandline_cli.client.connection import permitted_topics
+from strandline_cli.commands.produce import _describe
+
+
+class Admin:
+    def describe_topics(self, topics, **_options):
+        futures = {"healthy": Future(), "lost": Future()}
+        futures["healthy"].set_result(SimpleNamespace(authorized_operations=None))
+        futures["lost"].set_exception(KafkaException(KafkaError(KafkaError.LEADER_NOT_AVAILABLE)))
+        return {name: futures[name] for name in topics.topic_names}
+
+
+def test_produce_reports_an_unavailable_topic():
+    with pytest.raises(click.ClickException, match=r"topic lost: Leader not available; .*strandline status"):
+        _describe(Admin(), "lost")
+
+
+def test_an_unavailable_topic_does_not_hide_the_permissions_on_others():
+    assert permitted_topics(Admin(), ["healthy", "lost"], "READ") == {"healthy"}
