@@ -38,7 +38,7 @@ OPEN_PORT, PASSWORD_PORT = 30040, 30050
 HOUR_MS, UNLIMITED = "3600000", "-1"
 BOBS_ACL = ("topic", TOPIC, "literal", "User:bob", "*", "write", "allow")
 NEWER_RECORDS = range(300)
-# librdkafka fails the records of a topic that Metadata has reported as unknown for this long.
+# The longest time for which librdkafka keeps the records of a topic that Metadata reports as unknown.
 UNKNOWN_TOPIC_TOLERATED_S = 30
 # In the order in which Velero restores them: its priority list first, and then by name.
 VELERO_KINDS = (

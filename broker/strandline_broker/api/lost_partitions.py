@@ -1,4 +1,4 @@
-"""Lets Metadata report lost partitions as unavailable instead of deleted (design section 11.4).
+"""Lets the handlers describe lost partitions as unavailable instead of deleted (design section 11.4).
 
 A partition is *lost* if its PartitionSet has disappeared from the store although its topic was not deleted. The view then
 omits the partition, or the whole topic if slice 0 is lost. If clients saw that, producers would fail the records of an
@@ -19,6 +19,8 @@ from strandline_cluster.view import Change, ClusterView, TopicView
 
 AWAITED_FOR_S: Final = 3600.0
 """Brokers do not learn that an administrator has given a lost topic up, so its name becomes unknown after this time."""
+UNKNOWN_EPOCH: Final = -1
+"""The leader epoch of a lost partition. Clients do not compare it with the epoch that they know."""
 _MAX_LOST_TOPICS: Final = 50_000
 
 

@@ -14,8 +14,14 @@ from strandline_cluster.model import CLUSTER_STATE, PARTITION_SET, SLICE_SIZE
 
 
 async def describe(site, name=TOPIC, *, auto_create=False):
-    request = {"topics": [{"name": name}], "allow_auto_topic_creation": auto_create}
-    return (await ask(site.three, ApiKey.METADATA, 9, request)).topics[0]
+    """Return a topic's metadata, and check that DescribeTopicPartitions agrees."""
+    topics = {"topics": [{"name": name}]}
+    request = topics | {"allow_auto_topic_creation": auto_create}
+    (metadata,) = (await ask(site.three, ApiKey.METADATA, 9, request)).topics
+    (described,) = (await ask(site.three, ApiKey.DESCRIBE_TOPIC_PARTITIONS, 0, topics)).topics
+    assert described.error_code == metadata.error_code
+    assert [row.leader_id for row in described.partitions] == [row.leader_id for row in metadata.partitions]
+    return metadata
 
 
 async def lose_slice(site, name, index):

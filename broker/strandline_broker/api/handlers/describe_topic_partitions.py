@@ -17,6 +17,7 @@ from strandline_broker.api import topics
 from strandline_broker.api.authorization import DESCRIBE_TOPIC
 from strandline_broker.api.brokers import live_brokers, offline_replicas
 from strandline_broker.api.context import BrokerApi, Request
+from strandline_broker.api.lost_partitions import UNKNOWN_EPOCH, omitted_partitions
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
 from strandline_cluster.acl import ResourceType
@@ -55,10 +56,11 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
         topic = broker.view.topic_by_name(name)
         if topic is None:
             if named:
-                rows.append(_error_row(name, _why_unknown(name)))
+                rows.append(_error_row(name, _why_unknown(broker, name)))
             continue
         first = first_partition if name == first_topic else 0
-        end = min(first + left, topic.partition_count)
+        count = topic.partition_count + len(omitted_partitions(broker.view, topic))
+        end = min(first + left, count)
         states = ((number, topic.partition(number)) for number in range(first, end))
         rows.append(
             {
@@ -70,7 +72,7 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
                 "topic_authorized_operations": access.operations(connection, ResourceType.TOPIC, name),
             }
         )
-        if end < topic.partition_count:
+        if end < count:
             return {"topics": rows, "next_cursor": {"topic_name": name, "partition_index": end}}
         left -= max(end - first, 0)
     return {"topics": rows, "next_cursor": None}
@@ -80,7 +82,9 @@ def _partitions(
     states: Iterator[tuple[int, PartitionState | None]], reachable: set[int], stale: frozenset[int]
 ) -> Iterator[dict[str, Any]]:
     for number, state in states:
-        assert state is not None, "the number is one of the topic's"
+        if state is None:
+            yield _lost_partition(number)
+            continue
         yield {
             "error_code": ErrorCode.NONE,
             "partition_index": number,
@@ -94,7 +98,23 @@ def _partitions(
         }
 
 
-def _why_unknown(name: str) -> ErrorCode:
+def _lost_partition(number: int) -> dict[str, Any]:
+    return {
+        "error_code": ErrorCode.NONE,
+        "partition_index": number,
+        "leader_id": NO_LEADER,
+        "leader_epoch": UNKNOWN_EPOCH,
+        "replica_nodes": [],
+        "isr_nodes": [],
+        "eligible_leader_replicas": [],
+        "last_known_elr": [],
+        "offline_replicas": [],
+    }
+
+
+def _why_unknown(broker: BrokerApi, name: str) -> ErrorCode:
+    if broker.lost_topics.is_awaited(name):
+        return ErrorCode.LEADER_NOT_AVAILABLE
     if topics.is_valid(name):
         return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
     return ErrorCode.INVALID_TOPIC_EXCEPTION

@@ -3,7 +3,8 @@
 Differences from Kafka: the controller id is the lowest id of a live broker, because every broker accepts admin requests. A
 topic that is being auto-created returns LEADER_NOT_AVAILABLE; Kafka returns UNKNOWN_TOPIC_OR_PARTITION, and clients retry
 both. A Topic that the operator rejected returns INVALID_TOPIC_EXCEPTION, which clients do not retry.
-`Cluster.spec.kafkaAdmin: None` disables auto-creation.
+`Cluster.spec.kafkaAdmin: None` disables auto-creation. A topic or partition whose PartitionSet is lost returns
+LEADER_NOT_AVAILABLE.
 
 Version notes: v0 requests all topics with an empty list, omits offline replicas and returns REPLICA_NOT_AVAILABLE; v0-3
 always auto-create if the broker allows it; v6 LISTENER_NOT_FOUND; v8-10 cluster operations (KIP-430); v10 topic ids, v12
@@ -32,7 +33,7 @@ from strandline_broker.api.authorization import CREATE_ON_CLUSTER, CREATE_TOPIC,
 from strandline_broker.api.brokers import controller_id, live_brokers, live_ids, offline_replicas
 from strandline_broker.api.changes import create_topic, rejection_of
 from strandline_broker.api.context import BrokerApi
-from strandline_broker.api.lost_partitions import LostTopics, omitted_partitions
+from strandline_broker.api.lost_partitions import UNKNOWN_EPOCH, omitted_partitions
 from strandline_broker.api.topics import (
     NewTopic,
     find_topic,
@@ -72,7 +73,6 @@ if TYPE_CHECKING:
     from strandline_broker.wire.apis import RequestHeader
 
 _FIRST_WITH_LISTENER_NOT_FOUND = 6
-_UNKNOWN_EPOCH = -1
 
 
 # After a failover every topic changes, but most partitions of a small cluster have one of a few states. A large cluster
@@ -272,7 +272,6 @@ class MetadataHandler:
     def __init__(self, broker: BrokerApi) -> None:
         self._broker = broker
         self._auto_creation = AutoCreation(broker)
-        self._lost_topics = LostTopics(broker.view)
         self._caches: dict[tuple[int, str, bool, bool], _Cache] = {}
         self._view_version = -1
         self._stale: frozenset[int] = frozenset()
@@ -283,7 +282,7 @@ class MetadataHandler:
     def handle(self, connection: Connection, header: RequestHeader, frame: memoryview) -> bytes | Pending:
         """Handle one request. Raises DecodeError."""
         request = decode_metadata(frame, header.body_offset, header.api_version)
-        builder = _ResponseBuilder(self._broker, self._lost_topics, header.api_version, connection, request)
+        builder = _ResponseBuilder(self._broker, header.api_version, connection, request)
         cache = self._cache(builder)
         is_everything = request.topics is None and builder.permissions is None
         if is_everything and cache.everything is not None:
@@ -375,7 +374,6 @@ class _ResponseBuilder:
 
     __slots__ = (
         "_creations_tried",
-        "_lost_topics",
         "_uncached_partitions",
         "broker",
         "connection",
@@ -387,15 +385,9 @@ class _ResponseBuilder:
     )
 
     def __init__(
-        self,
-        broker: BrokerApi,
-        lost_topics: LostTopics,
-        version: int,
-        connection: Connection,
-        request: MetadataRequest,
+        self, broker: BrokerApi, version: int, connection: Connection, request: MetadataRequest
     ) -> None:
         self._creations_tried = self._uncached_partitions = 0
-        self._lost_topics = lost_topics
         self.broker = broker
         self.connection = connection
         self.version = version
@@ -461,7 +453,7 @@ class _ResponseBuilder:
             error, _, *rest = _describe_state(state, cache.live, cache.reachable, cache.stale, self.version)
             yield encode_partition(self.version, MetadataPartition._make((error, index, *rest)))
         for index in omitted_partitions(self.broker.view, topic):
-            lost = MetadataPartition(ErrorCode.LEADER_NOT_AVAILABLE, index, NO_LEADER, _UNKNOWN_EPOCH, (), ())
+            lost = MetadataPartition(ErrorCode.LEADER_NOT_AVAILABLE, index, NO_LEADER, UNKNOWN_EPOCH, (), ())
             yield encode_partition(self.version, lost)
 
     def _finish_topic(self, cache: _Cache, topic: TopicView, rows: list[bytes], allowed: int) -> bytes:
@@ -505,7 +497,7 @@ class _ResponseBuilder:
             return self.topic(cache, name)
         if not is_valid(name):
             error = ErrorCode.INVALID_TOPIC_EXCEPTION
-        elif self._lost_topics.is_awaited(name):
+        elif self.broker.lost_topics.is_awaited(name):
             error = ErrorCode.LEADER_NOT_AVAILABLE
         elif self.request.allow_auto_topic_creation and is_enabled(self.broker):
             error = self._create(name, auto_creation)
