@@ -709,10 +709,8 @@ def decode(data: bytes) -> list[ProducerEntry]:
     for producer_id, epoch, sequence, offset, delta, timestamp, coordinator, txn in _ENTRY.iter_unpack(
         memoryview(data)[_HEADER.size :]
     ):
-        batches: tuple[ProducerBatch, ...] = ()
-        if entries and entries[-1].producer_id == producer_id:
-            batches = entries.pop().batches[1 - BATCHES_KEPT :]
-        if offset >= 0:
-            batches += (ProducerBatch(sequence, offset, delta, timestamp),)
+        earlier = entries.pop() if entries and entries[-1].producer_id == producer_id else None
+        kept = earlier.batches[1 - BATCHES_KEPT :] if earlier is not None and earlier.epoch == epoch else ()
+        batches = (*kept, ProducerBatch(sequence, offset, delta, timestamp)) if offset >= 0 else ()
         entries.append(ProducerEntry(producer_id, epoch, batches, timestamp, coordinator, txn))
     return entries

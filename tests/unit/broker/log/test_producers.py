@@ -182,6 +182,12 @@ def test_a_reader_that_keeps_one_entry_for_each_producer_gets_its_last_batch(ent
     assert read_like_older_versions(producers.encode(entries)) == read_like_older_versions(last_batches)
 
 
+@pytest.mark.parametrize("last", [ProducerEntry(1, 0), ProducerEntry(1, 1, (ProducerBatch(0, 9, 0, -1),))])
+def test_a_snapshot_entry_without_a_batch_or_with_another_epoch_replaces_earlier_ones(last) -> None:
+    first = ProducerEntry(1, 0, (ProducerBatch(3, 8, 0, -1),))
+    assert producers.decode(producers.encode([first, last])) == [last]
+
+
 def test_a_snapshot_has_all_batches_only_of_the_producers_that_wrote_last(monkeypatch) -> None:
     monkeypatch.setattr(producers, "MAX_PRODUCERS_WITH_ALL_BATCHES", 2)
     state = ProducerState()
