@@ -12,11 +12,11 @@ import os
 import shutil
 import subprocess
 import sys
-import tarfile
 from pathlib import Path
 from typing import Final
 
 from tests.conformance.suites import PIP_TEST_TOOLS, Suite
+from tests.harness.archives import extract_archive
 
 REPOSITORY: Final = Path(__file__).resolve().parents[2]
 CACHE: Final = REPOSITORY / ".cache" / "conformance"
@@ -39,8 +39,7 @@ def fresh_tree(suite: Suite, target: Path) -> Path:
     archive = _source_distribution(suite)
     unpacked = target.with_name(target.name + ".unpacked")
     shutil.rmtree(unpacked, ignore_errors=True)
-    with tarfile.open(archive) as file:
-        file.extractall(unpacked, filter="data")
+    extract_archive(archive, unpacked)
     (top,) = unpacked.iterdir()
     top.rename(target)
     unpacked.rmdir()

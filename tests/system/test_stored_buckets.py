@@ -14,6 +14,7 @@ import pytest
 from confluent_kafka import Consumer, TopicPartition
 from tests.crash.transactions import read_all
 from tests.harness import in_process
+from tests.harness.archives import extract_archive
 from tests.harness.commands import strandline
 from tests.harness.dev_cluster import DevCluster
 from tests.harness.doubles.memory_store import MemoryStore
@@ -31,8 +32,7 @@ spec: {replicas: 1, bootstrap: {fromBucket: Required}}
 
 @pytest.mark.parametrize("commit", ["b037290", "633f285"])
 def test_the_only_cluster_of_an_old_bucket_is_restored(tmp_path, commit):
-    with tarfile.open(Path(__file__).with_name("data") / f"bucket-{commit}.tar.xz") as archive:
-        archive.extractall(tmp_path / "bucket", filter="data")
+    extract_archive(Path(__file__).with_name("data") / f"bucket-{commit}.tar.xz", tmp_path / "bucket")
     (tmp_path / "git").mkdir()
     (tmp_path / "git" / "cluster.yaml").write_text(MANIFEST)
     options = ("--bucket", str(tmp_path / "bucket"), "--manifests", str(tmp_path / "git"))
@@ -77,8 +77,7 @@ def test_every_stored_bucket_is_restored_with_either_target(tmp_path, version, t
 
 
 def test_the_command_restores_the_stored_point(tmp_path):
-    with tarfile.open(Path(__file__).with_name("data") / "bucket-format-6.tar.xz") as archive:
-        archive.extractall(tmp_path / "bucket", filter="data")
+    extract_archive(Path(__file__).with_name("data") / "bucket-format-6.tar.xz", tmp_path / "bucket")
     (source,) = (tmp_path / "bucket").iterdir()
     options = ("--bucket", tmp_path / "bucket", "--from", source.name, "--data-dir", tmp_path / "new")
     assert "transactions may be split" in strandline("tier", "restore", *options, "--dry-run")

@@ -5,7 +5,6 @@ tiered topic whose older records are only in the bucket, a compacted topic, an u
 most records. Never regenerate it. A new format gets its own archive.
 """
 
-import tarfile
 from pathlib import Path
 
 import pytest
@@ -18,6 +17,7 @@ from confluent_kafka import (
     TopicPartition,
 )
 from confluent_kafka.admin import AdminClient, ConfigResource, ResourceType
+from tests.harness.archives import extract_archive
 from tests.harness.dev_cluster import DevCluster
 from tests.harness.waiting import HANG_TIMEOUT_S
 
@@ -29,8 +29,7 @@ OPTIONS = ("--config", "auto.leader.rebalance.enable=false")
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
     folder = tmp_path_factory.mktemp("stored")
-    with tarfile.open(DATA / "format-1.tar.xz") as archive:
-        archive.extractall(folder, filter="data")
+    extract_archive(DATA / "format-1.tar.xz", folder)
     with DevCluster(folder, brokers=3, options=OPTIONS) as running:
         yield running
 

@@ -27,6 +27,7 @@ from confluent_kafka import (
     TopicPartition,
 )
 from confluent_kafka.admin import AdminClient
+from tests.harness.archives import extract_archive
 from tests.harness.commands import strandline
 from tests.harness.dev_cluster import DevCluster
 from tests.harness.ports import reserve_ports
@@ -55,8 +56,7 @@ def sasl_port():
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory, sasl_port):
     folder = tmp_path_factory.mktemp("stored")
-    with tarfile.open(ARCHIVE) as archive:
-        archive.extractall(folder, filter="data")
+    extract_archive(ARCHIVE, folder)
     with DevCluster(
         folder, options=(*OPTIONS, "--listener", f"SASL_PLAINTEXT://127.0.0.1:{sasl_port}")
     ) as running:

@@ -5,12 +5,12 @@ write it again: a new format gets an archive of its own. The share group `worker
 once. It released offsets 2 and 5, rejected offset 4, and accepted the others.
 """
 
-import tarfile
 from pathlib import Path
 
 import pytest
 from confluent_kafka import ShareConsumer
 from confluent_kafka.admin import AdminClient, ConfigResource
+from tests.harness.archives import extract_archive
 from tests.harness.commands import strandline
 from tests.harness.dev_cluster import DevCluster
 from tests.harness.waiting import HANG_TIMEOUT_S, wait_for
@@ -21,8 +21,7 @@ ARCHIVE = Path(__file__).with_name("data") / "format-5.tar.xz"
 @pytest.mark.parametrize("from_bucket", [False, True], ids=["directory", "bucket"])
 def test_a_share_group_gets_only_its_released_records_and_keeps_its_settings(tmp_path, from_bucket):
     folder = tmp_path / "stored"
-    with tarfile.open(ARCHIVE) as archive:
-        archive.extractall(folder, filter="data")
+    extract_archive(ARCHIVE, folder)
     if from_bucket:
         (source,) = (folder / "bucket").glob("*-*")
         folder = tmp_path / "restored"

@@ -13,7 +13,6 @@
 import json
 import re
 import sqlite3
-import tarfile
 from contextlib import closing
 from pathlib import Path
 from uuid import UUID
@@ -22,7 +21,7 @@ import pytest
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, ConfigResource
 from tests.harness import in_process
-from tests.harness.archives import read_archive
+from tests.harness.archives import extract_archive, read_archive
 from tests.harness.bootstrapping import site
 from tests.harness.commands import strandline
 from tests.harness.dev_cluster import DevCluster
@@ -176,8 +175,7 @@ def read_all(settings, cluster):
 
 
 def test_the_cluster_wakes_with_all_its_data_despite_a_flipped_bit_in_each_log_start(tmp_path):
-    with tarfile.open(ARCHIVE) as archive:
-        archive.extractall(tmp_path, filter="data")
+    extract_archive(ARCHIVE, tmp_path)
     for name in ("tier-log-start", "log-start-offset"):
         path = tmp_path / "dev" / "broker-0" / "data" / "orders-0" / name
         assert path.read_bytes().count(b"12") == 1

@@ -1,11 +1,11 @@
 """The volumes of every format pass the scrub unchanged in content, also if their small files have no checksum."""
 
 import asyncio
-import tarfile
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
+from tests.harness.archives import extract_archive
 
 from strandline_broker.log.checksums import is_intact
 from strandline_broker.log.log import DamageWatcher
@@ -46,8 +46,7 @@ def test_every_format_has_an_archive():
 
 @pytest.mark.parametrize("archive", ARCHIVES, ids=lambda path: path.name)
 def test_the_scrub_finds_no_damage_and_adds_checksums(archive, tmp_path):
-    with tarfile.open(archive) as opened:
-        opened.extractall(tmp_path, filter="data")
+    extract_archive(archive, tmp_path)
     volume = min(path.parent for path in tmp_path.rglob("meta.json"))
     before = fields(volume)
     logs = LogManager(LocalDisk(volume), SystemClock())
