@@ -3,7 +3,6 @@
 An allow-list names the tests that must pass, one id per line. A findings page lists every other test under a heading that
 states the cause. Each list item starts with the id in backticks, where `*` is a wildcard.
 
-- A heading that ends with `(later)` describes a planned feature.
 - A heading that ends with `(factor 3)` applies only with three brokers.
 - A heading that contains `(race)` lists tests that pass or fail by chance, because of a race in the suite or its client.
   Such a test never fails the run and never counts as passed.
@@ -22,7 +21,6 @@ from typing import Final, NamedTuple
 PASSED: Final = "passed"
 _WORST: Final = (PASSED, "skipped", "failed", "error")
 _ITEM: Final = regex(r"\s*[-*] `([^`]+)`")
-LATER: Final = "(later)"
 RACE: Final = "(race)"
 _FACTOR: Final = regex(r"\(factor ([0-9]+)\)$")
 
@@ -45,11 +43,6 @@ class Finding(NamedTuple):
     def covers(self, test: str) -> bool:
         """Say whether this is the cause for a test; brackets are literal, only `*` is not."""
         return fnmatchcase(test, self.pattern.replace("[", "[[]"))
-
-    @property
-    def later(self) -> bool:
-        """Whether the cause is something planned."""
-        return self.cause.endswith(LATER)
 
     @property
     def race(self) -> bool:
@@ -109,7 +102,6 @@ class Verdict:
     gained: tuple[str, ...]  # passed, and is not allowed yet
     stale: tuple[str, ...]  # patterns of findings that cover no test that did not pass
     racy: tuple[str, ...]  # has a known race, so its outcome is ignored
-    later: int  # not passed for a reason that is planned
 
     @property
     def passed(self) -> int:
@@ -144,5 +136,4 @@ def judge(
         gained=tuple(sorted(passed - allowed)),
         stale=tuple(finding.pattern for finding in findings if finding.pattern not in used),
         racy=tuple(sorted(racy)),
-        later=sum(any(finding.later for finding in found) for found in causes.values()),
     )

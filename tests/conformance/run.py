@@ -83,27 +83,27 @@ def run_suite(suite: Suite, factor: int) -> Result:
     started = time.monotonic()
     directory = RUNS / f"factor-{factor}" / suite.name
     try:
-        outcomes = _run(suite, directory, factor)
+        outcomes = _run(suite, directory)
     except sources.SourceMissingError as missing:
         return Result(suite, None, time.monotonic() - started, missing=str(missing))
     allowed = read_allow_list(_allow_list(suite, factor))
     return Result(suite, judge(outcomes, allowed, _findings(suite, factor)), time.monotonic() - started)
 
 
-def _run(suite: Suite, directory: Path, factor: int) -> Mapping[str, Outcome]:
+def _run(suite: Suite, directory: Path) -> Mapping[str, Outcome]:
     """Run a suite in an empty directory. Raises SourceMissingError."""
     shutil.rmtree(directory, ignore_errors=True)
     directory.mkdir(parents=True)
-    return _run_pytest(suite, directory, factor) if suite.kind == "pytest" else scripts.run(suite, directory)
+    return _run_pytest(suite, directory) if suite.kind == "pytest" else scripts.run(suite, directory)
 
 
-def _run_pytest(suite: Suite, directory: Path, factor: int) -> Mapping[str, Outcome]:
+def _run_pytest(suite: Suite, directory: Path) -> Mapping[str, Outcome]:
     tree = sources.fresh_tree(suite, directory / "tree")
     environment = sources.python_environment(suite)
     junit = directory / "report.xml"
     # fmt: off
     command = [
-        str(environment / "bin" / "pytest"), "-p", suite.plugin, "-p", "patience", "-p", "no:cacheprovider",
+        str(environment / "bin" / "pytest"), "-p", suite.plugin, "-p", "no:cacheprovider",
         "-q", "-rA", "--tb=long",
         f"--junit-xml={junit}", "-o", "junit_family=xunit2", "--continue-on-collection-errors",
         # A suite may ask for the other method, which ends the whole run with the first test that is too slow.
@@ -118,7 +118,6 @@ def _run_pytest(suite: Suite, directory: Path, factor: int) -> Mapping[str, Outc
         "PATH": _path(environment),
         "CONFORMANCE_PROGRAM": str(_PROGRAM),
         "CONFORMANCE_RUN": str(directory),
-        "CONFORMANCE_IMPATIENT": str(_impatient(suite, directory, factor)),
     }
     with (directory / "output.txt").open("w") as output:
         in_time = _run_within(command, suite.timeout_s, cwd=tree, env=variables, output=output)
@@ -168,12 +167,6 @@ def _allow_list(suite: Suite, factor: int) -> Path:
     return HERE / "allow" / f"factor-{factor}" / f"{suite.name}.txt"
 
 
-def _impatient(suite: Suite, directory: Path, factor: int) -> Path:
-    file = directory / "impatient.txt"
-    file.write_text("".join(f"{finding.pattern}\n" for finding in _findings(suite, factor) if finding.later))
-    return file
-
-
 def _findings(suite: Suite, factor: int) -> list[Finding]:
     return read_findings(HERE / "findings" / f"{suite.name}.md", factor)
 
@@ -207,19 +200,16 @@ def report(result: Result) -> None:
 def table(results: list[Result]) -> str:
     """Return the totals as a Markdown table."""
     lines = [
-        "| suite | version | passed | of | not passed: planned | not passed: other | a fake broker reaches |",
-        "|---|---|---|---|---|---|---|",
+        "| suite | version | passed | of | a fake broker reaches |",
+        "|---|---|---|---|---|",
     ]
     for suite, verdict, *_ in results:
         if verdict is None:
-            lines.append(f"| {suite.name} | {suite.version} | not run | | | | |")
+            lines.append(f"| {suite.name} | {suite.version} | not run | | |")
             continue
         total = len(verdict.outcomes)
-        other = total - verdict.passed - verdict.later
         reference = "{} of {}".format(*suite.reference) if suite.reference else ""
-        lines.append(
-            f"| {suite.name} | {suite.version} | {verdict.passed} | {total} | {verdict.later} | {other} | {reference} |"
-        )
+        lines.append(f"| {suite.name} | {suite.version} | {verdict.passed} | {total} | {reference} |")
     return "\n".join(lines)
 
 

@@ -51,9 +51,9 @@ def test_a_known_race_neither_fails_the_run_nor_counts_as_passed(how: str) -> No
 
 @pytest.mark.parametrize("how", ["failed", "error", "skipped"])
 def test_a_failing_test_needs_a_finding(how: str) -> None:
-    verdict = judge(outcomes(**{"t[x]": how, "u": how}), [], [Finding("t[*", "planned (later)")])
+    verdict = judge(outcomes(**{"t[x]": how, "u": how}), [], [Finding("t[*", "cause")])
     assert verdict.unexplained == ("u",)
-    assert (verdict.passed, verdict.later, verdict.good) == (0, 1, False)
+    assert (verdict.passed, verdict.good) == (0, False)
 
 
 def test_findings_that_explain_nothing_are_named() -> None:
