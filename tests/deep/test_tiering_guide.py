@@ -15,7 +15,7 @@ pytestmark = [
 
 
 def test_records_leave_the_volumes_and_stay_readable(tmp_path):
-    create, produce, flush, describe, consume = commands("docs/guides/tiering.md")
+    create, produce, flush, describe, consume, *_on_kubernetes = commands("docs/guides/tiering.md")
 
     def prints_its_output(command):
         done = run(tmp_path, command.line)
