@@ -68,6 +68,7 @@ from strandline_cluster.model import (
 )
 from strandline_cluster.patches import patch_partitions, patch_topic_epoch
 from strandline_cluster.quotas import Entity, Limit, Quota
+from strandline_cluster.reasons import Reason
 from strandline_cluster.store import (
     AlreadyExists,
     Conflict,
@@ -324,7 +325,8 @@ async def write_topic(broker: BrokerApi, topic: TopicView, decide: DecideTopic) 
     """Patch the Topic object of `topic` with the operations that `decide` computes from its latest state.
 
     Raises KafkaError: the error of `decide`, POLICY_VIOLATION if clients may not change this topic, INVALID_REQUEST or
-    INVALID_CONFIG if the schema rejects the result, or REQUEST_TIMED_OUT if the store is unavailable.
+    INVALID_CONFIG if the schema rejects the result, INVALID_REQUEST if partitions are lost, or REQUEST_TIMED_OUT if the
+    store is unavailable.
     """
 
     async def attempt() -> Written:
@@ -340,6 +342,7 @@ async def write_topic(broker: BrokerApi, topic: TopicView, decide: DecideTopic) 
         await _check_not_deleted(broker, topic, found)
         check_owner(topic)
         check_change(broker.view, found)
+        _check_not_lost(found)
         if found is None:
             found = await _create_missing_object(broker, topic)
         # Test the generation, which covers the whole spec but tolerates concurrent status updates.
@@ -384,6 +387,19 @@ async def check_topic(broker: BrokerApi, topic: TopicView, decide: DecideTopic) 
     if decide(found if found is not None else _unstored_topic(broker, topic)):
         check_owner(topic)
         check_change(broker.view, found)
+        _check_not_lost(found)
+
+
+def _check_not_lost(found: Topic | None) -> None:
+    """Raise KafkaError(INVALID_REQUEST) if a Topic reports lost partitions.
+
+    The operator rejects every change of such a Topic, but applies the stored spec once the partitions return. A client
+    that received an error does not expect that, so the change must not be stored.
+    """
+    conditions = found.status.get("conditions") if found is not None else None
+    for condition in conditions or ():
+        if condition.get("type") == Reason.PARTITIONS_LOST and condition.get("status") == "True":
+            raise KafkaError(ErrorCode.INVALID_REQUEST, condition.get("message") or Reason.PARTITIONS_LOST)
 
 
 async def _stored_topic(broker: BrokerApi, topic: TopicView) -> Topic | None:

@@ -11,6 +11,7 @@ from strandline_broker.api import lost_partitions
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
 from strandline_cluster.model import CLUSTER_STATE, PARTITION_SET, SLICE_SIZE
+from strandline_cluster.model import TOPIC as TOPIC_KIND
 
 
 async def describe(site, name=TOPIC, *, auto_create=False):
@@ -76,5 +77,30 @@ def test_a_topic_keeps_its_partition_count_when_a_later_slice_is_lost(tmp_path, 
             served, lost = rows[: lost_index * SLICE_SIZE], rows[lost_index * SLICE_SIZE :]
             assert {row.error_code for row in served} == {ErrorCode.NONE}
             assert {(row.error_code, row.leader_id) for row in lost} == {(ErrorCode.LEADER_NOT_AVAILABLE, -1)}
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("validate_only", [False, True])
+def test_a_change_that_is_rejected_during_the_loss_is_not_stored_for_later(tmp_path, validate_only):
+    retention = {"name": "retention.ms", "config_operation": 0, "value": "1"}
+    resource = {"resource_type": 2, "resource_name": "wide", "configs": [retention]}
+    alter = {"resources": [resource], "validate_only": validate_only}
+    growth = {"name": "wide", "count": SLICE_SIZE + 5, "assignments": None}
+    grow = {"topics": [growth], "timeout": 5000, "validate_only": validate_only}
+
+    async def scenario():
+        async with site_with_topic(tmp_path) as site:
+            await site.made.create_topic("wide", SLICE_SIZE + 3)
+            await asyncio.sleep(10)  # until the status has the number of partitions
+            before = await site.made.store.get(TOPIC_KIND, "wide")
+            await lose_slice(site, "wide", 1)
+            await asyncio.sleep(10)
+            (altered,) = (await ask(site.three, ApiKey.INCREMENTAL_ALTER_CONFIGS, 1, alter)).responses
+            (grown,) = (await ask(site.three, ApiKey.CREATE_PARTITIONS, 3, grow)).results
+            for result in (altered, grown):
+                assert result.error_code == ErrorCode.INVALID_REQUEST
+                assert "no longer in the store" in result.error_message
+            assert (await site.made.store.get(TOPIC_KIND, "wide"))["spec"] == before["spec"]
 
     run(scenario())
