@@ -59,19 +59,31 @@ async def find_retaining(data_dir: Path, names: Sequence[str]) -> dict[str, Obje
 
 
 def _is_conflicting(obj: Object) -> bool:
-    return bool(
-        summary.condition(obj.get("status") or {}, "Stalled").get("reason") == Reason.RESOURCE_CONFLICT
-    )
+    return _stalled_reason(obj) == Reason.RESOURCE_CONFLICT
+
+
+def _stalled_reason(obj: Object) -> str | None:
+    return summary.condition(obj.get("status") or {}, "Stalled").get("reason")
+
+
+def warn_about_records(obj: Object) -> None:
+    """Warn if records remain after the deletion of a stalled Topic."""
+    name = obj["metadata"]["name"]
+    if _is_conflicting(obj):
+        warn(
+            f"topic/{name} does not manage the topic {summary.topic_name(obj)}, so only the object is deleted; "
+            "the topic and its records stay"
+        )
+    elif _stalled_reason(obj) == Reason.PARTITIONS_LOST:
+        warn(
+            f"topic/{name} has lost its PartitionSets, so only the object is deleted; the records stay on the volumes, "
+            "and the topic returns if its PartitionSets are restored"
+        )
 
 
 async def delete(data_dir: Path, obj: Object) -> None:
     """Delete a Topic that was found here. Raises ClickException if it has changed, because it may have records now."""
     metadata = obj["metadata"]
-    if _is_conflicting(obj):
-        warn(
-            f"topic/{metadata['name']} does not manage the topic {summary.topic_name(obj)}, so only the object is deleted; "
-            "the topic and its records stay"
-        )
     unchanged = [("/metadata/resourceVersion", metadata["resourceVersion"])]
     async with open_store(data_dir) as store:
         try:

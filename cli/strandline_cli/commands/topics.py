@@ -669,6 +669,7 @@ def delete(names: Sequence[str], dry_run: bool, yes: bool, target: Target) -> No
         warnings = asyncio.run(deletion_warnings(target.existing_data_dir, with_records))
         _delete_topics(target, with_records, warnings, dry_run=dry_run, yes=yes)
     for name, obj in objects_only.items():
+        stalled_topics.warn_about_records(obj)
         if not dry_run:
             asyncio.run(stalled_topics.delete(target.existing_data_dir, obj))
         click.echo(f"topic/{name} deleted{' (dry run)' if dry_run else ''}")

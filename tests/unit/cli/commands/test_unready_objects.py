@@ -27,6 +27,18 @@ def test_a_topic_that_could_not_be_created_can_be_deleted(cluster):
     assert cluster.objects(TOPIC) == []
 
 
+@pytest.mark.parametrize("options", [(), ("--dry-run",)])
+def test_deleting_a_topic_with_lost_partitions_warns_that_its_records_stay(cluster, options):
+    cluster.add_topic("orders", partitions=1, replicas=1)
+    (part,) = (
+        obj["metadata"] for obj in cluster.objects(PARTITION_SET) if obj["spec"]["topicName"] == "orders"
+    )
+    cluster.use(lambda store: store.delete_if(PARTITION_SET, part["name"], uid=part["uid"]))
+    cluster.settle()
+    result = invoke("topics", "delete", "orders", "--data-dir", cluster.path, *options)
+    assert "has lost its PartitionSets, so only the object is deleted" in result.stderr
+
+
 def test_topics_with_partitions_are_left_to_the_brokers(cluster):
     cluster.add_topic("orders", partitions=1, replicas=1)
     cluster.add_topic("second", topicName="orders", partitions=1, replicas=1)
