@@ -188,6 +188,19 @@ def test_a_snapshot_entry_without_a_batch_or_with_another_epoch_replaces_earlier
     assert producers.decode(producers.encode([first, last])) == [last]
 
 
+def test_a_snapshot_that_format_7_stored_has_several_batches_of_a_producer() -> None:
+    # Never change these bytes. The archive of format 7 has no such snapshot.
+    stored = bytes.fromhex(
+        "00014fbaed1f00000002"
+        "0000000000000007000200000001000000000000000b0000000100000000000003e800000003000000000000000a"
+        "0000000000000007000200000004000000000000000e0000000200000000000007d000000003000000000000000a"
+    )
+    batches = (ProducerBatch(1, 11, 1, 1000), ProducerBatch(4, 14, 2, 2000))
+    entries = [ProducerEntry(7, 2, batches, 2000, coordinator_epoch=3, txn_first_offset=10)]
+    assert producers.decode(stored) == entries
+    assert producers.encode(entries) == stored
+
+
 def test_a_snapshot_has_all_batches_only_of_the_producers_that_wrote_last(monkeypatch) -> None:
     monkeypatch.setattr(producers, "MAX_PRODUCERS_WITH_ALL_BATCHES", 2)
     state = ProducerState()
