@@ -97,14 +97,19 @@ class Cluster(Router):
         """Topics that may exist but were not described, because access is denied or they are unavailable."""
         self._coordinators: dict[str, Address] = {}
 
-    async def refresh(self, names: Collection[str] | None, selected: Callable[[str], bool]) -> None:
-        """Read the metadata of these topics, or of all topics, and keep the selected ones."""
+    async def refresh(
+        self, names: Collection[str] | None, selected: Callable[[str], bool], expected: Collection[str] = ()
+    ) -> None:
+        """Read the metadata of these topics, or of all topics, and keep the selected ones.
+
+        If the list of all topics lacks a known or an `expected` topic, that topic is requested by name.
+        """
         self.connections.expire()
         response = await self._read_metadata(names)
         if names is None:
             # A list omits topics with errors, so only a request by name shows whether a missing topic was deleted.
             listed = {topic.name for topic in response.topics if selected(topic.name)}
-            if missing := {*self.topics, *self.topic_errors} - listed:
+            if missing := {*self.topics, *self.topic_errors, *expected} - listed:
                 response = await self._read_metadata(listed | missing)
         self.topics, self.topic_errors = {}, {}
         for topic in response.topics:

@@ -66,7 +66,7 @@ class Topics:
             selected = names.__contains__
         lists_all = is_complete and any(entry.is_prefix for entry in mirror.spec.topics)
         try:
-            await cluster.refresh(None if lists_all else names | set(cluster.topics), selected)
+            await cluster.refresh(None if lists_all else names | set(cluster.topics), selected, names)
             known = self._settings[cluster.side]
             keys = {name: (name, topic.id) for name, topic in cluster.topics.items()}
             due = [
@@ -105,6 +105,8 @@ class Topics:
         for name in sorted(filter(mirror.selects, names | mirror.promoted_names)):
             target = mirror.target.topics.get(mirror.target_name(name))
             topic = mirror.topics.get(name)
+            if topic is None and name not in mirror.source.topics:
+                mirror.source.stale.set()  # only a request by name shows why the source does not list it
             if topic is None or (topic.target and topic.target.id) != (target and target.id):
                 topic = Topic(name, mirror.target_name(name), target)
                 topic.promoted = target is None and name in mirror.promoted_names

@@ -3,7 +3,8 @@
 import asyncio
 from functools import partial
 
-from tests.harness.in_process import eventually, leads, run
+import pytest
+from tests.harness.in_process import eventually, leads, run, until
 from tests.harness.mirrors import SPEC, pair
 
 from strandline_broker.wire import batch
@@ -260,7 +261,13 @@ def test_the_copier_reads_its_settings_again(tmp_path, monkeypatch):
     run(scenario())
 
 
-def test_a_source_topic_with_lost_partition_sets_is_unavailable_and_not_deleted(tmp_path):
+async def first_reasons(copier):
+    await until(lambda: any(copier.status().all_problems()))
+    return {problem.reason for problem in copier.status().all_problems()}
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_source_topic_with_lost_partition_sets_is_unavailable_and_not_deleted(tmp_path, restarts):
     async def scenario():
         async with pair(tmp_path) as both:
             await both.source.create(ORDERS)
@@ -271,7 +278,10 @@ def test_a_source_topic_with_lost_partition_sets_is_unavailable_and_not_deleted(
             (part,) = both.source.made.controller.view.topics[ORDERS].slices
             backup = await store.get(PARTITION_SET, part.name)
             await store.delete_if(PARTITION_SET, part.name, uid=part.uid)
-            await both.problem(Reason.SOURCE_UNAVAILABLE)
+            if restarts:
+                await asyncio.sleep(1)
+                await both.start()
+            assert await first_reasons(both.copier) == {Reason.SOURCE_UNAVAILABLE}
             for _ in range(50):  # includes a list of all topics
                 assert set(reasons(both.copier.status())[ORDERS]) == {Reason.SOURCE_UNAVAILABLE}
                 await asyncio.sleep(0.25)
