@@ -9,20 +9,26 @@ they test only the client.
 from __future__ import annotations
 
 import argparse
+import asyncio
 import re
 import subprocess
 import sys
 import types
 from collections.abc import Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import aiokafka  # noqa: F401 - the installed one with its C extension, not the folder beside the tests
 import pytest
 from aiokafka.admin import NewTopic
+from aiokafka.conn import create_conn
+from aiokafka.protocol.admin import DescribeAclsRequest
 from confluent_kafka import admin as rules
-from strandline_dev import FACTOR, WITH_RULES, Broker
+from strandline_dev import FACTOR, WITH_RULES, Broker, reserve_port
 
 _SCRAM_USER = re.compile(r"SCRAM-SHA-256=\[password=([^\]]+)\].*--entity-name (\S+)")
+_ANY = 1  # in every enum of an ACL filter
+_ACL_TIMEOUT_S = 10
 
 
 class _Shell:
@@ -85,6 +91,34 @@ def _change_rules(bootstrap: str, words: Sequence[str]) -> None:
         done = client.delete_acls([rules.AclBindingFilter(*fields)], request_timeout=10)
     for future in done.values():
         future.result()
+    with ThreadPoolExecutor(1) as thread:  # the calling test blocks its own event loop
+        thread.submit(asyncio.run, _wait_for_equal_acls(bootstrap)).result()
+
+
+async def _wait_for_equal_acls(bootstrap: str) -> None:
+    """Wait until every broker enforces the latest ACL change.
+
+    As in Kafka, a response to a change only means that the responding broker enforces it. The suite has one broker, and
+    relies on the change at once.
+    """
+    async with asyncio.timeout(_ACL_TIMEOUT_S):
+        while True:
+            first, *others = [await _list_acls(address) for address in bootstrap.split(",")]
+            if all(acls == first for acls in others):
+                return
+            await asyncio.sleep(0.01)
+
+
+async def _list_acls(address: str) -> list[Any]:
+    """Return the ACLs that one broker enforces, which it lists in sorted order."""
+    host, _, port = address.rpartition(":")
+    connection = await create_conn(host, int(port))
+    try:
+        response = await connection.send(DescribeAclsRequest(_ANY, None, _ANY, None, None, _ANY, _ANY))
+    finally:
+        connection.close()
+    assert response.error_code == 0, response.error_message
+    return response.resources
 
 
 class _Kafka:
@@ -159,6 +193,13 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     of_brokers = [item for item in items if "kafka_server" in getattr(item, "fixturenames", ())]
     config.hook.pytest_deselected(items=[item for item in items if item not in of_brokers])
     items[:] = of_brokers
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_fixture_setup(fixturedef: pytest.FixtureDef[Any]) -> None:
+    """Reserve the brokers' ports, because the suite only probes them, and only for one broker."""
+    if fixturedef.argname == "unused_port":
+        fixturedef.func = lambda: reserve_port
 
 
 _init_topic = NewTopic.__init__

@@ -121,5 +121,5 @@ def make_certificates(directory: str) -> None:
 
 
 def reserve_port() -> int:
-    """Reserve a port for a listener of the first broker, and the following ports for the other brokers."""
-    return _ports.reserve_ports(FACTOR)
+    """Reserve a port for a listener of the first broker, the next ports for the other brokers, and their HTTP ports."""
+    return _ports.reserve_ports(FACTOR, http=True)
