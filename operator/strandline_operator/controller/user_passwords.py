@@ -178,13 +178,18 @@ class Login(NamedTuple):
     problem: Problem | None = None
 
 
-def password_location(passwords: Passwords, user: User) -> str:
-    """Return where the password and the client settings are, for the User's status."""
+def password_location(passwords: Passwords, user: User, *, has_problem: bool) -> str:
+    """Return where the password and the client settings are, for the User's status.
+
+    A supplied password can work although a problem prevents its client settings, so these are then not mentioned.
+    """
     source, place = user.password_source, passwords.place(user)
     if source is None or passwords.secret_reader is None:
         return f"the password is in {place}"
     if source.name == user.name:
         return f"the password is from {place}; no client settings are written, because it has the User's name"
+    if has_problem:
+        return f"the password is from Secret {source.name}"
     return f"the password is from Secret {source.name}, and the client settings are in {place}"
 
 
@@ -399,7 +404,7 @@ class _SuppliedPassword:
         try:
             self._copy = await _own_secret(self._passwords, self._user, self._connection)
         except ForeignSecretError as error:
-            message = f"{self._user.username} may log in, but no client settings are written: {error}"
+            message = f"no client settings are written: {error}"
             self._copy_problem = Problem(Reason.RESOURCE_CONFLICT, message, Effect.WARNING)
         except StoreError as error:
             self._skip_copy(store_problem(f"Secret {self._user.name}", error))

@@ -419,7 +419,7 @@ class UserController:
         is_transient = problem is not None and problem.reason is Reason.APPLYING
         if is_transient and user.status.get("observedGeneration") == user.meta.generation:
             return True  # one failed request does not make a working User unready
-        location = password_location(self._passwords, user)
+        location = password_location(self._passwords, user, has_problem=problem is not None)
         ready = f"{user.username} may log in; {location}" if user.has_password else "in effect"
         other = self._others.get(user.meta.namespace)
         store = other.store if other is not None else self._store

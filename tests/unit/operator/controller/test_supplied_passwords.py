@@ -205,7 +205,9 @@ def test_an_existing_secret_with_the_users_name_is_not_written(source):
         secrets = {path: await put(bench, path, password=OLD) for path in (SOURCE, COPY)}
         await bench.declare("alice", authentication=supplied(source))
         await bench.until_said("alice", "no client settings are written")
-        assert (await bench.said("alice")).startswith("True")
+        status = await bench.said("alice")
+        assert status.startswith("True")
+        assert "client settings are in" not in status
         assert await bench.knows("alice", OLD)
         assert bench.api.objects == secrets
 
