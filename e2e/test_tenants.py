@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.harness.net.certificates import Authority
 
 from e2e.environment import ROOT
 from e2e.installation import remove_namespace
@@ -25,7 +24,6 @@ EXAMPLE, STREAMS = ROOT / "manifests/examples/tenants", ROOT / "tests" / "foreig
 HOME, CLUSTER = "kafka", "events"
 REFERENCE = {"name": CLUSTER, "namespace": HOME}
 BOOTSTRAP = f"{CLUSTER}-bootstrap.{HOME}.svc:9095"
-HOSTS = (f"{CLUSTER}-bootstrap.{HOME}.svc", f"*.{CLUSTER}-brokers.{HOME}.svc.cluster.local")
 TOPICS = {"shop": "shop.orders", "billing": "billing.invoices"}
 WORKING_S = 300.0
 DENIED = "TOPIC_AUTHORIZATION_FAILED"
@@ -131,19 +129,18 @@ def _remove_all(kube: Kube) -> None:
 def teams(operator: Kube, tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Team, Team]]:
     folder = tmp_path_factory.mktemp("tenants")
     _remove_all(operator)
-    authority = Authority(folder, hosts=HOSTS)
-    certificate = authority.issue("server", HOSTS[0])
     operator.kubectl("apply", "--filename", str(EXAMPLE / "platform.yaml"))
-    files = (f"--cert={certificate.cert_path}", f"--key={certificate.key_path}")
-    operator.kubectl("create", "secret", "tls", "events-tls", "--namespace", HOME, *files)
+    wait_for(lambda: is_ready(operator.custom(HOME, "clusters", CLUSTER)), WORKING_S, "the Cluster")
+    authority = operator.kubectl(
+        "get", "configmap", f"{CLUSTER}-ca", "--namespace", HOME, r"--output=jsonpath={.data.ca\.crt}"
+    )
     shop, billing = (Team(operator, name, folder) for name in TOPICS)
     for team in (shop, billing):
         role = ("--clusterrole=edit", f"--group=team-{team.name}")
         operator.kubectl("create", "rolebinding", "edit", "--namespace", team.name, *role)
         team.kubectl("apply", "--filename", str(EXAMPLE / f"{team.name}.yaml"))
-        trust = _object("ConfigMap", "authority", data={"ca.crt": authority.ca_path.read_text()})
+        trust = _object("ConfigMap", "authority", data={"ca.crt": authority})
         team.apply(trust, _object("ServiceAccount", "app"), _pod(operator))
-    wait_for(lambda: is_ready(operator.custom(HOME, "clusters", CLUSTER)), WORKING_S, "the Cluster")
     for team in (shop, billing):
         team.wait_until_ready("topics", TOPICS[team.name])
         team.wait_until_ready("users", "app")

@@ -28,11 +28,11 @@ spec:
   listeners:
     - name: PODS
       port: 9095
-      tls: {secretName: events-tls}
+      tls: {secretName: events-tls, issuer: Operator}
       authentication: {type: oauth}
     - name: PASSWORDS
       port: 9096
-      tls: {secretName: events-tls}
+      tls: {secretName: events-tls, issuer: Operator}
       authentication: {type: scram-sha-512}
   authorization:
     type: simple
