@@ -181,10 +181,7 @@ def consume(
     # Reading from the end is useful only with --follow.
     follow = follow or (start.kind is Kind.END and end is None)
     admin = target.admin()
-    numbers = [info.id for info in find_topic(admin, topic).partitions]
-    if partition is not None and partition not in numbers:
-        raise click.ClickException(f"{topic} has no partition {partition}, only 0 to {len(numbers) - 1}")
-    partitions = [(topic, number) for number in numbers if partition in (None, number)]
+    partitions = _select_partitions(admin, topic, partition)
     first = {} if group else _locate(target, admin, partitions, start)
     ends, blocked = ({}, {}) if follow else _ends(target, admin, partitions, end or Position(Kind.END))
     if first and start.kind in (Kind.OFFSET, Kind.TIME):
@@ -195,11 +192,12 @@ def consume(
     }
     with target.consumer(settings | _group_settings(target) if group else settings, group) as consumer:
         formatter = _Formatter(decoder, show, as_json=as_json)
-        reader = _Reader(consumer, wanted, formatter.format, follow=follow, commit=bool(group))
+        gaps = GapWatch(consumer, admin, group)
+        reader = _Reader(consumer, gaps, wanted, formatter.format, follow=follow, commit=bool(group))
         try:
             if group:
                 warn_if_overtaken(target, admin, group, topic)
-                reader.join(group, topic, blocked)
+                reader.join(topic, blocked)
             else:
                 reader.assign(first, ends)
             printed = reader.run(count)
@@ -215,6 +213,14 @@ def consume(
         except BrokenPipeError:
             # The reader closed the pipe, as `head` does. Python must not flush into it at exit.
             os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+
+
+def _select_partitions(admin: AdminClient, topic: str, chosen: int | None) -> list[Partition]:
+    """Return the chosen partition, or all partitions of the topic. Raises ClickException."""
+    numbers = [info.id for info in find_topic(admin, topic).partitions]
+    if chosen is not None and chosen not in numbers:
+        raise click.ClickException(f"{topic} has no partition {chosen}, only 0 to {len(numbers) - 1}")
+    return [(topic, number) for number in numbers if chosen in (None, number)]
 
 
 def _group_settings(target: Target) -> dict[str, str]:
@@ -285,6 +291,7 @@ class _Reader:
     def __init__(
         self,
         consumer: Consumer,
+        gaps: GapWatch,
         is_wanted: Callable[[Message], bool],
         format_record: Callable[[Message], bytes],
         *,
@@ -296,7 +303,7 @@ class _Reader:
         self._format = format_record
         self._follow = follow
         self._commit = commit
-        self._gaps: GapWatch | None = None
+        self._gaps = gaps
         self._ends: dict[Partition, int] = {}
         self._unfinished: set[Partition] = set()
 
@@ -304,6 +311,7 @@ class _Reader:
         """Read each partition from its offset in `first` up to its offset in `ends`, if `ends` is not empty."""
         from confluent_kafka import TopicPartition
 
+        self._gaps.reset(first)
         self._ends = ends
         self._unfinished = {
             partition for partition, offset in first.items() if not ends or offset < ends[partition]
@@ -312,12 +320,11 @@ class _Reader:
             [TopicPartition(*partition, first[partition]) for partition in self._unfinished]
         )
 
-    def join(self, group: str, topic: str, blocked: dict[Partition, int]) -> None:
+    def join(self, topic: str, blocked: dict[Partition, int]) -> None:
         """Subscribe to the topic as a group member. `blocked` has the first offsets of open transactions."""
-        gaps = self._gaps = GapWatch(self._consumer, group)
 
         def assigned(consumer: Consumer, partitions: Sequence[Any]) -> None:
-            gaps.clear()
+            self._gaps.reset({})
             self._unfinished = {(partition.topic, partition.partition) for partition in partitions}
             if not partitions:
                 click.echo(f"other members of the group read all partitions of {topic}", err=True)
@@ -365,11 +372,10 @@ class _Reader:
                 self._handle_error(topic_partition, error, int(message.offset() or 0))
                 continue
             idle_since = None
-            if self._gaps is not None:
-                offset = int(message.offset() or 0)
-                self._gaps.advance(topic_partition, offset, offset + 1)
+            offset = int(message.offset() or 0)
+            self._gaps.advance(topic_partition, offset, offset + 1)
             end = self._ends.get(topic_partition)
-            if end is None or int(message.offset() or 0) < end:
+            if end is None or offset < end:
                 scanned += 1
                 if self._is_wanted(message):
                     if shares_terminal:
@@ -378,7 +384,7 @@ class _Reader:
                     printed += 1
                 if self._commit:
                     self._consumer.store_offsets(message)
-            if end is not None and int(message.offset() or 0) + 1 >= end:
+            if end is not None and offset + 1 >= end:
                 self._unfinished.discard(topic_partition)
         output.flush()
         return printed
@@ -395,8 +401,7 @@ class _Reader:
             )
         if is_end(topic_partition, error):
             self._unfinished.discard(topic_partition)
-            if self._gaps is not None:
-                self._gaps.advance(topic_partition, offset, offset)
+            self._gaps.advance(topic_partition, offset, offset)
             if self._commit and offset > 0:
                 # Commit past trailing transaction markers, so that tools that subtract offsets show no lag.
                 self._consumer.store_offsets(offsets=[TopicPartition(*topic_partition, offset)])

@@ -1,8 +1,9 @@
-"""Warns on standard error when `consume --group` skips records because they were deleted."""
+"""Warns on standard error when `consume` skips records because they were deleted or lost."""
 
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 import click
@@ -46,26 +47,44 @@ def warn_if_overtaken(target: Target, admin: AdminClient, name: str, topic: str)
 class GapWatch:
     """Notices when the log start overtakes a running consumer, which then resets its position without an error."""
 
-    def __init__(self, consumer: Consumer, group: str) -> None:
+    def __init__(self, consumer: Consumer, admin: AdminClient, group: str | None) -> None:
         self._consumer = consumer
+        self._admin = admin
         self._group = group
         self._positions: dict[Partition, int] = {}
+        self._unread_starts: dict[Partition, int] = {}
+        """The start offsets of the partitions from which nothing has arrived yet."""
 
-    def clear(self) -> None:
-        """Forget the positions after a rebalance, because other members may have read on."""
+    def reset(self, start_offsets: Mapping[Partition, int]) -> None:
+        """Begin a new assignment. The start offsets of a group are unknown, because other members may have read on."""
         self._positions.clear()
+        self._unread_starts = dict(start_offsets)
 
     def advance(self, partition: Partition, offset: int, next_offset: int) -> None:
         """Note a record, or the end of a partition, at `offset`."""
+        start = self._unread_starts.pop(partition, offset)
         expected = self._positions.get(partition, offset)
         self._positions[partition] = next_offset
-        # A gap of one offset is usually a transaction marker.
-        if offset > expected + 1:
+        if offset > start:
+            # The fetch may have revealed that the bucket lost the oldest records. Only ListOffsets reports their end.
+            earliest = known_offsets(self._admin, [partition], "earliest").get(partition)
+            if earliest is not None:
+                self._warn_about_gap(partition, range(start, min(earliest, offset)))
+        elif offset > expected + 1:  # A gap of one offset is usually a transaction marker.
             from confluent_kafka import TopicPartition
 
             log_start, _ = self._consumer.get_watermark_offsets(TopicPartition(*partition), cached=True)
-            if log_start > expected:
-                _warn(self._group, min(log_start, offset) - expected, partition[0])
+            self._warn_about_gap(partition, range(expected, min(log_start, offset)))
+
+    def _warn_about_gap(self, partition: Partition, gap: range) -> None:
+        topic, number = partition
+        if gap and self._group:
+            _warn(self._group, len(gap), topic)
+        elif gap:
+            warn(
+                f"skipped {plural(len(gap), 'offset')} of {topic}-{number} before offset {gap.stop}, because the records "
+                f"were deleted or lost; check the topic with: strandline topics describe {topic}"
+            )
 
 
 def _warn(group: str, lost: int, topic: str) -> None:
