@@ -10,9 +10,12 @@ from pathlib import Path
 import pytest
 from tests.harness import search
 
+from strandline_broker.seams.collector import raise_gc_threshold
+
 # Without credentials, the AWS libraries query the instance metadata service. No test may do that.
 os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
 
+raise_gc_threshold()  # as brokers do
 search.configure_hypothesis()
 pytest.register_assert_rewrite("tests.harness.histories")
 
@@ -49,3 +52,10 @@ def pytest_collection() -> Generator[None, object, object]:
     finally:
         gc.freeze()
         gc.enable()
+
+
+@pytest.fixture(autouse=True, scope="module")
+def _freeze_survivors() -> None:
+    """Likewise hide what earlier modules have imported or cached, after collecting their garbage."""
+    gc.collect()
+    gc.freeze()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 from typing import Any
 from uuid import UUID
@@ -68,6 +69,7 @@ def kind(request: pytest.FixtureRequest) -> str:
     return str(request.param)
 
 
+@cache
 def crds() -> dict[str, Any]:
     found = (yaml.safe_load(path.read_text()) for path in definitions_directory().glob("*.yaml"))
     return {crd["spec"]["names"]["kind"]: crd for crd in found}
