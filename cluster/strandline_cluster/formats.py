@@ -15,8 +15,10 @@ FORMAT_6: Final = 6
 """Restore points, blocked flushes in the cluster record, and three more configs of share groups."""
 FORMAT_7: Final = 7
 """Dead letters, counts of lost records, stamps that expose older copies, and the recovery from an older store."""
+FORMAT_8: Final = 8
+"""The grace period of a shorter retention."""
 
-FORMAT_VERSION: Final = FORMAT_7
+FORMAT_VERSION: Final = FORMAT_8
 """The version that this broker announces."""
 
 
