@@ -6,6 +6,7 @@ The fuzzer sees the coverage of the uncompiled form, and so also reaches every b
 from __future__ import annotations
 
 import random
+from types import ModuleType
 
 from tests.fuzz.target import Target, split
 from tests.harness.log.batch_shapes import FRAMINGS, UNUSUAL_RECORDS, random_records, raw_batch
@@ -19,6 +20,7 @@ from strandline_broker.wire.batch import crc_ok, read_header, scan_batch
 _NOW_MS = 1_700_000_000_000
 _BASES = (_NOW_MS, -1, LONG_MAX, -LONG_MAX - 1)
 _PUBLIC_FIELDS = [name for name in vars(scanner_source.Scanner(b"", 0, 0, 0, 0)) if not name.startswith("_")]
+_INDEX_LISTS = [name for name, value in vars(scanner_source.RecordIndex(0)).items() if hasattr(value, "view")]
 _CONFIGS = (
     LogConfig(cleanup_policy=frozenset({"compact"})),
     LogConfig(compression_type="lz4", message_timestamp_before_max_ms=1000),
@@ -51,8 +53,25 @@ def outcomes(form: type[scanner.Scanner], data: bytes) -> list[object]:
     return results
 
 
+def indexes(form: ModuleType, data: bytes) -> list[object]:
+    """Return the contents of the record indexes that the records fill, followed by the error, if there is one."""
+    (count, base_index, limit, step), records = split(data, 4)
+    base = _BASES[base_index % len(_BASES)]
+    instance = form.Scanner(records, 0, len(records), count, base)
+    results: list[object] = []
+    while instance.remaining:
+        index = form.RecordIndex(1 + 4 * limit)
+        try:
+            instance.index_records(records, index, base, -LONG_MAX, LONG_MAX - step, step - 1)
+        except DecodeError as error:
+            return [*results, repr(error)]
+        results += [index.parts, *(getattr(index, name).view().tolist() for name in _INDEX_LISTS)]
+    return results
+
+
 def both_forms(data: bytes) -> None:
     assert outcomes(scanner.Scanner, data) == outcomes(scanner_source.Scanner, data)
+    assert indexes(scanner, data) == indexes(scanner_source, data)
 
 
 def produced_batch(data: bytes) -> None:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 from strandline_broker.wire import scanner_source
 from strandline_broker.wire.scanner_build import module_name
 
-__all__ = ["IS_COMPILED", "UNCOMPILED_WARNING", "Scanner"]
+__all__ = ["IS_COMPILED", "UNCOMPILED_WARNING", "RecordIndex", "Scanner"]
 
 UNCOMPILED_WARNING: Final = (
     "the record scanner is not compiled, so producing small records may be ten times slower or worse; install a C compiler "
@@ -32,6 +32,7 @@ _module = _load()
 IS_COMPILED: Final = _module is not scanner_source
 
 if TYPE_CHECKING:
-    from strandline_broker.wire.scanner_source import Scanner
+    from strandline_broker.wire.scanner_source import RecordIndex, Scanner
 else:
+    RecordIndex = _module.RecordIndex
     Scanner = _module.Scanner

@@ -4,13 +4,32 @@ import cython
 
 from libc.stdint cimport int64_t as i64
 
-cdef i64 _INT64_MAX, _INT64_MIN, _NO_TIMESTAMP, _DIGEST_BYTES
+cdef i64 _INT64_MAX, _INT64_MIN, _NO_TIMESTAMP, _DIGEST_BYTES, _INDEX_BYTES_PER_BOUND, _MAX_INDEXED_HEADERS
 cdef object _EMPTY_DIGEST
 
 cpdef bytes key_identity(bytes key)
 cdef inline i64 _wrapping_sum(i64 left, i64 right) noexcept nogil
 @cython.locals(magnitude=i64, byte=i64)
 cdef int _append_varint(bytearray target, i64 number) except -1
+
+
+@cython.final
+cdef class Int64List:
+    cdef object _storage
+    cdef i64[::1] _items
+    cdef readonly i64 size
+
+    cdef inline int append(self, i64 number) except -1
+
+
+@cython.final
+cdef class RecordIndex:
+    cdef i64 _max_bytes, _data_bytes
+    cdef readonly list parts
+    cdef readonly Int64List bounds, offsets, timestamps, keys, values, header_bounds, header_names, header_values
+
+    cpdef bint is_full(self) except -1
+    cdef inline i64 _add_field(self, i64 start, i64 size) except -2
 
 
 @cython.final
@@ -45,6 +64,15 @@ cdef class Scanner:
     cpdef search(self, i64 timestamp, i64 first_delta, i64 end_delta, pause)
     @cython.locals(stop=i64)
     cdef int _search(self, i64 count, i64 timestamp, i64 first_delta, i64 end_delta) except -1 nogil
+
+    @cython.locals(part_start=i64, offset=i64)
+    cpdef index_records(
+        self, data, RecordIndex index, i64 base_offset, i64 start_offset, i64 end_offset, i64 log_append_time
+    )
+    @cython.locals(size=i64, field=i64)
+    cdef inline i64 _index_field(self, RecordIndex index) except -2
+    @cython.locals(count=i64, name=i64)
+    cdef int _index_headers(self, RecordIndex index) except -1
 
     @cython.locals(offset=i64)
     cpdef bint index_keys(self, bytes data, dict latest, i64 max_keys, i64 base_offset, i64 start_offset) except -1

@@ -17,6 +17,7 @@ Source: Kafka `DefaultRecord.readFrom`, `ByteUtils.readVarint`, `MemoryRecords.f
 
 from __future__ import annotations
 
+from array import array
 from collections.abc import Callable
 from contextlib import nullcontext
 from hashlib import blake2b
@@ -38,6 +39,10 @@ _INT64_MIN = -_INT64_MAX - 1
 _NO_TIMESTAMP = -1
 _DIGEST_BYTES = 32
 _EMPTY_DIGEST = blake2b(digest_size=_DIGEST_BYTES)
+_INDEX_BYTES_PER_BOUND = 20
+"""A `RecordIndex` has at most 2.5 numbers for each number in its `bounds`."""
+_MAX_INDEXED_HEADERS = 1 << 22
+"""The limit for one record. The index of a header is up to 24 times as large as the header."""
 
 
 def key_identity(key: bytes) -> bytes:
@@ -56,6 +61,66 @@ def _wrapping_sum(left: int, right: int) -> int:
     if right < 0 and left < _INT64_MIN - right:
         return (left - _INT64_MIN) + (right - _INT64_MIN)
     return left + right
+
+
+class Int64List:
+    """A list of 64-bit integers in one buffer, to which the compiled form appends without creating an object."""
+
+    def __init__(self) -> None:
+        self._storage = array("q", [0]) * 256
+        self._items = self._storage  # in the compiled form, a typed view of the storage
+        self.size = 0
+
+    def append(self, number: int) -> None:
+        """Add a number at the end."""
+        if self.size == len(self._items):
+            self._storage = self._storage * 2
+            self._items = self._storage
+        self._items[self.size] = number
+        self.size += 1
+
+    def view(self) -> memoryview:
+        """Return the numbers without copying them."""
+        return memoryview(self._storage)[: self.size]
+
+
+class RecordIndex:
+    """Locates the fields of many records, so that a reader can build columns without an object for each record.
+
+    The *data* is the concatenation of `parts`. A *field* is a key, a value, or the name or value of a header. It is stored
+    as a number `n`, and its bytes are `data[bounds[n]:bounds[n + 1]]`. A null field is -1.
+    """
+
+    def __init__(self, max_bytes: int) -> None:
+        """Create an index that is full when it and its data take `max_bytes`."""
+        self._max_bytes = max_bytes
+        self._data_bytes = 0
+        self.parts: list[Buffer] = []
+        self.bounds = Int64List()
+        """Ascending positions in the data."""
+
+        # One number for each record.
+        self.offsets = Int64List()
+        self.timestamps = Int64List()
+        self.keys = Int64List()
+        self.values = Int64List()
+        self.header_bounds = Int64List()
+        """Record `n` has the headers from `header_bounds[n]` up to `header_bounds[n + 1]`."""
+        self.header_bounds.append(0)
+
+        # One number for each header.
+        self.header_names = Int64List()
+        self.header_values = Int64List()
+
+    def is_full(self) -> bool:
+        """Return whether the index accepts no further record."""
+        return self._data_bytes + _INDEX_BYTES_PER_BOUND * self.bounds.size >= self._max_bytes
+
+    def _add_field(self, start: int, size: int) -> int:
+        """Return the number of a new field. `start` is relative to the record that follows the data."""
+        self.bounds.append(self._data_bytes + start)
+        self.bounds.append(self._data_bytes + start + max(size, 0))
+        return self.bounds.size - 2 if size >= 0 else -1
 
 
 class Scanner:
@@ -252,6 +317,62 @@ class Scanner:
                 self.max_timestamp_offset_delta = self.offset_delta
                 if self.timestamp >= timestamp:
                     self.remaining = 0
+
+    # -- columns -----------------------------------------------------------------------------------------------------
+
+    def index_records(
+        self,
+        data: Buffer,
+        index: RecordIndex,
+        base_offset: int,
+        start_offset: int,
+        end_offset: int,
+        log_append_time: int,
+    ) -> None:
+        """Add the records with offsets in `[start_offset, end_offset)` to `index`, until `remaining` is 0 or it is full.
+
+        `data` is the constructor's buffer again. `log_append_time` replaces the records' timestamps, unless it is -1. After
+        an error, the index is unusable.
+        """
+        part_start = self._record_end
+        while self.remaining and not index.is_full():
+            self._read_through_key()
+            offset = _wrapping_sum(base_offset, self.offset_delta)
+            if offset >= start_offset and offset < end_offset:
+                index.offsets.append(offset)
+                index.timestamps.append(self.timestamp if log_append_time == -1 else log_append_time)
+                index.keys.append(index._add_field(self._key_start - self._record_start, self.key_size))
+                index.values.append(self._index_field(index))
+                self._index_headers(index)
+            index._data_bytes += self._record_end - self._record_start
+        index.parts.append(data[part_start : self._record_end])
+        if not self.remaining:
+            self._check_end()
+
+    def _index_field(self, index: RecordIndex) -> int:
+        """Read a size and that many bytes, and return their number as a field of `index`."""
+        size = self._read_varint()
+        field = index._add_field(self._position - self._record_start, size)
+        if size > 0:
+            self._position += size
+        return field
+
+    def _index_headers(self, index: RecordIndex) -> None:
+        count = self._read_varint()
+        if count < 0 or count > self._record_end - self._position:
+            raise DecodeError("the header count of a record is negative or exceeds the record")
+        if count > _MAX_INDEXED_HEADERS:
+            raise TooLargeError("a record has too many headers")
+        while count:
+            name = self._index_field(index)
+            if name < 0:
+                raise DecodeError("a record header has no name")
+            index.header_names.append(name)
+            index.header_values.append(self._index_field(index))
+            count -= 1
+        if self._position != self._record_end:
+            raise DecodeError("the fields of a record do not match its size")
+        index.header_bounds.append(index.header_names.size)
 
     # -- compaction --------------------------------------------------------------------------------------------------
     # `data` is the constructor's buffer again, as `bytes`, whose slices can be dictionary keys. `latest` is the offset map,

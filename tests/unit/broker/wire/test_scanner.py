@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 import runpy
 import shutil
+from itertools import pairwise
 from pathlib import Path
 
 import pytest
@@ -14,8 +15,8 @@ from tests.harness.log.batch_shapes import mutated, random_records, raw_batch, r
 from strandline_broker.errors import DecodeError
 from strandline_broker.log.config import LONG_MAX
 from strandline_broker.wire import scanner_build
-from strandline_broker.wire.batch import iter_records, scan_batch
-from strandline_broker.wire.scanner import IS_COMPILED, Scanner
+from strandline_broker.wire.batch import Record, iter_records, scan_batch
+from strandline_broker.wire.scanner import IS_COMPILED, RecordIndex, Scanner
 
 NOW_MS = 1_700_000_000_000
 
@@ -49,6 +50,44 @@ def test_the_scanner_reads_what_the_decoder_reads() -> None:
         newest = max(records[first:], key=lambda record: record.timestamp)
         expected = next((record for record in records[first:] if record.timestamp >= wanted_ms), newest)
         assert (scanner.max_timestamp_offset_delta, scanner.max_timestamp) == expected[:2]
+
+
+def indexed_records(index: RecordIndex) -> list[Record]:
+    data, bounds = b"".join(index.parts), index.bounds.view()
+
+    def fields(numbers) -> list:
+        return [
+            data[bounds[number] : bounds[number + 1]] if number >= 0 else None for number in numbers.view()
+        ]
+
+    names = [name.decode(errors="surrogateescape") for name in fields(index.header_names)]
+    pairs = tuple(zip(names, fields(index.header_values), strict=True))
+    headers = [pairs[start:end] for start, end in pairwise(index.header_bounds.view())]
+    columns = (
+        index.offsets.view(),
+        index.timestamps.view(),
+        fields(index.keys),
+        fields(index.values),
+        headers,
+    )
+    return [Record(*row) for row in zip(*columns, strict=True)]
+
+
+def test_an_index_locates_what_the_decoder_reads() -> None:
+    rng = random.Random(3)
+    for _ in range(60):
+        count, max_bytes = rng.randint(1, 300), rng.choice((1, 2000, 1 << 20))
+        start, end = sorted((rng.randint(0, count), rng.randint(0, count)))
+        data = random_records(rng, count)
+        scanner = Scanner(data, 0, len(data), count, NOW_MS)
+        located: list[Record] = []
+        while scanner.remaining:
+            index = RecordIndex(max_bytes)
+            scanner.index_records(data, index, 0, start, end, -1)
+            assert index.is_full() or not scanner.remaining
+            assert max_bytes > 1 or index.offsets.size <= 1
+            located += indexed_records(index)
+        assert located == list(iter_records(raw_batch(data, count, NOW_MS)))[start:end]
 
 
 @pytest.mark.parametrize(
