@@ -9,7 +9,7 @@ from strandline_cluster import topic_config
 from strandline_cluster.model import Cluster, ClusterState, PartitionSet, Topic, derive_topic_id
 from strandline_cluster.restore_status import ANNOTATION_ACCEPT_RETENTION, canonical_time
 
-_RETENTION_SETTINGS: Final = ("cleanup.policy", "retention.ms", "retention.bytes")
+RETENTION_SETTINGS: Final = ("cleanup.policy", "retention.ms", "retention.bytes")
 
 
 def config_losses(old: Mapping[str, str], new: Mapping[str, str]) -> Iterator[str]:
@@ -65,4 +65,4 @@ def held_retention(
 
 
 def _retention(config: Mapping[str, str]) -> dict[str, str]:
-    return {name: config[name] for name in _RETENTION_SETTINGS if name in config}
+    return {name: config[name] for name in RETENTION_SETTINGS if name in config}

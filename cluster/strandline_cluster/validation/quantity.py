@@ -32,6 +32,7 @@ def parse_quantity(text: str) -> Fraction:
 
 _PART = re.compile(r"([0-9]{1,6})(ms|s|m|h|d)")
 _UNIT_MS = {"ms": 1, "s": 1_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
+_UNIT_NAMES = {"d": "day", "h": "hour", "m": "minute", "s": "second", "ms": "millisecond"}
 _SIZES = ("KiB", "MiB", "GiB", "TiB", "PiB")
 
 
@@ -55,6 +56,19 @@ def parse_duration_ms(text: str) -> int:
     if not text or position != len(text):
         raise ValueError(f'"{text}" is not a duration; write for example 24h, 90m or 7d')
     return total
+
+
+def duration_in_words(time_ms: int) -> str:
+    """Return `7 days` or `90 minutes`. A time that would need a count of 1,000 or more is rounded: `about 10 minutes`."""
+    units = [(name, _UNIT_MS[suffix]) for suffix, name in _UNIT_NAMES.items()]
+    fitting = [(name, unit_ms) for name, unit_ms in units if unit_ms <= time_ms] or [("second", 1_000)]
+    exact = [
+        (name, unit_ms) for name, unit_ms in fitting if time_ms % unit_ms == 0 and time_ms < 1000 * unit_ms
+    ]
+    name, unit_ms = (exact or fitting)[0]
+    count = round(time_ms / unit_ms)
+    words = f"{count} {name}" if count == 1 else f"{count} {name}s"
+    return words if time_ms % unit_ms == 0 else f"about {words}"
 
 
 def size(count: int) -> str:
