@@ -231,6 +231,15 @@ def check_rules(view: ClusterCache, what: str = "ACLs") -> None:
         )
 
 
+def check_rules_are_known(view: ClusterCache, what: str = "ACLs") -> None:
+    """Raise KafkaError(REQUEST_TIMED_OUT) until the AccessRules are listed. A client would take "unknown" for "none"."""
+    if view.access_rules() is None:
+        raise KafkaError(
+            ErrorCode.REQUEST_TIMED_OUT,
+            f"This broker has not read the {what} from the cluster store yet; check the Cluster's status and try again.",
+        )
+
+
 def check_defaults(view: ClusterCache) -> None:
     """Raise KafkaError(POLICY_VIOLATION) if Kafka clients may not change topic defaults, which affect every topic."""
     policy = kafka_admin(view)

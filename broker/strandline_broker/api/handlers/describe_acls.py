@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from strandline_broker.api import topics
 from strandline_broker.api.authorization import DESCRIBE_CLUSTER
 from strandline_broker.api.context import BrokerApi, Request
 from strandline_broker.errors import ErrorCode, KafkaError
@@ -37,6 +38,7 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     try:
         broker.access.check(request.connection, DESCRIBE_CLUSTER)
         check_enabled(broker)
+        topics.check_rules_are_known(broker.view)
         wanted = filter_of(request.body)
     except KafkaError as error:
         return {"error_code": error.code, "error_message": error.message, "resources": []}

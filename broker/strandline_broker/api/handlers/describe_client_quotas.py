@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
+from strandline_broker.api import topics
 from strandline_broker.api.authorization import DESCRIBE_CLUSTER_CONFIGS
 from strandline_broker.api.client_quotas import quotas_in
 from strandline_broker.api.context import BrokerApi, Request
@@ -29,6 +30,7 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     """List the quotas that match every component of the filter."""
     try:
         broker.access.check(request.connection, DESCRIBE_CLUSTER_CONFIGS)
+        topics.check_rules_are_known(broker.view, "quotas")
         wanted = _read_filter(request.body.components)
     except KafkaError as error:
         return {"error_code": error.code, "error_message": error.message, "entries": None}
