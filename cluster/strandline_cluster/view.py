@@ -814,6 +814,8 @@ class ClusterView(ClusterCache):
         self._callbacks: list[ChangeCallback] = []
         self._waiters: dict[asyncio.Future[None], None] = {}
         self._fresh: set[str] = set()
+        # The kinds for which a request has failed at least once.
+        self._failed: set[str] = set()
         # Event-loop time since which all required kinds have been current, or None while the store is unavailable. The
         # controller declares no broker dead until one Lease duration after this time.
         self.fresh_since: float | None = None
@@ -1205,11 +1207,17 @@ class ClusterView(ClusterCache):
         """Whether the kind has been listed and its watch has not failed since."""
         return kind in self._fresh
 
+    def was_attempted(self, kind: str) -> bool:
+        """Whether the first list of the kind has arrived or failed."""
+        return self.knows(kind) or kind in self._failed
+
     def _mark_stale(self, kind: str, error: Unavailable) -> None:
+        self._failed.add(kind)
         if kind in _OPTIONAL_KINDS:
             if kind in self._fresh or not self.failures:
                 logger.warning("%s objects cannot be watched; other kinds are unaffected: %s", kind, error)
             self._fresh.discard(kind)
+            self._wake()
             return
         if kind in self._fresh:
             logger.warning(

@@ -67,6 +67,8 @@ class _OperatorStore(MemoryStore):
 
     async def list(self, kind, label=None):
         self._check(kind)
+        if delay_s := self._site.list_delays_s.get(kind):
+            await asyncio.sleep(delay_s)
         return await super().list(kind, label)
 
     async def create(self, kind, obj):
@@ -92,6 +94,8 @@ class Site(in_process.Cluster):
         self.bucket = bucket
         self._secrets = FakeApi()
         self.forbidden, self.slow = set(), set()
+        self.list_delays_s = {}
+        """How long the operator's lists take, by kind."""
         self.on_write = lambda: None
         self.node = None
 

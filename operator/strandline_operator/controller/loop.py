@@ -291,6 +291,7 @@ class Controller:
                 group.create_task(self._leases.run(), name="controller-leases")
                 group.create_task(self.view.run(), name="controller-view")
                 group.create_task(self._run_passes(), name="controller-loop")
+                group.create_task(self._await_rebalances(), name="controller-rebalances")
                 group.create_task(self._plans.run(self._plan), name="controller-plans")
                 group.create_task(
                     write_probes(self._store, self.view, self._now_ms), name="controller-probes"
@@ -298,6 +299,11 @@ class Controller:
         finally:
             stop_listening()
             await self._tenants.close()
+
+    async def _await_rebalances(self) -> None:
+        """Run a pass after the first list of Rebalances. Passes do not wait for it, and an empty list causes no change."""
+        await self.view.wait_until(lambda view: view.was_attempted(REBALANCE))
+        self._enqueue()
 
     def _enqueue(self, key: Key = _PASS) -> None:
         self.quiet.clear()
@@ -357,6 +363,7 @@ class Controller:
     async def _pass(self, applied: Applied) -> None:
         """Decide and write once."""
         await self._follow_recovery()
+        has_volumes = self.view.state is None and self._has_volumes is not None and await self._has_volumes()
         await self._update_inventory()
         if not self._has_listed_restore and is_restored(self.view.state):
             # Watches of different kinds are not ordered. A Topic that missed its PartitionSets would adopt nothing.
@@ -364,9 +371,8 @@ class Controller:
                 raise Unavailable("the restored PartitionSets cannot be listed")
             self._has_listed_restore = True
             await self._update_inventory()
-        has_volumes = self.view.state is None and self._has_volumes is not None and await self._has_volumes()
         world = await self._observe_with_tenants()
-        if has_volumes:
+        if has_volumes and world.state is None:
             world = dataclasses.replace(world, has_volumes=True)
         if world.recovery.is_held and world.recovery.era != self._listed_era:
             return  # The hold began during this pass, and its event has enqueued the next one.
@@ -493,6 +499,8 @@ class Controller:
 
     async def _observe_with_tenants(self) -> World:
         """Return the world, after adjusting the watches to its tenants."""
+        # The world would otherwise call a tenant listed, and lack the Topics of that list.
+        assert not self._changed, "nothing is awaited between the update of the inventory and the observation"
         cluster = self.view.cluster
         self._tenants.follow_namespaces(is_needed=tenancy.uses_selectors(cluster))
         world = self._observe()
@@ -544,6 +552,7 @@ class Controller:
             alive=frozenset(filter(self.liveness.holds, leases)),
             leases=dict(leases),
             rebalances=tuple(self.view.rebalances()) if self.view.follows(REBALANCE) else None,
+            awaits_rebalances=not self.view.was_attempted(REBALANCE),
             gathered=is_gathered,
             awaited=frozenset(leases.keys() - self._ever_live if is_starting else ()),
             returning=preferred_batch_size(len(live)) if self._preferred_leaders_wait_s() == 0.0 else 0,

@@ -82,6 +82,14 @@ def member_count(state: ClusterState | None, wanted: int, running: int) -> int:
     return max(needed, min([wanted, *(broker_id for broker_id in brokers if broker_id >= needed)]))
 
 
+_REBALANCES_AWAITED = Problem(Reason.REBALANCING, "the operator is listing the Rebalances", Effect.CHANGING)
+_NO_REBALANCES = Problem(
+    Reason.REBALANCING,
+    "the API server has no Rebalances: kubectl apply --server-side -f crds/",
+    Effect.CHANGE_BLOCKED,
+)
+
+
 def decide_scaling(world: World) -> Scaling:
     """Decide which brokers leave, which Rebalance is planned or runs, and which moves start now."""
     cluster, state = world.cluster, world.state
@@ -95,8 +103,7 @@ def decide_scaling(world: World) -> Scaling:
     decision.actions += _drop_deleted_replicas(world)
     if world.rebalances is None:
         if world.emptied and world.emptied & assigned.by_goals:
-            message = "the API server has no Rebalances: kubectl apply --server-side -f crds/"
-            decision.problems.append(Problem(Reason.REBALANCING, message, Effect.CHANGE_BLOCKED))
+            decision.problems.append(_REBALANCES_AWAITED if world.awaits_rebalances else _NO_REBALANCES)
         return decision
     intent = _intent(world, assigned)
     current = Rebalances(world, intent, decision).decide()

@@ -17,7 +17,7 @@ from strandline_cluster.acl import AclRule, PatternType, Permission
 from strandline_cluster.model import MAX_RULES
 from strandline_operator.controller.conditions import first_names
 from strandline_operator.controller.hold import describe_change, held_problem
-from strandline_operator.controller.user_plans import Plan, StoredRules
+from strandline_operator.controller.user_plans import Plan, StoredRules, owner_namespace
 
 
 class UserHold:
@@ -27,16 +27,24 @@ class UserHold:
         self.era = era
         # The UID and generation with which each User was first seen, by key.
         self._restored: dict[str, tuple[str, int]] = {}
-        # The Users of the first comparison, or None before it. Any other User may have been created during the hold.
-        self._initial_uids: set[str] | None = None
+        # The Users in the first list of each namespace. Any other User may have been created during the hold.
+        self._initial_uids: set[str] = set()
+        self._compared_namespaces: frozenset[str] = frozenset()
 
-    def restrict(self, plans: dict[str, Plan], stored: Mapping[str, StoredRules]) -> list[str]:
-        """Replace the plans that the hold affects, and return the differences."""
+    def restrict(
+        self, plans: dict[str, Plan], stored: Mapping[str, StoredRules], listed: frozenset[str]
+    ) -> list[str]:
+        """Replace the plans that the hold affects, and return the differences.
+
+        `listed` holds the namespaces whose Users were known when the plans were made.
+        """
         self._restored = {
             key: version for key, version in self._restored.items() if key in plans or key in stored
         }
-        if self._initial_uids is None:
-            self._initial_uids = {plan.user.uid for plan in plans.values() if plan.user is not None}
+        for key, plan in plans.items():
+            if plan.user is not None and owner_namespace(key) not in self._compared_namespaces:
+                self._initial_uids.add(plan.user.uid)
+        self._compared_namespaces |= listed
         differences = []
         for key, plan in sorted(plans.items()):
             if plan.user is None and key in self._restored:

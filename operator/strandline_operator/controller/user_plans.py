@@ -23,7 +23,7 @@ from __future__ import annotations
 import hashlib
 import itertools
 from collections import Counter
-from collections.abc import Callable, Container, Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
@@ -47,16 +47,34 @@ _DIGEST_LENGTH: Final = 12
 
 
 class Declared(NamedTuple):
-    """The Users of a Cluster by owner: the User's name, or `<namespace>/<name>` outside the Cluster's namespace.
+    """A snapshot of a Cluster's Users, which also records how complete it was when it was taken.
 
-    `malformed` holds the UIDs, by key, of Users that cannot be parsed. `is_unlisted` returns whether the Users of a
-    namespace (the empty string for the Cluster's) are unknown. `confinements` has an entry for each tenant's namespace.
+    A list that arrives later must not make the snapshot look complete, because the Users that it lacks would be revoked.
+    The empty string stands for the Cluster's own namespace.
     """
 
+    # By owner: the User's name, or `<namespace>/<name>` outside the Cluster's namespace.
     users: Mapping[str, User]
+    # The UIDs, by key, of Users that cannot be parsed.
     malformed: Mapping[str, str]
-    is_unlisted: Callable[[str], bool]
+    # The watched namespaces whose first list is in the snapshot, and those that still waited for it.
+    listed: frozenset[str]
+    unlisted: frozenset[str]
+    # Whether the Users of all other namespaces are known not to belong to the Cluster.
+    has_all_namespaces: bool
+    # By the namespace of each tenant.
     confinements: Mapping[str, Confinement] = {}
+
+    def knows(self, namespace: str) -> bool:
+        """Return whether a User of this namespace that the snapshot lacks is known not to belong to the Cluster."""
+        if namespace in self.listed:
+            return True
+        return self.has_all_namespaces and namespace not in self.unlisted
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether every namespace is known."""
+        return self.has_all_namespaces and not self.unlisted
 
 
 class StoredRules(NamedTuple):
@@ -382,7 +400,7 @@ def _may_exist(key: str, declared: Declared, stored: Stored) -> bool:
     """Return whether stored state may belong to a User that the operator cannot read."""
     uid = declared.malformed.get(key)
     if uid is None:
-        return declared.is_unlisted(owner_namespace(key))
+        return not declared.knows(owner_namespace(key))
     return stored.credential_of(key, uid) is not None or stored.rules_of(key, uid) is not None
 
 

@@ -161,7 +161,7 @@ class Enforcement:
         if self.recovery.is_held:
             if hold is None or hold.era != self.recovery.era or self._rules is None:
                 return
-            self.differences = tuple(hold.restrict(plans, self._rules))
+            self.differences = tuple(hold.restrict(plans, self._rules, declared.listed))
         self.plans = plans
         unsettled = unreadable or await self._revoke_credentials()
         if unsettled is not None:

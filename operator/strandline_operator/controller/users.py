@@ -113,6 +113,7 @@ class UserController:
         self._open_store = open_store
         self._dismiss = dismiss
         self._others: dict[str, _WatchedNamespace] = {}
+        # Whether the snapshot behind `_latest` was complete.
         self._knows_all_users = False
         self._trusted: frozenset[str] = frozenset()
         # None until the Cluster's controller has reported the tenants.
@@ -292,12 +293,12 @@ class UserController:
             confinements, is_complete = {}, False
         await self._follow_others(self._trusted | confinements.keys())
         views = {"": self.view} | {namespace: other.view for namespace, other in self._others.items()}
-        self._knows_all_users = is_complete and all(view.knows(USER) for view in views.values())
         last = self.view.last_cluster
         namespace = last.meta.namespace or None if last is not None and self._open_store is not None else None
         declared = declared_users(views, namespace, all_namespaces=is_complete)._replace(
             confinements=confinements
         )
+        self._knows_all_users = declared.is_complete
         if cluster is not None and cluster.meta.deletion_timestamp is not None:
             cluster = None
         self._latest = Enforcement(self._store, self._cluster, self._wake, self._recovery)
@@ -448,11 +449,8 @@ def declared_users(
             belongs = cluster_namespace in (None, user.cluster_namespace)
             if belongs and user.meta.deletion_timestamp is None and user.name not in view.malformed(USER):
                 users[f"{prefix}{user.name}"] = user
-
-    def is_unlisted(namespace: str) -> bool:
-        return not views[namespace].knows(USER) if namespace in views else not all_namespaces
-
-    return Declared(users, malformed, is_unlisted)
+    listed = frozenset(namespace for namespace, view in views.items() if view.knows(USER))
+    return Declared(users, malformed, listed, frozenset(views.keys() - listed), all_namespaces)
 
 
 def _allowed_namespaces(cluster: Cluster | None) -> frozenset[str] | None:

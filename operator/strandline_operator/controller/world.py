@@ -280,6 +280,8 @@ class World:
     leases: Mapping[int, BrokerLease] = field(default_factory=dict)
     # None if Rebalances cannot be watched.
     rebalances: tuple[Rebalance, ...] | None = ()
+    # The first list of Rebalances has neither arrived nor failed.
+    awaits_rebalances: bool = False
     # Partitions may spread to new brokers: all expected brokers run, or the wait for them has ended.
     gathered: bool = False
     # Brokers that are not alive, but have not been watched long enough to count as down.
