@@ -7,6 +7,7 @@ RUN python -m venv --without-pip /opt/strandline \
     && pip --python /opt/strandline/bin/python install --no-cache-dir --only-binary :all: --require-hashes \
         --requirement requirements.lock
 COPY pyproject.toml hatch_build.py README.md LICENSE ./
+COPY library library
 COPY cli cli
 COPY operator operator
 COPY broker broker

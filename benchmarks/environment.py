@@ -40,7 +40,7 @@ def describe(directory: Path) -> str:
 
 def commit() -> str:
     """Return the checked-out commit, marked if the product or the benchmarks have uncommitted changes."""
-    measured = ["broker", "cli", "cluster", "operator", "tiered", "benchmarks/*.py"]
+    measured = ["broker", "cli", "cluster", "library", "operator", "tiered", "benchmarks/*.py"]
     changes = _git("status", "--porcelain", "--", *measured)
     return (_git("rev-parse", "--short", "HEAD") or "unknown") + (" (modified)" if changes else "")
 

@@ -1,4 +1,5 @@
 """The `strandline` command. It assembles the program, so it may import every other package.
 
-Imports point downwards: `main -> commands -> dev -> console, restore -> client -> store -> output`.
+Imports point downwards:
+`main -> commands -> dev -> console, export, mirror, restore -> schemas -> client -> store -> output`.
 """

@@ -25,6 +25,7 @@ COMMANDS = {
     "diff": ("apply", "Show what `apply` would change."),
     "produce": ("produce", "Write records to a topic."),
     "consume": ("consume", "Read records from a topic."),
+    "export": ("export", "Write a topic to a Parquet file."),
     "topics": ("topics", "List, describe, create, change and delete topics."),
     "groups": ("groups", "Show groups and their lag, reset offsets, or delete groups."),
     "acls": ("acls", "List, create and delete ACLs."),

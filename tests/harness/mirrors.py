@@ -244,9 +244,10 @@ class Pair:
 
 
 @contextlib.asynccontextmanager
-async def site(directory, name, network=None, config=None, **keys) -> AsyncIterator[Site]:
+async def site(directory, name, network=None, config=None, bucket=None, **keys) -> AsyncIterator[Site]:
     """Yield a running cluster."""
     made = Site(_Machines(asyncio.get_running_loop(), name, network), directory)
+    made.made.bucket = bucket
     await made.made.start_controller(1, _INTERNAL | (config or {}))
     await made.start(**keys)
     try:

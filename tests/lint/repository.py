@@ -9,6 +9,7 @@ from functools import cached_property
 from pathlib import Path
 
 PACKAGES = {
+    "library": "strandline",
     "cli": "strandline_cli",
     "operator": "strandline_operator",
     "broker": "strandline_broker",

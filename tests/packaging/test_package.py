@@ -102,7 +102,7 @@ def test_the_wheel_holds_every_module_and_definition(wheel: Path) -> None:
     names = set(zipfile.ZipFile(wheel).namelist())
     assert {f"strandline_cluster/crds/{entry.plural}.yaml" for entry in definitions().values()} <= names
     tracked = run(
-        "git", "ls-files", "cli", "operator", "broker", "cluster", "tiered", folder=REPOSITORY
+        "git", "ls-files", "library", "cli", "operator", "broker", "cluster", "tiered", folder=REPOSITORY
     ).split()
     assert {name.partition("/")[2] for name in tracked} <= names
 

@@ -281,7 +281,7 @@ def resolve(
             on_clamp(f"there is no record at or after that time, so the end is used: {name_offsets(older)}")
         return at | older
     if position.kind is Kind.OFFSET:
-        _reject_time(position.number, ends)
+        reject_time(position.number, ends)
     first = known_offsets(admin, ends, "earliest")
     is_relative = position.kind is Kind.OFFSET and position.number < 0
     wanted = {partition: position.number + (end if is_relative else 0) for partition, end in ends.items()}
@@ -302,7 +302,7 @@ def resolve(
     return wanted | early | late
 
 
-def _reject_time(number: int, ends: Mapping[Partition, int]) -> None:
+def reject_time(number: int, ends: Mapping[Partition, int]) -> None:
     """Raise UsageError for a number that is evidently a time. Read as an offset, it would skip every record."""
     epoch_ms = _epoch_ms(number) or 0
     if ends and number > max(ends.values()) and epoch_ms in _EPOCH_MS_FROM_2001_TO_2100:

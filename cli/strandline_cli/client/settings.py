@@ -77,7 +77,11 @@ class Settings(NamedTuple):
 
 def load(path: Path | None, assignments: Iterable[str] = ()) -> Settings:
     """Return the settings of a properties file, overridden by `KEY=VALUE` assignments. Raises CommandError."""
-    typed = _assigned(assignments)
+    return combine(path, _assigned(assignments))
+
+
+def combine(path: Path | None, typed: Mapping[str, str]) -> Settings:
+    """Return the settings of a properties file, overridden by `typed`, which may hold secrets. Raises CommandError."""
     try:
         stored = read_properties(path) if path is not None else {}
     except ValueError as error:

@@ -21,6 +21,37 @@ if TYPE_CHECKING:
     from strandline_tiered.object_store import ObjectStore
 
 Command = Callable[..., Any]
+ACCESS_OPTIONS = (
+    click.option(
+        "--credentials-directory",
+        envvar="STRANDLINE_TIERING_CREDENTIALS_DIRECTORY",
+        metavar="DIR",
+        help="Directory with the bucket's credentials, as mounted in brokers; default: the provider's own sources.",
+    ),
+    click.option(
+        "--ca-file",
+        envvar="STRANDLINE_TIERING_CA_FILE",
+        metavar="FILE",
+        help="CA certificates (PEM) for verifying the bucket's server.",
+    ),
+    click.option(
+        "--path-style",
+        envvar="STRANDLINE_TIERING_PATH_STYLE",
+        type=click.Choice(["auto", "true", "false"], case_sensitive=False),
+        default="auto",
+        help="Whether to use path-style URLs; auto uses them if --endpoint-url is set.",
+    ),
+    click.option(
+        "--region", envvar="STRANDLINE_TIERING_REGION", metavar="NAME", help="Region of the bucket."
+    ),
+    click.option(
+        "--endpoint-url",
+        envvar="STRANDLINE_TIERING_ENDPOINT_URL",
+        metavar="URL",
+        help="Address of the bucket's server, if it is not the provider's public cloud.",
+    ),
+)
+"""The options that say how to reach a bucket, in the reverse order of `--help`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,34 +101,7 @@ def bucket_options(command: Command) -> Command:
         return command(choice=choice, **others)
 
     for option in (
-        click.option(
-            "--credentials-directory",
-            envvar="STRANDLINE_TIERING_CREDENTIALS_DIRECTORY",
-            metavar="DIR",
-            help="Directory with the bucket's credentials, as mounted in brokers; default: the provider's own sources.",
-        ),
-        click.option(
-            "--ca-file",
-            envvar="STRANDLINE_TIERING_CA_FILE",
-            metavar="FILE",
-            help="CA certificates (PEM) for verifying the bucket's server.",
-        ),
-        click.option(
-            "--path-style",
-            envvar="STRANDLINE_TIERING_PATH_STYLE",
-            type=click.Choice(["auto", "true", "false"], case_sensitive=False),
-            default="auto",
-            help="Whether to use path-style URLs; auto uses them if --endpoint-url is set.",
-        ),
-        click.option(
-            "--region", envvar="STRANDLINE_TIERING_REGION", metavar="NAME", help="Region of the bucket."
-        ),
-        click.option(
-            "--endpoint-url",
-            envvar="STRANDLINE_TIERING_ENDPOINT_URL",
-            metavar="URL",
-            help="Address of the bucket's server, if it is not the provider's public cloud.",
-        ),
+        *ACCESS_OPTIONS,
         click.option(
             "--bucket",
             envvar="STRANDLINE_TIERING_BUCKET",

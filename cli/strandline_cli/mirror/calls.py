@@ -1,26 +1,35 @@
-"""The Kafka requests that several parts of the copier send. All raise RequestError."""
+"""The Kafka requests that several parts of the copier send. All raise RequestError.
+
+The copier also imports the requests of `client.protocol.reads` from here.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import itertools
-from collections.abc import Awaitable, Callable, Collection, Container, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Container, Iterable, Mapping
 from typing import Any, Final, NamedTuple, TypeVar
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
+from strandline_cli.client.protocol.reads import EARLIEST as EARLIEST
+from strandline_cli.client.protocol.reads import LATEST as LATEST
+from strandline_cli.client.protocol.reads import MAX_OFFSET as MAX_OFFSET
+from strandline_cli.client.protocol.reads import Position as Position
+from strandline_cli.client.protocol.reads import by_leader as by_leader
+from strandline_cli.client.protocol.reads import fetch as fetch
+from strandline_cli.client.protocol.reads import list_offset as list_offset
+from strandline_cli.client.protocol.reads import list_offsets as list_offsets
+from strandline_cli.client.protocol.reads import list_ranges as list_ranges
+from strandline_cli.client.protocol.reads import rows_of as rows_of
 from strandline_cli.mirror.cluster import Cluster, Key, by_topic
 from strandline_cli.mirror.errors import RequestError, check, error_of
 from strandline_cli.mirror.rules import Setting
 from strandline_cluster.mirroring import MIRROR_PROMOTED
 
 T = TypeVar("T")
-EARLIEST: Final = -2
-LATEST: Final = -1
-MAX_OFFSET: Final = (1 << 63) - 1
 ADMIN_TIMEOUT_MS: Final = 20_000
 ADMIN_TIMEOUT_S: Final = 30.0
-_FETCH_TIMEOUT_S: Final = 30.0
 _TOPICS_PER_REQUEST: Final = 200
 _OFFSETS_PER_COMMIT: Final = 200
 """One commit becomes one batch, and a checkpoint has up to 4 KB."""
@@ -29,7 +38,6 @@ _TOPIC_RESOURCE: Final = 2
 _SET_ON_TOPIC: Final = 1
 _SET: Final = 0
 _DELETE: Final = 1
-_LAST_FETCH_BY_NAME: Final = 12
 
 
 class Committed(NamedTuple):
@@ -51,123 +59,6 @@ async def for_each(items: Iterable[T], work: Callable[[T], Awaitable[None]]) -> 
         workers = [tasks.create_task(worker()) for _ in range(_CONCURRENT_REQUESTS)]
         # A TaskGroup cancels its tasks in the order of their addresses, which a simulation could not repeat.
         await asyncio.gather(*workers, return_exceptions=True)
-
-
-def by_leader(cluster: Cluster, keys: Iterable[Key]) -> dict[int, list[Key]]:
-    """Group partitions by the id of their leader."""
-    found: dict[int, list[Key]] = {}
-    for key in keys:
-        found.setdefault(cluster.leader(key).broker, []).append(key)
-    return found
-
-
-def rows_of(topics: Iterable[Any]) -> dict[Key, Any]:
-    """Return the partitions of a response."""
-    return {(topic.name, row.partition_index): row for topic in topics for row in topic.partitions}
-
-
-async def list_offsets(
-    cluster: Cluster, keys: Iterable[Key], which: int, *, committed: bool = False
-) -> dict[Key, int | RequestError]:
-    """Return each partition's offset or error. This function does not raise.
-
-    `which` is `EARLIEST`, `LATEST` or a time. The offset for a time is `MAX_OFFSET` if all records are older.
-    """
-    found: dict[Key, int | RequestError] = {}
-
-    async def request(entry: tuple[int, list[Key]]) -> None:
-        broker, led = entry
-        topics = by_topic(
-            (key, {"current_leader_epoch": cluster.leader(key).epoch, "timestamp": which}) for key in led
-        )
-        body = {"replica_id": -1, "isolation_level": int(committed), "topics": topics}
-        try:
-            rows = rows_of((await cluster.send(ApiKey.LIST_OFFSETS, body, broker)).topics)
-        except RequestError as error:
-            found.update(dict.fromkeys(led, error))
-            return
-        for key in led:
-            row = rows.get(key)
-            if row is not None and row.error_code:
-                found[key] = error_of(cluster.side, row)
-            elif row is not None and row.offset < 0 <= which:
-                found[key] = MAX_OFFSET
-            elif row is None or row.offset < 0:
-                found[key] = RequestError(cluster.side, "the leader reports no offset")
-            else:
-                found[key] = row.offset
-
-    await asyncio.gather(*map(request, by_leader(cluster, keys).items()))
-    return found
-
-
-async def list_offset(cluster: Cluster, key: Key, which: int, *, committed: bool = False) -> int:
-    """Return the `EARLIEST` or `LATEST` offset of one partition."""
-    found = (await list_offsets(cluster, [key], which, committed=committed))[key]
-    if isinstance(found, RequestError):
-        raise found
-    return found
-
-
-async def list_ranges(cluster: Cluster, keys: Collection[Key]) -> dict[Key, range | RequestError]:
-    """Return each partition's readable offsets, or its error. This function does not raise."""
-    starts, ends = await list_offsets(cluster, keys, EARLIEST), await list_offsets(cluster, keys, LATEST)
-    ranges: dict[Key, range | RequestError] = {}
-    for key in keys:
-        start, end = starts[key], ends[key]
-        if isinstance(start, RequestError):
-            ranges[key] = start
-        else:
-            ranges[key] = end if isinstance(end, RequestError) else range(start, end)
-    return ranges
-
-
-class Position(NamedTuple):
-    """Where to fetch. The leader rejects the fetch unless it has this topic id and epoch."""
-
-    key: Key
-    topic_id: bytes
-    leader_epoch: int
-    offset: int
-
-
-async def fetch(
-    cluster: Cluster, broker: int, positions: Collection[Position], max_bytes: int, wait_ms: int
-) -> dict[Key, Any]:
-    """Fetch raw batches with `read_uncommitted`. Earlier positions are served first, with at least one batch."""
-    share = max(max_bytes // len(positions), max_bytes // 4)
-    names = {position.topic_id: position.key[0] for position in positions}
-    topics: dict[str, dict[str, Any]] = {}
-    for (name, index), topic_id, epoch, offset in positions:
-        topics.setdefault(name, {"topic": name, "topic_id": topic_id, "partitions": []})["partitions"].append(
-            {
-                "partition": index,
-                "current_leader_epoch": epoch,
-                "fetch_offset": offset,
-                "partition_max_bytes": max(share, 1),
-            }
-        )
-    body = {
-        "replica_id": -1,
-        "max_wait": wait_ms,
-        "min_bytes": 1,
-        "max_bytes": max_bytes,
-        "session_epoch": -1,
-        "topics": list(topics.values()),
-    }
-    # Kafka offers the versions with topic ids even if its topics have none.
-    max_version = None if all(map(any, names)) else _LAST_FETCH_BY_NAME
-    response = await cluster.send(ApiKey.FETCH, body, broker, _FETCH_TIMEOUT_S, max_version=max_version)
-    check(cluster.side, response)
-    found = {}
-    for topic in response.responses:
-        name = getattr(topic, "topic", None) or names.get(topic.topic_id and topic.topic_id.bytes, "")
-        if name not in topics:
-            raise RequestError(
-                cluster.side, "the leader responds for another topic", ErrorCode.UNKNOWN_TOPIC_ID
-            )
-        found.update({(name, row.partition_index): row for row in topic.partitions})
-    return found
 
 
 async def describe_settings(

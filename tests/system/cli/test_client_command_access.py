@@ -18,6 +18,8 @@ from tests.harness.net.certificates import Authority
 from tests.harness.ports import reserve_ports
 from tests.harness.waiting import wait_for
 
+from strandline import ReadError, read
+
 QUIET = {"log_level": 0}
 # The permissions of each user, as (type, name, operation).
 USERS = {
@@ -245,3 +247,15 @@ def test_lost_records_need_only_describe_on_the_group_and_the_topic(setup: Setup
     assert describe_as("neighbour") == []
     setup.run("groups delete late")
     setup.run("topics delete expired")
+
+
+def test_an_export_needs_read_and_names_that_permission(setup: Setup, tmp_path: Path) -> None:
+    assert read("plain", properties=setup.properties("reader")).ranges
+    # The first user may describe the topic, and the second may not.
+    for user in ("watcher", "neighbour"):
+        message = f"certificate .*CN={user}.* needs the permission Read on the topic"
+        with pytest.raises(ReadError, match=message):
+            read("plain", properties=setup.properties(user))
+        result = invoke("export", "plain", tmp_path / "out.parquet", "--properties", setup.properties(user))
+        assert (result.exit_code, list(tmp_path.iterdir())) == (1, [])
+        assert re.search(message, result.stderr)

@@ -1,0 +1,82 @@
+"""Tells why a reader gets no records for some offsets of a partition. This module does no I/O.
+
+Offsets without records are normal in a compacted topic, so a gap alone proves nothing. A log start that has moved proves
+nothing either: if a broker has lost its oldest records in the bucket, ListOffsets and OFFSET_OUT_OF_RANGE report the
+offset after the loss, exactly as after a deletion. Only a *successful* fetch, or a manifest, has the true log start.
+
+              log_start       readable_from                                     end
+    ──────────────┼─────────────────┼────────────────────────────────────────────┼──────────────
+       DELETED        UNAVAILABLE      COMPACTED, if a successful read passes        TRUNCATED
+                                       the offsets; UNAVAILABLE, if the read fails
+
+Only COMPACTED is harmless. It includes the empty batches of a mirror, and of a restore that was allowed to leave gaps.
+"""
+
+from __future__ import annotations
+
+from enum import Enum
+from typing import NamedTuple
+
+from strandline_cli.errors import CommandError
+
+
+class Cause(Enum):
+    """Why offsets have no records. The value completes the sentence "The offsets ..."."""
+
+    DELETED = "were deleted by retention or DeleteRecords"
+    COMPACTED = "were compacted"
+    UNAVAILABLE = "are unavailable"
+    """The records belong to the log, and a repair may bring them back."""
+    TRUNCATED = "are no longer in the log, which was truncated by an unclean election or a restore"
+
+
+class Extent(NamedTuple):
+    """The offsets that a partition has."""
+
+    log_start: int
+    """From a successful fetch or a manifest."""
+    readable_from: int
+    """The earliest offset of ListOffsets. Request it before `log_start`, or a deletion in between looks like a loss."""
+    end: int
+    """The high watermark, or the end of a manifest."""
+
+
+class Gap(NamedTuple):
+    """Consecutive offsets that lack records for the same reason."""
+
+    offsets: range
+    cause: Cause
+
+
+class MissingRecordsError(CommandError):
+    """A reader cannot get records that it was asked to read."""
+
+    def __init__(self, topic: str, partition: int, gap: Gap, detail: str) -> None:
+        """`detail` has the evidence, if there is any, and the next step."""
+        first, last = gap.offsets.start, gap.offsets.stop - 1
+        super().__init__(f"offsets {first} to {last} of {topic}-{partition} {gap.cause.value}; {detail}")
+        self.partition = partition
+        self.gap = gap
+
+
+def first_gap(wanted: range, extent: Extent) -> Gap | None:
+    """Return the first of the wanted offsets that the partition cannot serve, or None if it should serve them all."""
+    zones = (
+        (Cause.DELETED, wanted.start, extent.log_start),
+        (Cause.UNAVAILABLE, extent.log_start, extent.readable_from),
+        (Cause.TRUNCATED, extent.end, wanted.stop),
+    )
+    for cause, start, stop in zones:
+        if overlap := range(max(start, wanted.start), min(stop, wanted.stop)):
+            return Gap(overlap, cause)
+    return None
+
+
+def explain(offsets: range, extent: Extent, *, has_read_failed: bool) -> Gap:
+    """Explain offsets for which a read returned no records, because it failed or because it passed over them.
+
+    `extent` must be at least as recent as the read.
+    """
+    return first_gap(offsets, extent) or Gap(
+        offsets, Cause.UNAVAILABLE if has_read_failed else Cause.COMPACTED
+    )

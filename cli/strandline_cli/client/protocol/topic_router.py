@@ -1,0 +1,125 @@
+"""A router that also keeps the metadata of selected topics, so that requests can go to the leaders of their partitions."""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import Callable, Collection, Mapping
+from typing import Any, Final, NamedTuple
+
+from strandline_broker.errors import ErrorCode
+from strandline_broker.wire.apis import ApiKey
+from strandline_cli.client.protocol.connections import Connections
+from strandline_cli.client.protocol.endpoint import Address
+from strandline_cli.client.protocol.errors import RequestError, error_of
+from strandline_cli.client.protocol.router import Key, Router
+
+_METADATA_ATTEMPTS: Final = 3
+_NO_ID: Final = bytes(16)
+
+
+class Leader(NamedTuple):
+    """A partition's leader. `broker` is -1 if there is none."""
+
+    broker: int
+    epoch: int
+
+
+class TopicInfo(NamedTuple):
+    """A topic's metadata. The id is zero if the cluster has no topic ids."""
+
+    id: bytes
+    leaders: Mapping[int, Leader]
+
+    @property
+    def id_text(self) -> str:
+        """The id as Kafka's tools print it."""
+        return base64.urlsafe_b64encode(self.id).decode().rstrip("=")
+
+
+def _topic_info(topic: Any) -> TopicInfo:
+    leaders = {row.partition_index: Leader(row.leader_id, row.leader_epoch) for row in topic.partitions}
+    topic_id = getattr(topic, "topic_id", None)  # since Metadata version 10
+    return TopicInfo(topic_id.bytes if topic_id else _NO_ID, leaders)
+
+
+class TopicRouter(Router):
+    """Call `refresh` before the first request to a leader, and after a request has failed."""
+
+    def __init__(
+        self,
+        side: str,
+        connections: Connections,
+        versions: Mapping[ApiKey, range],
+        expected_id: str | None = None,
+    ) -> None:
+        super().__init__(side, connections, versions)
+        self._expected_id = expected_id
+        self.id: str | None = None
+        """The cluster id, or None until the first metadata has arrived."""
+        self.topics: dict[str, TopicInfo] = {}
+        """The selected topics, as of the last metadata."""
+        self.topic_errors: dict[str, RequestError] = {}
+        """Topics that may exist but were not described, because access is denied or they are unavailable."""
+
+    async def refresh(
+        self, names: Collection[str] | None, selected: Callable[[str], bool], expected: Collection[str] = ()
+    ) -> None:
+        """Read the metadata of these topics, or of all topics, and keep the selected ones.
+
+        If the list of all topics lacks a known or an `expected` topic, that topic is requested by name.
+        """
+        self.connections.expire()
+        response = await self._read_metadata(names)
+        if names is None:
+            # A list omits topics with errors, so only a request by name shows whether a missing topic was deleted.
+            listed = {topic.name for topic in response.topics if selected(topic.name)}
+            if missing := {*self.topics, *self.topic_errors, *expected} - listed:
+                response = await self._read_metadata(listed | missing)
+        self.topics, self.topic_errors = {}, {}
+        for topic in response.topics:
+            if topic.is_internal or not selected(topic.name):
+                continue
+            if topic.partitions:
+                self.topics[topic.name] = _topic_info(topic)
+            elif topic.error_code in (ErrorCode.TOPIC_AUTHORIZATION_FAILED, ErrorCode.LEADER_NOT_AVAILABLE):
+                self.topic_errors[topic.name] = error_of(self.side, topic)
+
+    async def _read_metadata(self, names: Collection[str] | None) -> Any:
+        """Return a Metadata response, and keep its cluster id and brokers."""
+        topics = None if names is None else [{"name": name} for name in sorted(names)]
+        for attempts_left in reversed(range(_METADATA_ATTEMPTS)):
+            try:
+                response = await self.send(
+                    ApiKey.METADATA, {"topics": topics, "allow_auto_topic_creation": False}
+                )
+                break
+            except RequestError:
+                if not attempts_left:
+                    raise
+        if not response.brokers:
+            raise RequestError(self.side, "no broker is ready")
+        if self._expected_id not in (None, response.cluster_id):
+            message = f"its settings lead to the cluster {response.cluster_id} instead of {self._expected_id}"
+            raise RequestError(self.side, message)
+        self.id = response.cluster_id or "unknown"
+        self.update_brokers(response)
+        return response
+
+    async def describe(self, names: Collection[str]) -> dict[str, TopicInfo]:
+        """Return the current metadata of those of the topics that exist, without keeping it."""
+        body = {"topics": [{"name": name} for name in names], "allow_auto_topic_creation": False}
+        response = await self.send(ApiKey.METADATA, body)
+        for topic in response.topics:
+            if topic.error_code == ErrorCode.LEADER_NOT_AVAILABLE:
+                raise error_of(self.side, topic)
+        return {topic.name: _topic_info(topic) for topic in response.topics if topic.partitions}
+
+    def leader(self, key: Key) -> Leader:
+        """Return a partition's leader, as of the last metadata."""
+        topic = self.topics.get(key[0])
+        return (topic and topic.leaders.get(key[1])) or Leader(-1, -1)
+
+    async def _any_address(self) -> Address:
+        """Return the brokers in turn, so that one broker with stale metadata cannot mislead the client for long."""
+        self.prefer_next_broker()
+        return await super()._any_address()

@@ -1,0 +1,297 @@
+"""`strandline export`: writes the committed records of a topic to a Parquet file, from the brokers or from the bucket."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import signal
+import threading
+from collections.abc import Callable, Generator, Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from types import FrameType
+from typing import TYPE_CHECKING, Any, Final
+from uuid import UUID
+
+import click
+
+from strandline_cli.client.connection import Option, Target, cluster_options, topic_argument
+from strandline_cli.client.positions import Kind, Position, PositionType
+from strandline_cli.commands.tier_bucket import ACCESS_OPTIONS, BucketChoice, opened
+from strandline_cli.export.extra import require_arrow
+from strandline_cli.output import format_table, printable, warn
+from strandline_cli.progress_line import ProgressLine
+from strandline_cli.schemas.key_types import KEY_TYPES
+from strandline_cli.schemas.options import open_registry
+from strandline_cluster.validation.quantity import format_time
+
+if TYPE_CHECKING:
+    import pyarrow as pa
+
+    from strandline_cli.export.model import OpenSource
+    from strandline_cli.export.ranges import Plan
+    from strandline_cli.export.reader import Decoding, TopicReader
+
+Command = Callable[..., Any]
+VALUE_FORMATS: Final = ("bytes", "text", "json")
+KEY_FORMATS: Final = tuple(dict.fromkeys((*VALUE_FORMATS, *KEY_TYPES)))
+_BUCKET_PARAMETERS: Final = (
+    "cluster",
+    "endpoint_url",
+    "region",
+    "path_style",
+    "ca_file",
+    "credentials_directory",
+)
+_BROKER_PARAMETERS: Final = ("server", "data_dir", "client_settings", "properties")
+_STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGHUP)
+
+
+def cluster_source(target: Target) -> OpenSource:
+    """Return the source that reads from brokers. Raises ClickException, CommandError."""
+    from strandline_cli.client.protocol.endpoint import Endpoint
+    from strandline_cli.export.protocol_source import open_cluster
+
+    endpoint = Endpoint(target.addresses, target.settings)
+    endpoint.validate()
+    return functools.partial(open_cluster, endpoint)
+
+
+def bucket_source(choice: BucketChoice, cluster_id: UUID | None) -> OpenSource:
+    """Return the source that reads from a bucket."""
+    from strandline_cli.export.bucket_source import open_bucket_source
+
+    return functools.partial(open_bucket_source, functools.partial(opened, choice), cluster_id)
+
+
+def _source_options(command: Command) -> Command:
+    """Add the options of both sources, and pass `choose_source`, which returns the source that they select."""
+
+    @functools.wraps(command)
+    def run(*, target: Target, bucket: str | None, **options: Any) -> Any:
+        access = {name: options.pop(name) for name in _BUCKET_PARAMETERS}
+        if bucket is None:
+            _reject_typed(_BUCKET_PARAMETERS, "needs --bucket")
+            return command(choose_source=functools.partial(cluster_source, target), **options)
+        _reject_typed(_BROKER_PARAMETERS, "selects brokers, so it cannot be combined with --bucket")
+        if not bucket:
+            raise click.UsageError(
+                "--bucket is empty; name a bucket, or remove the option to read from the brokers"
+            )
+        cluster_id = access.pop("cluster")
+        choice = BucketChoice(bucket, data_dir=target.data_dir, **access)
+        return command(choose_source=functools.partial(bucket_source, choice, cluster_id), **options)
+
+    for option in (
+        *ACCESS_OPTIONS,
+        click.option(
+            "--cluster", type=click.UUID, metavar="ID", help="The cluster to read, if the bucket has several."
+        ),
+        # Unlike in `strandline tier`, no environment variable sets it, because a bucket lacks the newest records.
+        click.option("--bucket", metavar="DIR|URL", help="Read from this bucket instead of the brokers."),
+    ):
+        run = option(run)
+    return cluster_options(run)
+
+
+def _reject_typed(names: Sequence[str], problem: str) -> None:
+    ctx = click.get_current_context()
+    for parameter in ctx.command.params:
+        is_typed = ctx.get_parameter_source(parameter.name or "") is click.core.ParameterSource.COMMANDLINE
+        if parameter.name in names and is_typed:
+            raise click.UsageError(f"{parameter.opts[-1]} {problem}")
+
+
+class _Export(click.Command):
+    def collect_usage_pieces(self, ctx: click.Context) -> list[str]:
+        return [*super().collect_usage_pieces(ctx), "FILE"]
+
+
+@click.command(cls=_Export)
+@topic_argument
+@click.option(
+    "--from",
+    "start",
+    type=PositionType(),
+    metavar="beginning|OFFSET|TIME",
+    help="Start position. -10 is the last ten records per partition; 15m is 15 minutes ago.  [default: beginning]",
+)
+@click.option(
+    "--to",
+    "end",
+    cls=Option,
+    aliases=("--until",),
+    type=PositionType(),
+    metavar="end|OFFSET|TIME",
+    help="End position, which is excluded, in the same format as --from.  [default: the current end]",
+)
+@click.option(
+    "-p",
+    "--partition",
+    "partitions",
+    type=click.IntRange(0),
+    multiple=True,
+    help="Read this partition only. Repeatable.",
+)
+@click.option(
+    "--values",
+    type=click.Choice(VALUE_FORMATS, case_sensitive=False),
+    help="Format of the values.  [default: bytes, or the registry's schemas]",
+)
+@click.option(
+    "--keys",
+    cls=Option,
+    aliases=("--key-type",),
+    type=click.Choice(KEY_FORMATS, case_sensitive=False),
+    help="Format of the keys. int, long and uuid have 4, 8 and 16 bytes.  [default: bytes, or the registry's schemas]",
+)
+@click.option(
+    "--schema",
+    type=click.Path(path_type=Path),
+    metavar="FILE",
+    help="Give JSON the types that it has in this earlier export.  [default: those of the first 10,000 records]",
+)
+@click.option(
+    "--schema-registry", metavar="URL", help="Decode Avro, Protobuf and JSON Schema with this registry."
+)
+@click.option(
+    "--schema-registry-properties",
+    type=click.Path(path_type=Path),
+    metavar="FILE",
+    help="Properties file with the registry's basic.auth.user.info and ssl.* settings.",
+)
+@_source_options
+def export(
+    topic: str,
+    others: Sequence[str],
+    start: Position | None,
+    end: Position | None,
+    partitions: Sequence[int],
+    choose_source: Callable[[], OpenSource],
+    **decoding_options: Any,
+) -> None:
+    """Write the committed records of a topic to a Parquet file, with one row for each record.
+
+    A record that cannot be decoded is a row with its error and its bytes. If records are missing, the command fails.
+    FILE is replaced only when the export is complete.
+    """
+    if len(others) != 1:
+        raise click.UsageError(
+            f"name one topic and one file, as in: strandline export {topic} {topic}.parquet"
+        )
+    try:
+        require_arrow()
+    except ModuleNotFoundError as error:
+        raise click.ClickException(str(error)) from None
+    from strandline_cli.export import parquet
+    from strandline_cli.export.ranges import Selection
+    from strandline_cli.export.reader import TopicReader
+
+    path = Path(others[0])
+    parquet.check_destination(path)
+    decoding = _choose_decoding(**decoding_options)
+    selection = Selection(
+        topic, start or Position(Kind.BEGINNING), end or Position(Kind.END), partitions or None
+    )
+    reader = TopicReader(choose_source(), selection, decoding)
+    if click.get_current_context().params["bucket"] is not None:
+        _print_bucket_ends(reader.plan)
+    for warning in reader.plan.warnings:
+        warn(warning)
+    totals = _Totals()
+    with _exit_on_signals(), contextlib.closing(_count_rows(reader, totals)) as batches:
+        parquet.write_file(path, reader.schema, batches)
+    click.echo(
+        printable(f"wrote {_counted(totals.rows, 'row')} to {path}, with {_counted(totals.errors, 'error')}")
+    )
+    if totals.first_error:
+        warn(f"the columns error and raw show what was not decoded; the first is {totals.first_error}")
+
+
+def _choose_decoding(
+    keys: str | None,
+    values: str | None,
+    schema: Path | None,
+    schema_registry: str | None,
+    schema_registry_properties: Path | None,
+) -> Decoding:
+    from strandline_cli.export.parquet import read_column_type
+    from strandline_cli.export.reader import Decoding
+
+    if schema_registry is None and schema_registry_properties is not None:
+        raise click.UsageError("--schema-registry-properties needs --schema-registry URL")
+    if schema is not None and "json" not in (keys, values):
+        raise click.UsageError("--schema needs --values json or --keys json")
+    return Decoding(
+        keys,
+        values,
+        read_column_type(schema, "key") if schema is not None and keys == "json" else None,
+        read_column_type(schema, "value") if schema is not None and values == "json" else None,
+        None if schema_registry is None else open_registry(schema_registry, schema_registry_properties),
+    )
+
+
+def _print_bucket_ends(plan: Plan) -> None:
+    """Show how recent the bucket is."""
+    table = []
+    for partition, state in plan.snapshot.partitions.items():
+        written = "nothing uploaded" if state.uploaded_at_ms is None else format_time(state.uploaded_at_ms)
+        table.append((str(partition), str(state.extent.end), written))
+    click.echo(format_table(("PARTITION", "END-IN-BUCKET", "WRITTEN"), table), err=True)
+
+
+@dataclass
+class _Totals:
+    rows: int = 0
+    errors: int = 0
+    """The number of rows that have an error."""
+    first_error: str = ""
+    """The position and the error of the first such row."""
+
+    def add(self, batch: pa.RecordBatch) -> None:
+        self.rows += len(batch)
+        self.errors += len(batch) - batch["error"].null_count
+        if self.errors and not self.first_error:
+            row = batch["error"].is_valid().index(value=True).as_py()
+            self.first_error = (
+                f"offset {batch['offset'][row]} in partition {batch['partition'][row]}: {batch['error'][row]}"
+            )
+
+
+def _count_rows(reader: TopicReader, totals: _Totals) -> Generator[pa.RecordBatch]:
+    """Yield the rows, add them to the totals, and show the progress on a terminal."""
+    offset_count = sum(map(len, reader.plan.ranges.values()))
+    progress = ProgressLine()
+    try:
+        with contextlib.closing(reader.stream()) as chunks:
+            for batch, offsets_read in chunks:
+                yield batch
+                totals.add(batch)
+                if progress.is_due():
+                    progress.show(f"{100 * offsets_read // offset_count}% read, {totals.rows:,} rows written")
+    finally:
+        progress.clear()
+
+
+def _counted(count: int, noun: str) -> str:
+    return f"{count:,} {noun}{'' if count == 1 else 's'}"
+
+
+@contextlib.contextmanager
+def _exit_on_signals() -> Iterator[None]:
+    """Turn the signals that would end the process at once into SystemExit, so that the temporary file is removed."""
+
+    def stop(number: int, _frame: FrameType | None) -> None:
+        raise SystemExit(128 + number)
+
+    is_main_thread = threading.current_thread() is threading.main_thread()
+    handled = [
+        number for number in _STOP_SIGNALS if is_main_thread and signal.getsignal(number) == signal.SIG_DFL
+    ]
+    for number in handled:
+        signal.signal(number, stop)
+    try:
+        yield
+    finally:
+        for number in handled:
+            signal.signal(number, signal.SIG_DFL)

@@ -1,0 +1,10 @@
+"""Reads a topic as Arrow record batches, for `strandline.read` and `strandline export` (design 8.1).
+
+    protocol_source ─┐
+                     ├─▶ rows ──▶ reader ──▶ parquet
+    bucket_source ───┘
+
+A *source* yields raw batches with their aborted transactions (`model`). `rows` turns them into columns of bytes, and
+`reader` decodes those. `ranges` fixes the offsets to read. Call `extra.require_arrow` before importing a module that needs
+pyarrow.
+"""

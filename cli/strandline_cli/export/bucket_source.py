@@ -1,0 +1,244 @@
+"""Reads a topic from its bucket, without a broker.
+
+The brokers' own `BucketLog` finds, verifies and caches the batches, so both sources seek by the same rules. Brokers may be
+running meanwhile. If an object has vanished, the reader continues at the same offset with the newest manifest.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections import deque
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Collection, Iterable, Mapping
+from contextlib import AbstractAsyncContextManager
+from typing import Final, TypeVar
+from uuid import UUID
+
+from strandline_broker.errors import DecodeError
+from strandline_broker.replica.remote import RemoteError, RemoteUnavailable
+from strandline_broker.tiering.bucket_log import BucketLog, BucketReader
+from strandline_cli.client import gaps
+from strandline_cli.client.gaps import Cause, Extent, MissingRecordsError
+from strandline_cli.errors import CommandError
+from strandline_cli.export.bucket_topics import choose_cluster, choose_topic
+from strandline_cli.export.model import (
+    NEXT_STEPS,
+    Abort,
+    PartitionState,
+    Slice,
+    Snapshot,
+    choose_partitions,
+    covered_offsets,
+)
+from strandline_tiered.envelope import FormatError
+from strandline_tiered.inspection import newest_manifest, read_manifest
+from strandline_tiered.keys import PartitionKeys, SegmentName
+from strandline_tiered.manifest import Manifest
+from strandline_tiered.object_store import NoSuchObject, ObjectStore
+
+T = TypeVar("T")
+OpenStore = Callable[[], AbstractAsyncContextManager[ObjectStore]]
+"""Opens a bucket, and translates Rejected and Unavailable."""
+
+_CACHE_BYTES: Final = 48 << 20
+_SLICE_BYTES: Final = 2 << 20
+_PARTITIONS_AT_ONCE: Final = 8
+_TURN_BYTES: Final = 256 << 20
+"""After this many bytes, a partition makes room for a waiting one."""
+_MAX_MANIFESTS: Final = 10
+"""How many manifests in a row may be outdated by the time that their objects are read."""
+_VERIFY: Final = "check the bucket with: strandline tier verify --deep"
+
+
+@contextlib.asynccontextmanager
+async def open_bucket_source(open_store: OpenStore, cluster_id: UUID | None) -> AsyncIterator[BucketSource]:
+    """Yield a source for a cluster in a bucket, or for the only cluster that the bucket's records leave."""
+    async with open_store() as store:
+        reader = BucketReader(store, _CACHE_BYTES)
+        try:
+            yield BucketSource(store, reader, cluster_id)
+        finally:
+            await reader.close()
+
+
+class BucketSource:
+    """A `Source` that also raises Rejected and Unavailable."""
+
+    def __init__(self, store: ObjectStore, reader: BucketReader, cluster_id: UUID | None) -> None:
+        self._store = store
+        self._reader = reader
+        self._cluster_id = cluster_id
+
+    async def take_snapshot(self, topic: str, partitions: Collection[int] | None) -> Snapshot:
+        """See `Source`. `topic` may be `NAME-ID`."""
+        cluster_id = self._cluster_id or await choose_cluster(self._store)
+        stored = await choose_topic(self._store, cluster_id, topic)
+        chosen = choose_partitions(topic, stored.manifest.partitions, partitions)
+        states = await _gather(chosen, lambda partition: self._read_state(stored.keys.partition(partition)))
+        keys = stored.keys
+        return Snapshot(str(cluster_id), keys.topic, keys.topic_id, states, stored.warnings)
+
+    async def _read_state(self, keys: PartitionKeys) -> PartitionState:
+        manifest = await _load_manifest(self._store, keys)
+        if manifest is None:
+            await self._require_nothing_uploaded(keys)
+            return PartitionState(Extent(0, 0, 0), 0)
+        extent = _extent_of(manifest)
+        return PartitionState(
+            extent, extent.end, uploaded_at_ms=manifest.written_at_ms, known_end=manifest.high_watermark
+        )
+
+    async def _require_nothing_uploaded(self, keys: PartitionKeys) -> None:
+        """Raise CommandError unless a partition without a manifest has its leader's claim and no segment."""
+        has_objects = False
+        async for info in self._store.list(keys.prefix):
+            has_objects = True
+            if isinstance(keys.parse(info.key), SegmentName):
+                raise CommandError(
+                    f"{keys.prefix} has segments but no manifest; try again if its first upload is running, or {_VERIFY}"
+                )
+        if not has_objects:
+            raise CommandError(
+                f"{keys.prefix} has no objects; try again if the partition is new, or {_VERIFY}"
+            )
+
+    async def offsets_at(self, snapshot: Snapshot, time_ms: int) -> dict[int, int]:
+        """See `Source`."""
+
+        async def search(partition: int) -> int:
+            extent = snapshot.partitions[partition].extent
+            if extent.log_start == extent.end:
+                return extent.end
+            try:
+                record = await self._partition(snapshot, partition).query(
+                    lambda log: log.offset_for_timestamp(time_ms, extent.end)
+                )
+            except RemoteError as error:
+                raise CommandError(
+                    f"cannot search {snapshot.topic}-{partition} by time: {error}; {_VERIFY}"
+                ) from None
+            return extent.end if record is None else record.offset
+
+        return await _gather(snapshot.partitions, search)
+
+    async def read(self, snapshot: Snapshot, ranges: Mapping[int, range]) -> AsyncGenerator[Slice]:
+        """See `Source`. Only the partitions that have their turn keep a manifest in memory."""
+        unread = {partition: offsets for partition, offsets in ranges.items() if offsets}
+        waiting = deque(unread)
+        active: dict[int, _StoredPartition] = {}
+        while unread:
+            while waiting and len(active) < _PARTITIONS_AT_ONCE:
+                partition = waiting.popleft()
+                active[partition] = self._partition(snapshot, partition)
+            slices = await _gather(active, lambda partition: active[partition].read(unread[partition]))
+            for partition, slice_ in slices.items():
+                unread[partition] = range(slice_.offsets.stop, unread[partition].stop)
+                if not unread[partition]:
+                    del unread[partition], active[partition]
+                elif active[partition].bytes_read >= _TURN_BYTES:
+                    del active[partition]
+                    waiting.append(partition)
+                yield slice_
+
+    def _partition(self, snapshot: Snapshot, partition: int) -> _StoredPartition:
+        keys = PartitionKeys(UUID(snapshot.cluster_id), snapshot.topic, snapshot.topic_id, partition)
+        return _StoredPartition(self._store, self._reader, keys)
+
+
+class _StoredPartition:
+    """Reads one partition, and replaces its manifest when that is outdated."""
+
+    def __init__(self, store: ObjectStore, reader: BucketReader, keys: PartitionKeys) -> None:
+        self._store = store
+        self._reader = reader
+        self._keys = keys
+        self._log: BucketLog | None = None
+        self.bytes_read = 0
+
+    async def read(self, unread: range) -> Slice:
+        """Return the slice at the start of `unread`. Raises CommandError."""
+        try:
+            slice_ = await self.query(lambda log: self._read_slice(log, unread))
+        except (RemoteError, DecodeError) as error:
+            raise await self._explain(unread, error) from None
+        self.bytes_read += len(slice_.data)
+        return slice_
+
+    async def _read_slice(self, log: BucketLog, unread: range) -> Slice:
+        data = await log.read(unread.start, _SLICE_BYTES)
+        # The object may also hold later records, which another entry has replaced.
+        in_entry = range(unread.start, min(unread.stop, await log.end_of_object(unread.start)))
+        aborts = [
+            Abort(aborted.first_offset, aborted.producer_id, aborted.last_offset)
+            for aborted in await log.aborted_transactions(unread.start)
+        ]
+        return Slice(self._keys.partition, data, covered_offsets(data, in_entry), aborts)
+
+    async def query(self, request: Callable[[BucketLog], Awaitable[T]]) -> T:
+        """Run a request, and repeat it while a newer manifest exists. Raises RemoteError, CommandError."""
+        log = self._log or await self._reload()
+        for _ in range(_MAX_MANIFESTS):
+            try:
+                return await request(log)
+            except RemoteUnavailable as error:
+                # The store has retried already. Its own error says whether it is unreachable or denies access.
+                raise error.__cause__ or error from None
+            except RemoteError:
+                tried, log = log.manifest.name, await self._reload()
+                if log.manifest.name == tried:
+                    raise
+        raise CommandError(
+            f"the objects of {self._keys.prefix} are replaced faster than they are read; try again"
+        )
+
+    async def _reload(self) -> BucketLog:
+        manifest = await _load_manifest(self._store, self._keys)
+        if manifest is None:
+            raise CommandError(
+                f"{self._keys.prefix} no longer has a manifest; unless the topic was deleted and purged, {_VERIFY}"
+            )
+        self._log = self._reader.log_of(self._keys, manifest)
+        return self._log
+
+    async def _explain(self, unread: range, error: Exception) -> MissingRecordsError:
+        assert self._log is not None, "a request has failed, so there was a manifest"
+        extent, affected = _extent_of(self._log.manifest), unread
+        if self._log.manifest.find(unread.start) is not None:
+            with contextlib.suppress(RemoteError):
+                affected = range(unread.start, min(unread.stop, await self._log.end_of_object(unread.start)))
+        gap = gaps.explain(affected, extent, has_read_failed=True)
+        detail = f"{error}; {_VERIFY}" if gap.cause is Cause.UNAVAILABLE else NEXT_STEPS[gap.cause]
+        return MissingRecordsError(self._keys.topic, self._keys.partition, gap, detail)
+
+
+def _extent_of(manifest: Manifest) -> Extent:
+    return Extent(manifest.log_start, manifest.log_start, max(manifest.log_start, manifest.end_offset))
+
+
+async def _load_manifest(store: ObjectStore, keys: PartitionKeys) -> Manifest | None:
+    """Return a partition's newest manifest, or None if it has none. Raises CommandError."""
+    for _ in range(_MAX_MANIFESTS):
+        if (name := await newest_manifest(store, keys)) is None:
+            return None
+        try:
+            return await read_manifest(store, keys, name)
+        except NoSuchObject:
+            continue  # Its leader has deleted it after the listing, so a newer one exists.
+        except FormatError as error:
+            raise CommandError(f"{keys.key(name)} is unreadable: {error}; {_VERIFY}") from None
+    raise CommandError(f"the manifests of {keys.prefix} are replaced faster than they are read; try again")
+
+
+async def _gather(partitions: Iterable[int], request: Callable[[int], Awaitable[T]]) -> dict[int, T]:
+    """Run a request for each partition, a few at a time. The results have the order of `partitions`."""
+    results: dict[int, T] = {}
+    remaining = list(partitions)
+    for start in range(0, len(remaining), _PARTITIONS_AT_ONCE):
+        group = remaining[start : start + _PARTITIONS_AT_ONCE]
+        # No request may outlive the store, so all of them end before an error is raised.
+        outcomes = await asyncio.gather(*map(request, group), return_exceptions=True)
+        for partition, outcome in zip(group, outcomes, strict=True):
+            if isinstance(outcome, BaseException):
+                raise outcome
+            results[partition] = outcome
+    return results

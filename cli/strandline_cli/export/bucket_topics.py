@@ -1,0 +1,123 @@
+"""Finds the cluster and the topic that a user means in a bucket. All functions also raise Rejected and Unavailable."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import AsyncIterator, Sequence
+from typing import Final, NamedTuple
+from uuid import UUID
+
+from strandline_cli.errors import CommandError
+from strandline_tiered.cluster_catalog import read_clusters
+from strandline_tiered.envelope import FormatError
+from strandline_tiered.keys import TopicKeys, cluster_prefix, parse_key
+from strandline_tiered.lineage import AmbiguousPredecessorError, StoredCluster, predecessor
+from strandline_tiered.newest_objects import load_newest_topic_manifest
+from strandline_tiered.object_store import ObjectStore
+from strandline_tiered.restore_plan import TIERING
+from strandline_tiered.topic_manifest import FINAL, TopicManifest
+
+_LABEL: Final = re.compile(r"(?P<name>.+)-(?P<id>[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12})")
+_NO_IDENTITY: Final = ("", "")
+_MAX_LISTED: Final = 10
+
+
+class StoredTopic(NamedTuple):
+    """A topic in the bucket."""
+
+    keys: TopicKeys
+    manifest: TopicManifest
+    warnings: Sequence[str] = ()
+
+    @property
+    def label(self) -> str:
+        """`NAME-ID`, which identifies the topic if its name is ambiguous."""
+        return f"{self.keys.topic}-{self.keys.topic_id}"
+
+
+async def choose_cluster(store: ObjectStore) -> UUID:
+    """Return the bucket's only cluster, or the one that has replaced all others. Raises CommandError."""
+    clusters = await read_clusters(store)
+    if not clusters:
+        raise CommandError("the bucket contains no Strandline data; check its name and prefix")
+    if len(clusters) == 1 and clusters[0].is_complete:
+        return clusters[0].cluster_id
+    candidates: Sequence[StoredCluster] = clusters
+    try:
+        if (successor := predecessor(clusters, _NO_IDENTITY, any_name=True)) is not None:
+            return successor.cluster_id
+    except AmbiguousPredecessorError as error:
+        candidates = error.candidates
+    ids = ", ".join(str(cluster.cluster_id) for cluster in candidates[:_MAX_LISTED])
+    raise CommandError(
+        f"the bucket does not show which cluster to read; choose one of {ids} with --cluster (in Python, `cluster=`). "
+        "`strandline tier ls` describes them"
+    )
+
+
+async def choose_topic(store: ObjectStore, cluster_id: UUID, name: str) -> StoredTopic:
+    """Return the live topic of this name, or the topic `NAME-ID`. Raises CommandError unless its records are tiered.
+
+    Only keys that begin with the topic's name are listed, so a bucket policy can restrict a reader to one prefix.
+    """
+    namesakes = [await _load(store, keys) async for keys in _list_namesakes(store, cluster_id, name)]
+    if namesakes:
+        topic = _choose_live(name, namesakes)
+    elif label := _LABEL.fullmatch(name):
+        topic = await _load(store, TopicKeys(cluster_id, label["name"], UUID(label["id"])))
+    else:
+        raise CommandError(
+            f"the bucket has no topic {name} of cluster {cluster_id}; list them with: strandline tier ls"
+        )
+    if topic.manifest.name == FINAL:
+        raise CommandError(f"{name} was deleted and purged, so the bucket no longer has its records")
+    if topic.manifest.config.get(TIERING) == "false":
+        raise CommandError(
+            f"{name} has {TIERING}=false, so the bucket lacks its records; read it from the brokers"
+        )
+    return topic
+
+
+async def _list_namesakes(store: ObjectStore, cluster_id: UUID, name: str) -> AsyncIterator[TopicKeys]:
+    prefix, after = f"{cluster_prefix(cluster_id)}{name}-", ""
+    while (keys := await _next_topic(store, prefix, after)) is not None:
+        if keys.topic == name:
+            yield keys
+        after = f"{keys.prefix}~"  # "~" sorts after all objects of the topic
+
+
+async def _next_topic(store: ObjectStore, prefix: str, after: str) -> TopicKeys | None:
+    async for info in store.list(prefix, after=after):
+        if (parsed := parse_key(info.key)) is not None:
+            return parsed.topic
+    return None
+
+
+async def _load(store: ObjectStore, keys: TopicKeys) -> StoredTopic:
+    try:
+        manifest = await load_newest_topic_manifest(store, keys)
+    except FormatError as error:
+        raise CommandError(
+            f"a topic manifest is damaged: {error}; check with: strandline tier verify"
+        ) from None
+    if manifest is None:
+        raise CommandError(
+            f"{keys.prefix} has no topic manifest; name another topic as NAME-ID, from: strandline tier ls"
+        )
+    return StoredTopic(keys, manifest)
+
+
+def _choose_live(name: str, namesakes: Sequence[StoredTopic]) -> StoredTopic:
+    live = [topic for topic in namesakes if topic.manifest.deleted_at_ms is None]
+    if not live:
+        kept = [topic.label for topic in namesakes if topic.manifest.name != FINAL]
+        step = (
+            f"name it as {' or '.join(kept[:_MAX_LISTED])} to read it" if kept else "its records are purged"
+        )
+        raise CommandError(f"{name} was deleted; {step}")
+    # A cluster that was rolled back forgets its newer topics, and may create them again.
+    *forgotten, newest = sorted(live, key=lambda topic: topic.manifest.written_at_ms)
+    warnings = [
+        f"an earlier topic is also called {name}; name it as {topic.label} to read it" for topic in forgotten
+    ]
+    return newest._replace(warnings=warnings)

@@ -1,0 +1,116 @@
+"""What the two sources of records have in common."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Callable, Collection, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
+from typing import Final, NamedTuple, Protocol
+from uuid import UUID
+
+from strandline_broker.errors import DecodeError
+from strandline_broker.wire.batch import MAGIC, MAGIC_OFFSET, iter_batches
+from strandline_broker.wire.primitives import Buffer
+from strandline_cli.client.gaps import Cause, Extent
+from strandline_cli.errors import CommandError
+
+UNTIL_MARKER: Final = (1 << 63) - 1
+"""The last offset of an aborted transaction from a Fetch response, which reports only the first one."""
+NEXT_STEPS: Final = {
+    Cause.DELETED: "read the topic again from a later position, or raise its retention",
+    Cause.UNAVAILABLE: "find the cause with `strandline status`, or read the offsets before and after them separately",
+    Cause.TRUNCATED: "read the topic again",
+}
+"""What a user can do about missing records."""
+
+
+class Abort(NamedTuple):
+    """An aborted transaction. It has its producer's batches from `first_offset` up to `last_offset` or an abort marker."""
+
+    first_offset: int
+    producer_id: int
+    last_offset: int = UNTIL_MARKER
+
+
+class Slice(NamedTuple):
+    """Consecutive batches of one partition."""
+
+    partition: int
+    data: Buffer
+    """The batches as they are stored. The last one may be incomplete."""
+    offsets: range
+    """The offsets to take from the batches, which may have others too. The partition's next slice continues at the end."""
+    aborts: Sequence[Abort] = ()
+    """The aborted transactions that overlap `offsets`."""
+
+
+class PartitionState(NamedTuple):
+    """A partition at the time of a snapshot."""
+
+    extent: Extent
+    stable_end: int
+    """The last stable offset. Every transaction below it has ended."""
+    leader_epoch: int = -1
+    """The leader's epoch, or -1 if it is unknown. No batch below the end has a higher one."""
+    uploaded_at_ms: int | None = None
+    """When the partition's manifest was written. None unless the source is a bucket that has a manifest."""
+    known_end: int = 0
+    """The high watermark that the manifest records. The bucket lacks the offsets from its own end up to this one."""
+
+
+class Snapshot(NamedTuple):
+    """A topic at the time of the call. Every later read must find the same cluster and topic."""
+
+    cluster_id: str
+    topic: str
+    topic_id: UUID
+    """Zero if the cluster has no topic ids."""
+    partitions: Mapping[int, PartitionState]
+    """The chosen partitions."""
+    warnings: Sequence[str] = ()
+
+
+class Source(Protocol):
+    """An open connection to a cluster or a bucket. All methods raise CommandError."""
+
+    async def take_snapshot(self, topic: str, partitions: Collection[int] | None) -> Snapshot:
+        """Describe some partitions of a topic, or all of them."""
+        ...
+
+    async def offsets_at(self, snapshot: Snapshot, time_ms: int) -> dict[int, int]:
+        """Return each partition's first offset with a timestamp at or after this time, or else at least its end."""
+        ...
+
+    def read(self, snapshot: Snapshot, ranges: Mapping[int, range]) -> AsyncGenerator[Slice]:
+        """Yield slices that cover the ranges, or raise MissingRecordsError.
+
+        The partitions take turns, so that the oldest records of each are read long before retention can delete them.
+        """
+        ...
+
+
+OpenSource = Callable[[], AbstractAsyncContextManager[Source]]
+
+
+def choose_partitions(topic: str, count: int, chosen: Collection[int] | None) -> list[int]:
+    """Return the chosen partitions in order, or all of them. Raises CommandError."""
+    for partition in chosen or ():
+        if partition not in range(count):
+            raise CommandError(f"{topic} has no partition {partition}, only 0 to {count - 1}")
+    return sorted(range(count) if chosen is None else set(chosen))
+
+
+def covered_offsets(data: Buffer, wanted: range) -> range:
+    """Return the wanted offsets up to the end of the last complete batch. Raises DecodeError."""
+    position, next_offset = 0, wanted.start
+    _check_format(data, position)
+    for batch_position, header in iter_batches(data):
+        position, next_offset = batch_position + header.size, header.next_offset
+        if next_offset >= wanted.stop:
+            break
+        _check_format(data, position)
+    return range(wanted.start, min(next_offset, wanted.stop))
+
+
+def _check_format(data: Buffer, position: int) -> None:
+    if position + MAGIC_OFFSET < len(data) and data[position + MAGIC_OFFSET] != MAGIC:
+        raise DecodeError("a batch is damaged, or has the message format of Kafka 0.10 or older")

@@ -1,0 +1,353 @@
+"""Reads a topic from Strandline or Apache Kafka through the Kafka protocol, with `read_committed`.
+
+A read goes in rounds, and each round fetches from several leaders at once. Temporary errors are retried with new metadata,
+until no partition has advanced for a while.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import random
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Collection, Mapping
+from functools import partial
+from typing import Any, Final, TypeVar
+from uuid import UUID
+
+from strandline_broker.errors import DecodeError, EncodeError, ErrorCode
+from strandline_broker.seams.clock import SystemClock
+from strandline_broker.seams.local_network import LocalNetwork
+from strandline_broker.wire.apis import ApiKey
+from strandline_broker.wire.batch import iter_batches
+from strandline_cli.client import denials, gaps
+from strandline_cli.client.connection import RECORD_TIMEOUT_S
+from strandline_cli.client.gaps import Cause, Extent, Gap, MissingRecordsError
+from strandline_cli.client.protocol import reads
+from strandline_cli.client.protocol.connections import Connections
+from strandline_cli.client.protocol.endpoint import Endpoint
+from strandline_cli.client.protocol.errors import TEMPORARY_ERRORS, RequestError, check, error_of
+from strandline_cli.client.protocol.topic_router import TopicRouter
+from strandline_cli.errors import CommandError
+from strandline_cli.export.model import (
+    NEXT_STEPS,
+    Abort,
+    PartitionState,
+    Slice,
+    Snapshot,
+    choose_partitions,
+    covered_offsets,
+)
+
+T = TypeVar("T")
+SIDE: Final = "cluster"
+_VERSIONS: Final = {
+    ApiKey.METADATA: range(8, 13),
+    ApiKey.FETCH: range(11, 14),
+    ApiKey.LIST_OFFSETS: range(4, 7),
+}
+_ROUND_BYTES: Final = 8 << 20
+_LEADERS_PER_ROUND: Final = 8
+_PARTITIONS_PER_FETCH: Final = 256
+_FETCH_WAIT_MS: Final = 500
+_RETRY_PAUSE_S: Final = 0.5
+_MIN_ATTEMPTS: Final = 5
+"""A broker may delay a single response for long because of a quota."""
+_RARELY_TEMPORARY: Final = frozenset(
+    {ErrorCode.CORRUPT_MESSAGE, ErrorCode.OFFSET_OUT_OF_RANGE, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION}
+)
+_RARELY_TEMPORARY_TIMEOUT_S: Final = 5.0
+
+
+@contextlib.asynccontextmanager
+async def open_cluster(endpoint: Endpoint) -> AsyncIterator[ProtocolSource]:
+    """Yield a source that connects on first use."""
+    connections = Connections(SIDE, lambda: endpoint, LocalNetwork(), SystemClock(), random.SystemRandom())
+    with contextlib.closing(connections):
+        yield ProtocolSource(connections, endpoint)
+
+
+class _Retries:
+    """Counts the attempts that have failed since the last progress."""
+
+    def __init__(self) -> None:
+        self._first_failure_at = 0.0
+        self._failures = 0
+
+    def reset(self) -> None:
+        self._failures = 0
+
+    async def pause(self, error: RequestError) -> bool:
+        """Wait before the next attempt. Return False if there must be none."""
+        now = asyncio.get_running_loop().time()
+        if not self._failures:
+            self._first_failure_at = now
+        self._failures += 1
+        timeout_s = _RARELY_TEMPORARY_TIMEOUT_S if error.code in _RARELY_TEMPORARY else RECORD_TIMEOUT_S
+        is_exhausted = self._failures >= _MIN_ATTEMPTS and now - self._first_failure_at >= timeout_s
+        if is_exhausted or error.code not in TEMPORARY_ERRORS:
+            return False
+        await asyncio.sleep(_RETRY_PAUSE_S if self._failures > 1 else 0)
+        return True
+
+
+class ProtocolSource:
+    """A `Source` for one topic."""
+
+    def __init__(self, connections: Connections, endpoint: Endpoint) -> None:
+        self._router = TopicRouter(SIDE, connections, _VERSIONS)
+        self._endpoint = endpoint
+
+    # -- the snapshot ------------------------------------------------------------------------------------------------
+
+    async def take_snapshot(self, topic: str, partitions: Collection[int] | None) -> Snapshot:
+        """See `Source`."""
+        try:
+            await self._router.refresh([topic], bool)
+        except RequestError as error:
+            raise CommandError(
+                f"no connection to {self._endpoint.servers}: {error}; check the address and the client settings"
+            ) from None
+        except EncodeError:
+            raise CommandError(f"{topic[:300]!r} is not the name of a topic") from None
+        if topic not in self._router.topics and topic not in self._router.topic_errors:
+            raise CommandError(f"there is no topic {topic}; list them with: strandline topics")
+
+        async def attempt() -> Snapshot:
+            await self._refresh(topic)
+            info = self._router.topics[topic]
+            chosen = choose_partitions(topic, len(info.leaders), partitions)
+            stable_ends = await self._list_offsets(topic, chosen, reads.LATEST, committed=True)
+            extents = await self._read_extents(topic, chosen)
+            states = {
+                number: PartitionState(extents[number], stable_ends[number], info.leaders[number].epoch)
+                for number in chosen
+            }
+            return Snapshot(str(self._router.id), topic, UUID(bytes=info.id), states)
+
+        return await self._retry(topic, attempt)
+
+    async def offsets_at(self, snapshot: Snapshot, time_ms: int) -> dict[int, int]:
+        """See `Source`."""
+
+        async def attempt() -> dict[int, int]:
+            await self._refresh_pinned(snapshot)
+            return await self._list_offsets(snapshot.topic, snapshot.partitions, time_ms)
+
+        return await self._retry(snapshot.topic, attempt)
+
+    async def _list_offsets(
+        self, topic: str, partitions: Collection[int], which: int, *, committed: bool = False
+    ) -> dict[int, int]:
+        keys = [(topic, partition) for partition in partitions]
+        results = await reads.list_offsets(self._router, keys, which, committed=committed)
+        offsets = {}
+        for (_, partition), result in results.items():
+            if isinstance(result, RequestError):
+                raise RequestError(SIDE, f"partition {partition}: {result}", result.code)
+            offsets[partition] = result
+        return offsets
+
+    async def _read_extents(self, topic: str, partitions: Collection[int]) -> dict[int, Extent]:
+        """Return the partitions' extents. A fetch at the end reports the true log start, and needs the permission Read."""
+        earliest = await self._list_offsets(topic, partitions, reads.EARLIEST)
+        ends = await self._list_offsets(topic, partitions, reads.LATEST)
+        extents = {}
+        for broker, keys in reads.by_leader(self._router, ((topic, number) for number in partitions)).items():
+            positions = [self._position(topic, partition, ends[partition]) for _, partition in keys]
+            rows = await reads.fetch(self._router, broker, positions, 1, 0, committed=True)
+            for _, partition in keys:
+                if (row := rows.get((topic, partition))) is None:
+                    raise RequestError(
+                        SIDE, "the broker throttles this client", ErrorCode.THROTTLING_QUOTA_EXCEEDED
+                    )
+                check(SIDE, row)
+                extents[partition] = Extent(row.log_start_offset, earliest[partition], ends[partition])
+        return extents
+
+    def _position(self, topic: str, partition: int, offset: int) -> reads.Position:
+        key = topic, partition
+        return reads.Position(key, self._router.topics[topic].id, self._router.leader(key).epoch, offset)
+
+    # -- metadata and retries ----------------------------------------------------------------------------------------
+
+    async def _refresh(self, topic: str) -> None:
+        await self._router.refresh([topic], bool)
+        self._require_topic(topic)
+
+    def _require_topic(self, topic: str) -> None:
+        if topic in self._router.topic_errors:
+            raise self._router.topic_errors[topic]
+        if topic not in self._router.topics:
+            raise RequestError(SIDE, "the topic was deleted", ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
+
+    async def _refresh_pinned(self, snapshot: Snapshot) -> None:
+        """Read the metadata. Raises CommandError if it shows another cluster or topic than the snapshot."""
+        topic = snapshot.topic
+        await self._router.refresh([topic], bool)
+        if self._router.id != snapshot.cluster_id:
+            raise CommandError(
+                f"{self._endpoint.servers} is now the cluster {self._router.id} instead of {snapshot.cluster_id}, "
+                f"so the offsets of {topic} may have other records; read the topic again"
+            )
+        self._require_topic(topic)
+        if self._router.topics[topic].id != snapshot.topic_id.bytes:
+            raise CommandError(f"{topic} was deleted and created again; read the topic again")
+
+    async def _retry(self, topic: str, attempt: Callable[[], Awaitable[T]]) -> T:
+        retries = _Retries()
+        while True:
+            try:
+                return await attempt()
+            except RequestError as error:
+                if not await retries.pause(error):
+                    raise self._failure(topic, error) from None
+
+    def _failure(self, topic: str, error: RequestError) -> CommandError:
+        if error.code is ErrorCode.TOPIC_AUTHORIZATION_FAILED:
+            step = f"{denials.user_of(self._endpoint.settings)} needs the permission Read on the topic"
+        elif error.code in TEMPORARY_ERRORS:
+            step = "try again, or find the cause with: strandline status"
+        else:
+            step = "check the client settings and the brokers' logs"
+        return CommandError(f"cannot read {topic}: {error}; {step}")
+
+    # -- records -----------------------------------------------------------------------------------------------------
+
+    async def read(self, snapshot: Snapshot, ranges: Mapping[int, range]) -> AsyncGenerator[Slice]:
+        """See `Source`."""
+        unread = {partition: offsets for partition, offsets in ranges.items() if offsets}
+        retries = _Retries()
+        needs_metadata = True
+        while unread:
+            if needs_metadata:
+                await self._retry(snapshot.topic, partial(self._refresh_pinned, snapshot))
+            results = await self._fetch_round(snapshot, unread)
+            errors: dict[int, RequestError] = {}
+            has_advanced = False
+            for partition, result in results.items():
+                # The partition moves to the end, because a broker serves the first partitions of a fetch first.
+                offsets = unread.pop(partition)
+                if isinstance(result, RequestError):
+                    errors[partition] = result
+                else:
+                    offsets, has_advanced = range(result.offsets.stop, offsets.stop), True
+                    yield result
+                if offsets:
+                    unread[partition] = offsets
+            for partition, error in errors.items():
+                await self._check_error(snapshot, partition, unread[partition], error)
+            needs_metadata = bool(errors)
+            if has_advanced:
+                retries.reset()
+            else:
+                await self._pause_or_fail(snapshot, unread, errors, retries)
+
+    async def _fetch_round(
+        self, snapshot: Snapshot, unread: Mapping[int, range]
+    ) -> dict[int, Slice | RequestError]:
+        """Fetch once from some leaders. The result omits the partitions that got neither records nor an error."""
+        keys_by_leader = reads.by_leader(self._router, ((snapshot.topic, partition) for partition in unread))
+        fetches = [
+            {partition: unread[partition] for _, partition in keys[:_PARTITIONS_PER_FETCH]}
+            for keys in itertools.islice(keys_by_leader.values(), _LEADERS_PER_ROUND)
+        ]
+        max_bytes = _ROUND_BYTES // len(fetches)
+        responses = await asyncio.gather(
+            *(
+                self._fetch(snapshot.topic, broker, wanted, max_bytes)
+                for broker, wanted in zip(keys_by_leader, fetches, strict=False)
+            )
+        )
+        results: dict[int, Slice | RequestError] = {}
+        for rows in responses:
+            for partition, row in rows.items():
+                if isinstance(row, RequestError):
+                    results[partition] = row
+                elif (slice_ := _slice_of(snapshot, partition, unread[partition], row)).offsets:
+                    results[partition] = slice_
+        return results
+
+    async def _fetch(
+        self, topic: str, broker: int, wanted: Mapping[int, range], max_bytes: int
+    ) -> dict[int, Any]:
+        """Return each partition's row of a Fetch response, or its RequestError."""
+        positions = [self._position(topic, partition, offsets.start) for partition, offsets in wanted.items()]
+        try:
+            rows = await reads.fetch(
+                self._router, broker, positions, max_bytes, _FETCH_WAIT_MS, committed=True
+            )
+        except RequestError as error:
+            return dict.fromkeys(wanted, error)
+        return {
+            partition: error_of(SIDE, row) if row.error_code else row
+            for (_, partition), row in rows.items()
+            if partition in wanted
+        }
+
+    async def _check_error(
+        self, snapshot: Snapshot, partition: int, unread: range, error: RequestError
+    ) -> None:
+        """Raise CommandError if no retry can succeed."""
+        topic = snapshot.topic
+        if error.code not in TEMPORARY_ERRORS:
+            raise self._failure(topic, error)
+        if error.code is not ErrorCode.OFFSET_OUT_OF_RANGE:
+            return
+
+        async def read_extent() -> Extent:
+            await self._refresh_pinned(snapshot)
+            return (await self._read_extents(topic, [partition]))[partition]
+
+        if (gap := gaps.first_gap(unread, await self._retry(topic, read_extent))) is not None:
+            raise MissingRecordsError(topic, partition, gap, NEXT_STEPS[gap.cause])
+
+    async def _pause_or_fail(
+        self,
+        snapshot: Snapshot,
+        unread: Mapping[int, range],
+        errors: Mapping[int, RequestError],
+        retries: _Retries,
+    ) -> None:
+        """Handle a round without records. An empty response never means that the offsets have no records."""
+        partition = next(iter(errors or unread))
+        error = errors.get(partition) or RequestError(SIDE, "no records", ErrorCode.REQUEST_TIMED_OUT)
+        if not await retries.pause(error):
+            detail = (
+                f"fetching offset {unread[partition].start} gives: {error}; {NEXT_STEPS[Cause.UNAVAILABLE]}"
+            )
+            raise MissingRecordsError(
+                snapshot.topic, partition, Gap(unread[partition], Cause.UNAVAILABLE), detail
+            )
+
+
+def _slice_of(snapshot: Snapshot, partition: int, unread: range, row: Any) -> Slice:
+    """Return the slice in a successful row of a Fetch response. Raises MissingRecordsError."""
+    data = row.records or b""
+    try:
+        offsets = covered_offsets(data, unread)
+    except DecodeError as error:
+        gap = Gap(unread, Cause.UNAVAILABLE)
+        raise MissingRecordsError(
+            snapshot.topic, partition, gap, f"{error}; {NEXT_STEPS[gap.cause]}"
+        ) from None
+    if offsets and (loss := _find_loss(snapshot.partitions[partition], offsets, row)) is not None:
+        raise MissingRecordsError(snapshot.topic, partition, loss, NEXT_STEPS[loss.cause])
+    aborts = [Abort(abort.first_offset, abort.producer_id) for abort in row.aborted_transactions or ()]
+    return Slice(partition, data, offsets, aborts)
+
+
+def _find_loss(state: PartitionState, offsets: range, row: Any) -> Gap | None:
+    """Return the offsets whose records a successful fetch has passed over or replaced, unless they were compacted."""
+    for position, header in iter_batches(row.records):
+        if position == 0 and (skipped := range(offsets.start, min(header.base_offset, offsets.stop))):
+            extent = Extent(row.log_start_offset, row.log_start_offset, row.high_watermark)
+            gap = gaps.explain(skipped, extent, has_read_failed=False)
+            if gap.cause is not Cause.COMPACTED:
+                return gap
+        if header.base_offset >= offsets.stop:
+            break
+        # These offsets were committed before the snapshot, so a later leader can have written them only after a loss.
+        if 0 <= state.leader_epoch < header.leader_epoch:
+            return Gap(range(max(header.base_offset, offsets.start), offsets.stop), Cause.TRUNCATED)
+    return None

@@ -1,0 +1,196 @@
+"""Fixes the offsets that a read covers, by the rules of `consume --from` and `--to`.
+
+There is one difference. If the start is an offset that was deleted, `consume` warns and skips ahead, and a read fails.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Collection, Mapping, Sequence
+from contextlib import aclosing
+from typing import Final, NamedTuple
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from strandline_cli.client import gaps
+from strandline_cli.client.gaps import Cause, MissingRecordsError
+from strandline_cli.client.offsets import LOOKAHEAD_OFFSETS, name_offsets
+from strandline_cli.client.positions import Kind, Position, reject_time
+from strandline_cli.errors import CommandError
+from strandline_cli.export.model import Snapshot, Source
+from strandline_cli.export.rows import to_chunks
+
+_MIN_WINDOW: Final = 16
+
+
+class Selection(NamedTuple):
+    """The records that a user asks for."""
+
+    topic: str
+    start: Position = Position(Kind.BEGINNING)
+    end: Position = Position(Kind.END)
+    partitions: Collection[int] | None = None
+    """None selects all."""
+
+
+class Plan(NamedTuple):
+    """What every stream of a reader reads."""
+
+    snapshot: Snapshot
+    ranges: Mapping[int, range]
+    """The offsets of each chosen partition."""
+    warnings: Sequence[str]
+    """Why the ranges lack records that the user may expect."""
+
+
+async def make_plan(source: Source, selection: Selection) -> Plan:
+    """Resolve the positions. Raises CommandError, also if records in the ranges are already known to be missing."""
+    snapshot = await source.take_snapshot(selection.topic, selection.partitions)
+    starts = await _locate(source, snapshot, selection.start)
+    ends = await _locate(source, snapshot, selection.end)
+    ranges = {}
+    for partition, state in snapshot.partitions.items():
+        end = min(ends[partition], state.stable_end)
+        ranges[partition] = range(min(starts[partition], end), end)
+        _require_records(snapshot, partition, ranges[partition])
+    warnings = [*snapshot.warnings, *_warn_about_ends(snapshot, selection, ends)]
+    if selection.end.kind is Kind.TIME:
+        warnings += await _warn_about_older(source, snapshot, ranges, selection.end.number)
+    return Plan(snapshot, ranges, warnings)
+
+
+def _require_records(snapshot: Snapshot, partition: int, offsets: range) -> None:
+    gap = gaps.first_gap(offsets, snapshot.partitions[partition].extent)
+    if gap is None:
+        return
+    step = f"start this partition at offset {gap.offsets.stop} to read the rest"
+    if gap.cause is Cause.UNAVAILABLE:
+        step = f"their objects are missing from the bucket. Restore the objects, or {step}"
+    raise MissingRecordsError(snapshot.topic, partition, gap, step)
+
+
+async def _locate(source: Source, snapshot: Snapshot, position: Position) -> dict[int, int]:
+    """Return the offset of a position in each partition. It is not above the partition's end."""
+    extents = {partition: state.extent for partition, state in snapshot.partitions.items()}
+    if position.kind is Kind.BEGINNING:
+        return {partition: extent.log_start for partition, extent in extents.items()}
+    if position.kind is Kind.END:
+        return {partition: extent.end for partition, extent in extents.items()}
+    if position.kind is Kind.TIME:
+        offsets = await source.offsets_at(snapshot, position.number)
+        for partition, extent in extents.items():
+            # The search skips lost records. If it finds the first record after them, they may be in the range too.
+            if extent.log_start < offsets[partition] <= extent.readable_from:
+                offsets[partition] = extent.log_start
+        return {partition: min(offset, extents[partition].end) for partition, offset in offsets.items()}
+    if position.number < 0:
+        return await _locate_last(source, snapshot, -position.number)
+    reject_time(
+        position.number, {(snapshot.topic, partition): extent.end for partition, extent in extents.items()}
+    )
+    return {partition: min(position.number, extent.end) for partition, extent in extents.items()}
+
+
+async def _locate_last(source: Source, snapshot: Snapshot, count: int) -> dict[int, int]:
+    """Return the offset of each partition's `count`th last committed record, or else its log start.
+
+    The search counts the records of growing windows from the end backwards.
+    """
+    located: dict[int, int] = {}
+    window_ends = {partition: state.stable_end for partition, state in snapshot.partitions.items()}
+    missing = dict.fromkeys(window_ends, count)
+    window_size = count
+    while window_ends:
+        windows = {}
+        for partition, end in window_ends.items():
+            extent = snapshot.partitions[partition].extent
+            windows[partition] = range(max(extent.log_start, extent.readable_from, end - window_size), end)
+        counts = dict.fromkeys(windows, 0)
+        async with aclosing(_offsets_in(source, snapshot, windows)) as columns:
+            async for partition, offsets in columns:
+                counts[partition] += len(offsets)
+        surplus = {partition: counts[partition] - missing[partition] for partition in windows}
+        located |= await _skip_records(source, snapshot, windows, surplus)
+        window_ends = {}
+        for partition, window in windows.items():
+            if partition not in located and not window:
+                located[partition] = snapshot.partitions[partition].extent.log_start
+            elif partition not in located:
+                window_ends[partition], missing[partition] = window.start, -surplus[partition]
+        window_size = max(2 * window_size, _MIN_WINDOW)
+    return located
+
+
+async def _skip_records(
+    source: Source, snapshot: Snapshot, windows: Mapping[int, range], counts: Mapping[int, int]
+) -> dict[int, int]:
+    """Return the offset that follows the first `counts` records of each window. Negative counts are left out."""
+    located = {partition: windows[partition].start for partition, count in counts.items() if count >= 0}
+    to_skip = {partition: count for partition, count in counts.items() if count > 0}
+    wanted = {partition: windows[partition] for partition in to_skip}
+    async with aclosing(_offsets_in(source, snapshot, wanted)) as columns:
+        async for partition, offsets in columns:
+            if skipped := offsets[: to_skip[partition]]:
+                located[partition] = skipped[-1].as_py() + 1
+                to_skip[partition] -= len(skipped)
+    return located
+
+
+async def _offsets_in(
+    source: Source, snapshot: Snapshot, ranges: Mapping[int, range], *, before_ms: int | None = None
+) -> AsyncGenerator[tuple[int, pa.Array]]:
+    """Yield partitions with offsets of their committed records, optionally only of the records from before a time."""
+    async with aclosing(to_chunks(snapshot.topic, source.read(snapshot, ranges))) as chunks:
+        async for rows, _ in chunks:
+            rows = rows.select(["partition", "offset", "timestamp"])
+            if before_ms is not None:
+                times_ms = pc.divide(rows["timestamp"].cast(pa.int64()), 1000)
+                rows = rows.filter(pc.less(times_ms, before_ms))
+            for partition in rows["partition"].unique():
+                yield partition.as_py(), rows["offset"].filter(pc.equal(rows["partition"], partition))
+
+
+def _warn_about_ends(snapshot: Snapshot, selection: Selection, ends: Mapping[int, int]) -> list[str]:
+    """Explain each range that ends earlier than the user has asked."""
+    blocked, not_uploaded, too_short = {}, {}, {}
+    numbers = [
+        position.number for position in (selection.start, selection.end) if position.kind is Kind.OFFSET
+    ]
+    for partition, state in snapshot.partitions.items():
+        key, end = (snapshot.topic, partition), state.extent.end
+        if state.stable_end < ends[partition]:
+            blocked[key] = state.stable_end
+        if ends[partition] == end < state.known_end:
+            not_uploaded[key] = end
+        if end < max(numbers, default=0):
+            too_short[key] = end
+    reasons = (
+        (blocked, "the rows end before an open transaction in"),
+        (not_uploaded, "the brokers had later records, which are not in the bucket, in"),
+        (too_short, f"{max(numbers, default=0)} is after the end offset, which is used instead:"),
+    )
+    return [f"{reason} {name_offsets(offsets)}" for offsets, reason in reasons if offsets]
+
+
+async def _warn_about_older(
+    source: Source, snapshot: Snapshot, ranges: Mapping[int, range], end_ms: int
+) -> list[str]:
+    """Report older records shortly after the end. Including them would repeat them in a read that starts at that time."""
+    following = {
+        partition: range(offsets.stop, snapshot.partitions[partition].stable_end)[:LOOKAHEAD_OFFSETS]
+        for partition, offsets in ranges.items()
+    }
+    older: dict[tuple[str, int], int] = {}
+    try:
+        async with aclosing(_offsets_in(source, snapshot, following, before_ms=end_ms)) as columns:
+            async for partition, offsets in columns:
+                older.setdefault((snapshot.topic, partition), offsets[0].as_py())
+    except CommandError as error:
+        return [f"older records may follow the end position: {error.message}"]
+    if not older:
+        return []
+    warning = (
+        f"timestamps are out of order, so some records from before the end time are left out: {name_offsets(older)}; "
+        "omit the end, and filter the rows by timestamp"
+    )
+    return [warning]

@@ -1,0 +1,147 @@
+"""Reads the fixed ranges of a topic as decoded rows, as often as the caller wants."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Generator, Iterator
+from contextlib import aclosing, closing, contextmanager
+from functools import partial
+from typing import Literal, NamedTuple
+
+import orjson
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from strandline_cli.errors import CommandError
+from strandline_cli.export import background, rows
+from strandline_cli.export.model import OpenSource
+from strandline_cli.export.ranges import Plan, Selection, make_plan
+from strandline_cli.export.rows import Chunk
+from strandline_cli.schemas.columns import ColumnDecoder
+from strandline_cli.schemas.model import SchemaError
+from strandline_cli.schemas.registry import Registry
+
+Part = Literal["key", "value"]
+
+
+class Decoding(NamedTuple):
+    """How to decode keys and values. See `ColumnDecoder`."""
+
+    keys: str | None = None
+    values: str | None = None
+    key_schema: pa.Schema | pa.DataType | None = None
+    value_schema: pa.Schema | pa.DataType | None = None
+    registry: Registry | None = None
+
+
+class TopicReader:
+    """The constructor fixes the ranges and the schema. It and the streams raise CommandError and ClickException.
+
+    The constructor's thread must not have a running event loop.
+    """
+
+    def __init__(self, open_source: OpenSource, selection: Selection, decoding: Decoding) -> None:
+        self._open_source = open_source
+        self.plan: Plan = background.run(partial(self._make_plan, selection))
+        self._key_decoder = self._open_decoder("key", decoding.keys, decoding.key_schema, decoding.registry)
+        self._value_decoder = self._open_decoder(
+            "value", decoding.values, decoding.value_schema, decoding.registry
+        )
+        self._has_raw_keys = self._key_decoder.type != pa.binary()
+        self.schema: pa.Schema = self._make_schema()
+
+    async def _make_plan(self, selection: Selection) -> Plan:
+        async with self._open_source() as source:
+            return await make_plan(source, selection)
+
+    def _open_decoder(
+        self,
+        part: Part,
+        format_name: str | None,
+        schema: pa.Schema | pa.DataType | None,
+        registry: Registry | None,
+    ) -> ColumnDecoder:
+        with closing(self._sample(part)) as sample, _schema_errors():
+            topic = self.plan.snapshot.topic
+            decoder = ColumnDecoder(
+                topic, part, format_name, registry=registry, schema=schema, sample=lambda: sample
+            )
+        decoder.close()  # A reader that is not streaming holds no process.
+        return decoder
+
+    def _sample(self, part: Part) -> Generator[pa.Array]:
+        with closing(background.iterate(self._read_raw())) as chunks:
+            for chunk in chunks:
+                yield chunk.rows[part]
+
+    def _make_schema(self) -> pa.Schema:
+        types = {"key": self._key_decoder.type, "value": self._value_decoder.type}
+        fields = [field.with_type(types.get(field.name, field.type)) for field in rows.SCHEMA]
+        fields.append(pa.field("raw", pa.binary()))
+        if self._has_raw_keys:
+            fields.append(pa.field("raw_key", pa.binary()))
+        snapshot = self.plan.snapshot
+        ranges = {
+            str(partition): [offsets.start, offsets.stop] for partition, offsets in self.plan.ranges.items()
+        }
+        metadata = {
+            "strandline.cluster_id": snapshot.cluster_id,
+            "strandline.topic": snapshot.topic,
+            "strandline.topic_id": str(snapshot.topic_id),
+            "strandline.ranges": orjson.dumps(ranges),
+        }
+        return pa.schema(fields, metadata)
+
+    def stream(self) -> Generator[Chunk]:
+        """Read the ranges again. Nothing happens before the first chunk is requested, and any thread may request one."""
+        with self._key_decoder, self._value_decoder, closing(background.iterate(self._read_raw())) as chunks:
+            for raw_rows, offsets_read in chunks:
+                yield Chunk(background.call_outside_loop(partial(self._decode, raw_rows)), offsets_read)
+
+    async def _read_raw(self) -> AsyncGenerator[Chunk]:
+        snapshot = self.plan.snapshot
+        async with (
+            self._open_source() as source,
+            aclosing(rows.to_chunks(snapshot.topic, source.read(snapshot, self.plan.ranges))) as chunks,
+        ):
+            async for chunk in chunks:
+                yield chunk
+
+    def _decode(self, raw_rows: pa.RecordBatch) -> pa.RecordBatch:
+        with _schema_errors():
+            keys = self._key_decoder.decode(raw_rows["key"])
+            values = self._value_decoder.decode(raw_rows["value"])
+        columns = dict(zip(raw_rows.schema.names, raw_rows.columns, strict=True))
+        columns["key"], columns["value"] = keys.values, values.values
+        columns["error"] = _join_errors(values.errors, _prefixed("key", keys.errors), raw_rows["error"])
+        columns["raw"] = _where_failed(raw_rows["value"], values.errors)
+        if self._has_raw_keys:
+            columns["raw_key"] = _where_failed(raw_rows["key"], keys.errors)
+        return pa.record_batch(list(columns.values()), schema=self.schema)
+
+
+@contextmanager
+def _schema_errors() -> Iterator[None]:
+    try:
+        yield
+    except SchemaError as error:
+        raise CommandError(str(error)) from None
+
+
+def _prefixed(part: Part, errors: pa.Array) -> pa.Array:
+    return errors if errors.null_count == len(errors) else pc.binary_join_element_wise(part, errors, ": ")
+
+
+def _join_errors(first: pa.Array, *others: pa.Array) -> pa.Array:
+    """Return each row's errors as one text, or null if it has none."""
+    joined = first
+    for errors in others:
+        if errors.null_count < len(errors):
+            joined = pc.coalesce(pc.binary_join_element_wise(joined, errors, "; "), joined, errors)
+    return joined
+
+
+def _where_failed(raw: pa.Array, errors: pa.Array) -> pa.Array:
+    """Return the bytes of the rows that have an error, and null for the others."""
+    if errors.null_count == len(errors):
+        return pa.nulls(len(raw), pa.binary())
+    return pc.if_else(errors.is_valid(), raw, None)

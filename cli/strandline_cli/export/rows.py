@@ -1,0 +1,208 @@
+"""Turns raw batches into Arrow columns with one row for each committed record. This module does no I/O.
+
+No Python object exists per record. The scanner notes where each key, value and header is, and Arrow copies them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Iterator
+from contextlib import aclosing
+from typing import Final, NamedTuple
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from strandline_broker.errors import DecodeError
+from strandline_broker.wire.batch import (
+    HEADER_SIZE,
+    NO_TIMESTAMP,
+    BatchHeader,
+    crc_ok,
+    iter_batches,
+    iter_records,
+    read_end_txn_marker,
+)
+from strandline_broker.wire.compression import decompress
+from strandline_broker.wire.scanner import RecordIndex, Scanner
+from strandline_cli.client.gaps import Cause, Gap, MissingRecordsError
+from strandline_cli.export.model import Slice
+
+CHUNK_BYTES: Final = 16 << 20
+"""A chunk ends with the record that brings it to this size, after decompression."""
+_MAX_SLICE_BYTES_PER_CHUNK: Final = 2 * CHUNK_BYTES
+"""A chunk in the making keeps its slices in memory, even if most of their records are aborted."""
+_US_PER_MS: Final = 1000
+_MAX_TIMESTAMP_MS: Final = ((1 << 63) - 1) // _US_PER_MS
+
+_HEADER: Final = pa.struct([pa.field("name", pa.string(), nullable=False), ("value", pa.binary())])
+SCHEMA: Final = pa.schema(
+    [
+        pa.field("partition", pa.int32(), nullable=False),
+        pa.field("offset", pa.int64(), nullable=False),
+        ("timestamp", pa.timestamp("us", "UTC")),
+        ("key", pa.binary()),
+        ("value", pa.binary()),
+        pa.field("headers", pa.list_(_HEADER), nullable=False),
+        ("error", pa.string()),
+    ]
+)
+"""The columns before decoding. The only error is a timestamp that does not fit its column."""
+
+
+class Chunk(NamedTuple):
+    """Some rows, and the progress of the read."""
+
+    rows: pa.RecordBatch
+    offsets_read: int
+    """The number of offsets in all slices that are completely converted, including those of earlier chunks."""
+
+
+async def to_chunks(
+    topic: str, slices: AsyncGenerator[Slice], chunk_bytes: int = CHUNK_BYTES
+) -> AsyncGenerator[Chunk]:
+    """Yield the committed records of the slices, in their order. No chunk is empty. Raises CommandError."""
+    builder = _ChunkBuilder(topic, chunk_bytes)
+    async with aclosing(slices):
+        async for slice_ in slices:
+            for chunk in builder.add(slice_):
+                yield chunk
+    for chunk in builder.flush():
+        yield chunk
+
+
+def committed_batches(slice_: Slice) -> Iterator[tuple[BatchHeader, memoryview]]:
+    """Yield the batches that overlap the slice's offsets, except markers and aborted batches. Raises DecodeError."""
+    data = memoryview(slice_.data)
+    start, stop = slice_.offsets.start, slice_.offsets.stop
+    # A transaction that ended before the slice has no marker here, so it would hide its producer's later batches.
+    upcoming = sorted((abort for abort in slice_.aborts if abort.last_offset >= start), reverse=True)
+    aborted_until: dict[int, int] = {}  # by producer id
+    for position, header in iter_batches(data):
+        if header.base_offset >= stop:
+            return
+        if header.last_offset < start:
+            continue
+        batch = data[position : position + header.size]
+        if not crc_ok(batch):
+            raise DecodeError(f"the batch at offset {header.base_offset} fails its checksum")
+        while upcoming and upcoming[-1].first_offset <= header.last_offset:
+            abort = upcoming.pop()
+            aborted_until[abort.producer_id] = abort.last_offset
+        if header.is_control:
+            if header.producer_id in aborted_until and _is_abort_marker(batch):
+                del aborted_until[header.producer_id]
+        elif not header.is_transactional or header.base_offset > aborted_until.get(header.producer_id, -1):
+            yield header, batch
+
+
+def _is_abort_marker(batch: memoryview) -> bool:
+    for record in iter_records(batch):
+        if (marker := read_end_txn_marker(record)) is not None:
+            is_commit, _ = marker
+            return not is_commit
+    return False
+
+
+class _ChunkBuilder:
+    """Collects the records of many slices, and cuts them into chunks."""
+
+    def __init__(self, topic: str, chunk_bytes: int) -> None:
+        self._topic = topic
+        self._chunk_bytes = chunk_bytes
+        self._offsets_read = 0
+        self._begin_chunk()
+
+    def _begin_chunk(self) -> None:
+        self._index = RecordIndex(self._chunk_bytes)
+        self._slice_bytes = 0
+        self._partitions: list[pa.Array] = []
+        """The chunk's column `partition`, with an array for each slice."""
+        self._labelled_rows = 0
+        """The total length of those arrays."""
+
+    def add(self, slice_: Slice) -> Iterator[Chunk]:
+        """Add the committed records of a slice, and yield the chunks that they fill."""
+        start, stop = slice_.offsets.start, slice_.offsets.stop
+        unread_offset = start
+        try:
+            for header, batch in committed_batches(slice_):
+                data = decompress(header.compression, batch[HEADER_SIZE:])
+                scanner = Scanner(data, 0, len(data), header.record_count, header.base_timestamp)
+                append_time = header.max_timestamp if header.is_log_append_time else NO_TIMESTAMP
+                while scanner.remaining:
+                    scanner.index_records(data, self._index, header.base_offset, start, stop, append_time)
+                    if self._index.is_full():
+                        self._label_rows(slice_.partition)
+                        yield from self.flush()
+                unread_offset = header.next_offset
+        except DecodeError as error:
+            gap = Gap(range(min(unread_offset, stop - 1), stop), Cause.UNAVAILABLE)
+            detail = f"a batch is unreadable ({error}); read the offsets before and after them separately"
+            raise MissingRecordsError(self._topic, slice_.partition, gap, detail) from None
+        self._label_rows(slice_.partition)
+        self._offsets_read += len(slice_.offsets)
+        self._slice_bytes += len(slice_.data)
+        if self._slice_bytes >= _MAX_SLICE_BYTES_PER_CHUNK:
+            yield from self.flush()
+
+    def _label_rows(self, partition: int) -> None:
+        """Record the partition of the rows that were added since the last call."""
+        if count := self._index.offsets.size - self._labelled_rows:
+            self._partitions.append(pa.repeat(pa.scalar(partition, pa.int32()), count))
+            self._labelled_rows += count
+
+    def flush(self) -> Iterator[Chunk]:
+        """Yield the current chunk unless it is empty, and begin the next one."""
+        rows = _build_rows(self._index, pa.concat_arrays(self._partitions)) if self._partitions else None
+        self._begin_chunk()
+        if rows is not None:
+            yield Chunk(rows, self._offsets_read)
+
+
+def _build_rows(index: RecordIndex, partitions: pa.Array) -> pa.RecordBatch:
+    # An array in which the bytes between any two neighbouring bounds are an element. Every field is such an element.
+    bounds = _int64_array(index.bounds.view()).cast(pa.int32())
+    buffers = [None, bounds.buffers()[1], pa.py_buffer(b"".join(index.parts))]
+    elements = pa.Array.from_buffers(pa.binary(), len(bounds) - 1, buffers)
+
+    def take(fields: memoryview) -> pa.Array:
+        numbers = _int64_array(fields)
+        return elements.take(pc.if_else(pc.less(numbers, 0), None, numbers))
+
+    header_columns = [_to_text(take(index.header_names.view())), take(index.header_values.view())]
+    headers = pa.ListArray.from_arrays(
+        _int64_array(index.header_bounds.view()).cast(pa.int32()),
+        pa.StructArray.from_arrays(header_columns, fields=list(_HEADER)),
+    )
+    timestamps, errors = _to_timestamps(_int64_array(index.timestamps.view()))
+    offsets, keys, values = (
+        _int64_array(index.offsets.view()),
+        take(index.keys.view()),
+        take(index.values.view()),
+    )
+    return pa.record_batch([partitions, offsets, timestamps, keys, values, headers, errors], schema=SCHEMA)
+
+
+def _int64_array(numbers: memoryview) -> pa.Array:
+    """Copy numbers into Arrow's memory, so that a query engine can release the rows without the GIL."""
+    borrowed = pa.Array.from_buffers(pa.int64(), len(numbers), [None, pa.py_buffer(numbers)])
+    return pa.concat_arrays([borrowed])
+
+
+def _to_text(names: pa.Array) -> pa.Array:
+    """Decode header names. Bytes that are not UTF-8 become U+FFFD, as in Java's consumer."""
+    try:
+        return names.cast(pa.string())
+    except pa.ArrowInvalid:
+        return pa.array([name.decode(errors="replace") for name in names.to_pylist()], pa.string())
+
+
+def _to_timestamps(times_ms: pa.Array) -> tuple[pa.Array, pa.Array]:
+    """Return the timestamps, and an error for each that is too large, such as nanoseconds taken for milliseconds."""
+    overflows = pc.or_(pc.greater(times_ms, _MAX_TIMESTAMP_MS), pc.less(times_ms, -_MAX_TIMESTAMP_MS))
+    known_ms = pc.if_else(pc.or_(overflows, pc.equal(times_ms, NO_TIMESTAMP)), None, times_ms)
+    timestamps = pc.multiply(known_ms, _US_PER_MS).cast(SCHEMA.field("timestamp").type)
+    if not overflows.true_count:
+        return timestamps, pa.nulls(len(times_ms), pa.string())
+    numbers = pc.if_else(overflows, times_ms, None).cast(pa.string())
+    return timestamps, pc.binary_join_element_wise("timestamp:", numbers, "ms is out of range", " ")

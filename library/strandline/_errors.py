@@ -1,0 +1,44 @@
+"""The public exceptions, and the one place that translates the internal ones."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+
+class ReadError(Exception):
+    """A topic cannot be read. The message names the cause and the next step."""
+
+
+class MissingRecordsError(ReadError):
+    """Records in the requested ranges were deleted or are unavailable."""
+
+    def __init__(self, message: str, partition: int, offsets: range) -> None:
+        super().__init__(message, partition, offsets)
+        self.partition = partition
+        self.offsets = offsets
+        """The first offsets that could not be read. Others may be missing too."""
+
+    def __str__(self) -> str:
+        return str(self.args[0])
+
+
+class ReadWarning(UserWarning):
+    """The ranges lack records that the caller may expect, for example because a transaction is still open."""
+
+
+@contextmanager
+def public_errors() -> Iterator[None]:
+    """Raise the errors of the command line as ReadError."""
+    from click import ClickException
+
+    from strandline_cli.client import gaps
+    from strandline_cli.errors import CommandError
+    from strandline_cli.text import safe
+
+    try:
+        yield
+    except gaps.MissingRecordsError as error:
+        raise MissingRecordsError(safe(error.message), error.partition, error.gap.offsets) from None
+    except (CommandError, ClickException) as error:
+        raise ReadError(safe(error.message)) from None

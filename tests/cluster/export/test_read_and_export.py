@@ -1,0 +1,175 @@
+"""`strandline.read` and `strandline export` on a directory that holds the bucket of a lost cluster."""
+
+import asyncio
+import importlib.util
+import json
+import shutil
+from datetime import UTC, datetime, timedelta
+from uuid import uuid4
+
+import duckdb
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+from tests.harness.commands import invoke
+from tests.harness.doubles.memory_store import MemoryStore
+from tests.harness.in_process import run
+from tests.harness.mirrors import site
+
+import strandline
+from strandline_broker.wire.batch import Record, build_batch
+from strandline_tiered.directory_store import DirectoryStore
+
+NOON = datetime(2025, 1, 1, 12, tzinfo=UTC)
+RECORDS = [(b"a", b"one"), (None, b"\xff"), (b"\xfe", None), (b"\xfd", b"\xfc"), (b"b", b"five")]
+COLUMNS = ["partition", "offset", "timestamp", "key", "value", "headers", "error", "raw"]
+
+
+@pytest.fixture(scope="module")
+def bucket(tmp_path_factory):
+    """A bucket with the topic `orders`, whose second partition has RECORDS, one in each second from NOON on."""
+    folder, memory = tmp_path_factory.mktemp("export"), MemoryStore()
+
+    async def fill():
+        async with site(folder, "lost", bucket=memory, tiering_max_unuploaded_age_ms="1000") as cluster:
+            await cluster.create("orders", 2, {"retention.ms": "-1"})
+            for number, (key, value) in enumerate(RECORDS):
+                time_ms = int(NOON.timestamp() + number) * 1000
+                record = Record(timestamp=time_ms, key=key, value=value, headers=(("h", b"1"), ("h", None)))
+                assert not await cluster.produce_batch("orders", build_batch([record]), 1)
+            await asyncio.sleep(10)
+
+    async def copy():
+        store = DirectoryStore(folder / "bucket")
+        for key, content in memory.objects.items():
+            await store.put(key, (content,))
+        await store.close()
+
+    run(fill())
+    asyncio.run(copy())
+    return folder / "bucket"
+
+
+def test_each_record_is_a_row_and_each_query_reads_again(bucket):
+    orders = strandline.read("orders", bucket=bucket)
+    assert [entry[:3] for entry in orders.ranges] == [(0, 0, 0), (1, 0, 5)]
+    assert "5 offsets in 2 partitions, oldest manifest of" in repr(orders)
+    table = pa.table(orders)
+    assert table.column_names == COLUMNS
+    assert list(zip(table["key"].to_pylist(), table["value"].to_pylist(), strict=True)) == RECORDS
+    assert table["timestamp"][4].value == (NOON.timestamp() + 4) * 1e6
+    assert table["headers"][0].as_py() == [{"name": "h", "value": b"1"}, {"name": "h", "value": None}]
+    with duckdb.connect() as database:
+        query = 'select count(*) from orders a join orders b using ("offset")'
+        assert database.sql(query).fetchall() == [(5,)]
+
+
+def test_what_is_not_decoded_keeps_its_bytes(bucket):
+    table = pa.table(strandline.read("orders", bucket=bucket, keys="text", values="text"))
+    rows = [tuple(row.values()) for row in table.select(["key", "value", "raw", "raw_key"]).to_pylist()]
+    assert rows == [
+        ("a", "one", None, None),
+        (None, None, b"\xff", None),
+        (None, None, None, b"\xfe"),
+        (None, None, b"\xfc", b"\xfd"),
+        ("b", "five", None, None),
+    ]
+    reason = "it is not UTF-8 (invalid start byte at byte 0)"
+    assert table["error"].to_pylist() == [None, reason, f"key: {reason}", f"{reason}; key: {reason}", None]
+
+
+def test_positions_work_inside_a_running_loop(bucket):
+    async def offsets(**positions):
+        return pa.table(strandline.read("orders", bucket=bucket, partitions=1, **positions))[
+            "offset"
+        ].to_pylist()
+
+    assert asyncio.run(offsets(start=NOON + timedelta(seconds=1), end="2025-01-01T12:00:03Z")) == [1, 2]
+    assert asyncio.run(offsets(start=-2)) == [3, 4]
+    assert asyncio.run(offsets(start=timedelta(hours=1))) == []
+    with pytest.warns(strandline.ReadWarning, match="9 is after the end offset"):
+        assert asyncio.run(offsets(start=4, end=9)) == [4]
+
+
+@pytest.mark.parametrize(
+    ("arguments", "kind", "message"),
+    [
+        ({"values": "xml"}, ValueError, "values must be one of"),
+        ({"start": "yesterday"}, ValueError, "not a valid position"),
+        ({"server": "localhost:1"}, ValueError, "cannot be combined with bucket"),
+        ({"bucket": None, "region": "eu"}, ValueError, "region needs bucket"),
+        ({"partitions": [-1]}, strandline.ReadError, "no partition -1"),
+        ({"cluster": uuid4()}, strandline.ReadError, "no topic orders"),
+    ],
+)
+def test_wrong_arguments(bucket, arguments, kind, message):
+    with pytest.raises(kind, match=message):
+        strandline.read("orders", **{"bucket": bucket} | arguments)
+
+
+def test_an_export_has_the_same_rows_and_says_where_they_are_from(bucket, tmp_path):
+    result = invoke(
+        "export", "orders", "out.parquet", "--bucket", bucket, "--values", "text", folder=tmp_path
+    )
+    assert result.stdout == "wrote 5 rows to out.parquet, with 2 errors\n"
+    assert "PARTITION   END-IN-BUCKET   WRITTEN" in result.stderr
+    assert "the first is offset 1 in partition 1: it is not UTF-8" in result.stderr
+    assert [path.name for path in tmp_path.iterdir()] == ["out.parquet"]
+    expected = pa.table(strandline.read("orders", bucket=bucket, values="text"))
+    assert pq.read_table(tmp_path / "out.parquet").equals(expected)
+    metadata = pq.read_metadata(tmp_path / "out.parquet").metadata
+    assert json.loads(metadata[b"strandline.ranges"]) == {"0": [0, 0], "1": [0, 5]}
+    topic = f"orders-{metadata[b'strandline.topic_id'].decode()}"
+    assert (bucket / metadata[b"strandline.cluster_id"].decode() / "topics" / topic).is_dir()
+
+
+def test_missing_records_fail_every_consumer_and_leave_the_old_file(bucket, tmp_path):
+    damaged = shutil.copytree(bucket, tmp_path / "bucket")
+    orders = strandline.read("orders", bucket=damaged)
+    next(damaged.rglob("orders-*/1/*.seg")).unlink()
+    with pytest.raises(strandline.MissingRecordsError) as caught:
+        list(orders.batches())
+    assert (caught.value.partition, caught.value.offsets.start) == (1, 0)
+    with duckdb.connect() as database, pytest.raises(duckdb.Error, match="of orders-1 are unavailable"):
+        database.sql("select count(*) from orders").fetchall()
+
+    (tmp_path / "out.parquet").write_text("yesterday")
+    result = invoke("export", "orders", "out.parquet", "--bucket", damaged, folder=tmp_path)
+    assert (result.exit_code, "of orders-1 are unavailable" in result.stderr) == (1, True)
+    assert sorted(path.name for path in tmp_path.iterdir()) == ["bucket", "out.parquet"]
+    assert (tmp_path / "out.parquet").read_text() == "yesterday"
+
+
+def test_a_bucket_with_unrelated_clusters_needs_an_id(bucket, tmp_path):
+    shared = shutil.copytree(bucket, tmp_path / "bucket")
+    (topics,) = shared.glob("*/topics")
+    shutil.copytree(topics, shared / str(uuid4()) / "topics")
+    with pytest.raises(strandline.ReadError, match=f"choose one of .*{topics.parent.name}"):
+        strandline.read("orders", bucket=shared)
+    assert len(pa.table(strandline.read("orders", bucket=shared, cluster=topics.parent.name))) == 5
+
+
+@pytest.mark.parametrize(
+    ("words", "status", "message"),
+    [
+        ([], 2, "name one topic and one file"),
+        (["."], 1, "not a regular file"),
+        (["missing/out.parquet"], 1, "there is no directory"),
+        (["out.parquet", "--server", "localhost:1"], 2, "--server selects brokers"),
+        (["out.parquet", "--schema", "old.parquet"], 2, "--schema needs --values json"),
+    ],
+)
+def test_wrong_usage_writes_nothing(bucket, tmp_path, words, status, message):
+    result = invoke("export", "orders", *words, "--bucket", bucket, folder=tmp_path)
+    assert (result.exit_code, message in result.stderr) == (status, True), result.stderr
+    assert not list(tmp_path.iterdir())
+
+
+def test_without_the_extra_both_name_the_install_command(monkeypatch):
+    find_spec = importlib.util.find_spec
+    monkeypatch.setattr(
+        importlib.util, "find_spec", lambda name: None if name == "pyarrow" else find_spec(name)
+    )
+    with pytest.raises(ModuleNotFoundError, match=r'-m pip install "\.\[arrow\]"'):
+        strandline.read("orders")
+    assert '-m pip install ".[arrow]"' in invoke("export", "orders", "out.parquet").stderr
