@@ -32,7 +32,7 @@ class Kind(StrEnum):
     PARTITION_UNAVAILABLE = "PartitionUnavailable"
     """The leader knows that it cannot accept or serve records of a partition."""
     REQUESTS_FAILING = "RequestsFailing"
-    """Produce or Fetch requests keep failing or hanging on a partition, whatever the cause."""
+    """Requests keep failing or hanging on a partition, whatever the cause, or on the way to another broker."""
     DISK_STALLED = "DiskStalled"
     """A call to the volume has missed its deadline."""
     INTER_BROKER_TOKEN_REJECTED = "InterBrokerTokenRejected"  # noqa: S105 - the name of a reason

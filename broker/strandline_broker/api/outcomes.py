@@ -8,7 +8,8 @@ end of a streak is inferred:
     Produce   partition                the high watermark advances, or nothing fails for `PRODUCE_QUIET_S`
     Fetch     partition and offset     the bucket serves that offset, or nothing fails for `FETCH_QUIET_S`
 
-A consumer that cannot get past one offset is thus reported even while other consumers read the end of the log.
+A coordinator's writes to its internal partition count as Produce requests. A consumer that cannot get past one offset is
+reported even while other consumers read the end of the log.
 """
 
 from __future__ import annotations
@@ -76,6 +77,12 @@ class Failures:
     def produce_waits(self, partition: Partition) -> None:
         """Record a batch that waits for its acknowledgement."""
         self._record(partition, PRODUCE, "Produce requests hang, because no record is synced and replicated")
+
+    def coordinator_waits(self, partition: Partition) -> None:
+        """Record an internal partition whose coordinator waits for a commit, to respond or to finish loading."""
+        if partition.isr_size >= partition.min_isr:  # otherwise PartitionsUnderMinIsr names the cause
+            cause = "requests to its coordinator fail, because no record is synced and replicated"
+            self._record(partition, PRODUCE, cause)
 
     def fetch_failed(self, partition: Partition, offset: int, code: ErrorCode, message: str) -> None:
         """Record a fetch that returned an error, unless the client is at fault."""

@@ -680,6 +680,7 @@ class Broker:
             self.config.broker_id,
             self.problems,
             view=self.view,
+            replicas=self.replicas,
             produce=produce,
             fetch=fetch,
             is_writable=lambda: self.storage.health.writable,

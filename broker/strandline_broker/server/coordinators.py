@@ -18,6 +18,7 @@ from strandline_broker.coordinator.orphans import OrphanAborter
 from strandline_broker.coordinator.transaction_gate import CoordinatorGate
 from strandline_broker.coordinator.transactions import TransactionCoordinator
 from strandline_broker.errors import KafkaError
+from strandline_broker.server.link_watch import LinkWatch
 from strandline_cluster.internal_topics import CONSUMER_OFFSETS, SHARE_GROUP_STATE
 
 if TYPE_CHECKING:
@@ -58,7 +59,9 @@ class Coordinators:
     ) -> None:
         """`connect` connects to a broker by id. `snapshots` provides committed offsets from the bucket, if there is one."""
         loop = asyncio.get_running_loop()
-        self._own_id, self._replicas, self._connect, self._rng = config.broker_id, replicas, connect, rng
+        self._own_id, self._replicas, self._rng = config.broker_id, replicas, rng
+        # Only the calls that transactions and share fetches wait for use this.
+        self._links = LinkWatch(connect, problems=replicas.problems, view=view, clock=clock)
         self._share_coordinator: ShareCoordinator | None = None
         self._share_state: ShareStateClient | None = None
         self._create_share_coordinator: Callable[[], ShareCoordinator] = lambda: _import_share_coordinator()(
@@ -99,9 +102,9 @@ class Coordinators:
             commit_timeout_ms=config.offsets_commit_timeout_ms,
             allocate_producer_id=allocate_producer_id,
             write_marker=self.marker_writer.write,
-            connect=connect,
+            connect=self._links.connect,
         )
-        self.gate = CoordinatorGate(config.broker_id, self.transactions, connect, loop)
+        self.gate = CoordinatorGate(config.broker_id, self.transactions, self._links.connect, loop)
         self.orphans = OrphanAborter(config.broker_id, view, replicas, self.transactions, connect, clock)
 
     @property
@@ -120,7 +123,7 @@ class Coordinators:
             self._share_state = ShareStateClient(
                 self._own_id,
                 self.share_coordinator,
-                connect=self._connect,
+                connect=self._links.connect,
                 group_position=self._group_position,
                 rng=self._rng,
                 loop=asyncio.get_running_loop(),
@@ -150,6 +153,7 @@ class Coordinators:
         """Fail the requests whose commit has timed out. Call this several times per second."""
         self.groups.expire()
         self.transactions.expire()
+        self._links.expire()
         for part in (self._share_coordinator, self._share_state):
             if part is not None:
                 part.expire()

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from strandline_broker.api.outcomes import CHECK_INTERVAL_S, REPORT_AFTER_S, OutcomeWatch
+from strandline_broker.api.outcomes import CHECK_INTERVAL_S, REPORT_AFTER_S, Failures, OutcomeWatch
 from strandline_broker.problems import Kind
+from strandline_cluster.internal_topics import INTERNAL_TOPICS
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -13,6 +14,7 @@ if TYPE_CHECKING:
     from strandline_broker.api.handlers.fetch import FetchHandler
     from strandline_broker.api.handlers.produce import ProduceHandler
     from strandline_broker.problems import PartitionId, Problems
+    from strandline_broker.replica.manager import ReplicaManager
     from strandline_broker.seams.clock import Clock
     from strandline_broker.tasks import Tasks
     from strandline_cluster.model import PartitionState
@@ -32,6 +34,7 @@ class ProblemWatch:
         problems: Problems,
         *,
         view: ClusterView,
+        replicas: ReplicaManager,
         produce: ProduceHandler,
         fetch: FetchHandler,
         is_writable: Callable[[], bool],
@@ -40,6 +43,7 @@ class ProblemWatch:
         self._broker_id = broker_id
         self._problems = problems
         self._view = view
+        self._replicas = replicas
         self._produce = produce
         self._fetch = fetch
         self._is_writable = is_writable
@@ -58,9 +62,21 @@ class ProblemWatch:
 
     async def _check(self) -> None:
         self._produce.record_waiting()
-        self._outcomes.check(self._produce.failures, self._fetch.failures)
+        self._outcomes.check(self._produce.failures, self._fetch.failures, self._waiting_coordinators())
         self._report_stranded()
         self._problems.prune(self._is_hosted, self._is_led)
+
+    def _waiting_coordinators(self) -> Failures:
+        """Return the internal partitions that this broker leads and that have uncommitted records."""
+        failures = Failures()
+        for name in sorted(INTERNAL_TOPICS):
+            topic = self._replicas.by_key.get(name)
+            if topic is None:
+                continue
+            for partition in topic.partitions.values():
+                if partition.is_leader and partition.high_watermark < partition.log.end_offset:
+                    failures.coordinator_waits(partition)
+        return failures
 
     def _report_stranded(self) -> None:
         """Report the partitions that this broker must lead although its disk has long been unwritable.

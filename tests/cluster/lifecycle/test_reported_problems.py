@@ -11,6 +11,7 @@ from uuid import UUID
 import pytest
 from tests.harness.doubles.faulty_store import FaultyStore
 from tests.harness.doubles.memory_store import MemoryStore
+from tests.harness.group_requests import commit_body
 from tests.harness.in_process import cluster, leads, now, run, running
 from tests.harness.problem_polls import problems_of
 from tests.harness.raw_client import FETCH_V, PRODUCE_V, batch, fetch, produce
@@ -27,6 +28,7 @@ from strandline_broker.problems import Kind, Tier
 from strandline_broker.replica.partition import Partition
 from strandline_broker.wire.apis import ApiKey
 from strandline_cli.store import summary
+from strandline_cluster.internal_topics import CONSUMER_OFFSETS
 from strandline_cluster.model import CLUSTER, TOPIC
 from strandline_cluster.reasons import ADVICE
 from strandline_operator.controller.health_poller import HealthPoller
@@ -154,6 +156,24 @@ def test_failing_produce_requests_are_reported_until_one_succeeds(tmp_path, patc
 
 
 _STAGED = {"base_offset": 0, "last_offset": 0, "log_append_time_ms": -1}
+
+
+def test_offset_commits_that_hang_make_the_cluster_unready(tmp_path, monkeypatch):
+    async def scenario():
+        async with site(tmp_path) as demo:
+            await leads(demo.broker, CONSUMER_OFFSETS)
+            request = (ApiKey.OFFSET_COMMIT, 8, commit_body({0: 1}))
+            await demo.keep_asking(30, *request)
+            assert await demo.condition(CLUSTER) == ("True", "Ready")
+            with monkeypatch.context() as broken:
+                broken.setattr(Partition, "advance_high_watermark", lambda partition: None)
+                await demo.keep_asking(40, *request)
+                assert await demo.condition(CLUSTER) == ("False", "RequestsFailing")
+                assert f"{CONSUMER_OFFSETS}-" in (await demo.lines())[0]
+            await demo.keep_asking(15, *request)
+            assert await demo.condition(CLUSTER) == ("True", "Ready")
+
+    run(scenario())
 
 
 def test_errors_of_a_client_are_not_reported(tmp_path):
