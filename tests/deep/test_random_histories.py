@@ -8,6 +8,8 @@ from __future__ import annotations
 import pytest
 from tests.harness.histories import archiver, controller, log, transactions, two_controllers
 from tests.harness.search import seeds
+from tests.simulation.combined.mutants import overlook_changes
+from tests.simulation.mutant import patched
 
 
 @pytest.mark.parametrize("seed", seeds(60, in_slice=15))
@@ -46,5 +48,10 @@ def test_incremental_decisions_equal_full_decisions(seed):
 
 
 @pytest.mark.parametrize("seed", seeds(8, in_slice=4))
-def test_two_controllers_write_only_legal_transitions(monkeypatch, caplog, seed):
-    two_controllers.check_concurrent_writes(seed, monkeypatch, caplog)
+def test_two_controllers_write_only_legal_transitions(monkeypatch, seed):
+    two_controllers.check_concurrent_writes(seed, monkeypatch)
+
+
+def test_two_controllers_do_not_hide_a_wrong_incremental_decision(monkeypatch):
+    with patched(overlook_changes()), pytest.raises(AssertionError, match="incremental decisions differ"):
+        two_controllers.check_concurrent_writes(0, monkeypatch)

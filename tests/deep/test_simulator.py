@@ -16,6 +16,7 @@ from tests.harness import search
 from tests.simulation.batch import Result, run_mutant, run_seed
 from tests.simulation.combined.bucket_mutants import BUCKET_MUTANTS
 from tests.simulation.combined.examples import EXAMPLES
+from tests.simulation.combined.excuse_mutants import EXCUSE_MUTANTS
 from tests.simulation.combined.mode import FEATURES
 from tests.simulation.combined.mutants import COMBINED_MUTANTS
 from tests.simulation.combined.rollback_mutants import ROLLBACK_MUTANTS
@@ -49,7 +50,9 @@ EXERCISED = {
     "scaling": (6, {"brokers added": 0, "brokers removed": 0}),
     "transactions": (2, {"transactions confirmed": 60, "copies committed": 20}),
 }
-MUTANTS_WITH_A_RULE = BUCKET_MUTANTS | COMBINED_MUTANTS | ROLLBACK_MUTANTS | SHARE_MUTANTS | VOLUME_MUTANTS
+MUTANTS_WITH_A_RULE = (
+    BUCKET_MUTANTS | COMBINED_MUTANTS | EXCUSE_MUTANTS | ROLLBACK_MUTANTS | SHARE_MUTANTS | VOLUME_MUTANTS
+)
 ALWAYS_RUN = ("hung-disk-keeps-leading", "damaged-segment-uploaded", "lost-object-not-repaired")
 MUTANT_NAMES = sorted(
     {
@@ -57,6 +60,7 @@ MUTANT_NAMES = sorted(
         *search.sample((name for name in MUTANTS if name not in MUTANTS_WITH_A_RULE), in_slice=4),
         *search.sample(BUCKET_MUTANTS | ROLLBACK_MUTANTS | VOLUME_MUTANTS, in_slice=1),
         *search.sample(COMBINED_MUTANTS, in_slice=2),
+        *search.sample(EXCUSE_MUTANTS, in_slice=2),
         *search.sample(SHARE_MUTANTS, in_slice=2),
     }
 )
@@ -79,6 +83,12 @@ def modes(*, in_slice: str) -> list[str]:
 def timings(schedule: Schedule) -> Iterator[Schedule]:
     """Yield the same steps with several seeds, because every change of the product shifts the races within a run."""
     return (dataclasses.replace(schedule, seed=schedule.seed + number) for number in range(MAX_TIMINGS))
+
+
+def is_detected(name: str, result: Result) -> bool:
+    if name in MUTANTS_WITH_A_RULE:
+        return MUTANTS_WITH_A_RULE[name].rule in result.rules
+    return bool(set(result.rules) - HARNESS_ERRORS)
 
 
 def run_passing(mode: str, number: int) -> Result:
@@ -126,8 +136,7 @@ def test_an_example_exercises_its_features(name: str) -> None:
 def test_a_schedule_fails_with_its_mutant_and_passes_without_it(name: str) -> None:
     for schedule in timings(MUTANTS[name].schedule):
         result = run_mutant(name, schedule)
-        rules = set(result.rules) - HARNESS_ERRORS
-        if MUTANTS_WITH_A_RULE[name].rule in rules if name in MUTANTS_WITH_A_RULE else rules:
+        if is_detected(name, result):
             verdict = run_schedule(schedule)
             assert verdict.ok, (schedule.seed, verdict.violations)
             return

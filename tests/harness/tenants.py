@@ -135,6 +135,13 @@ class Site(in_process.Cluster):
         )
         self._task = asyncio.gather(self.controller.run(), users.run())
 
+    async def stop_controller(self):
+        was_running = self._task is not None
+        await super().stop_controller()
+        assert not (was_running and self.controller.fallbacks), (
+            "an incremental decision differs from a full one"
+        )
+
     async def restore(self):
         view, now_ms = self.controller.view, self.machines.clock.now_ms
         await in_process.until(lambda: view.state is not None)

@@ -43,8 +43,8 @@ def test_incremental_decisions_equal_full_decisions(seed):
 
 
 @pytest.mark.parametrize("seed", [0, 1])
-def test_two_controllers_write_only_legal_transitions(monkeypatch, caplog, seed):
-    two_controllers.check_concurrent_writes(seed, monkeypatch, caplog)
+def test_two_controllers_write_only_legal_transitions(monkeypatch, seed):
+    two_controllers.check_concurrent_writes(seed, monkeypatch)
 
 
 @pytest.mark.parametrize("seed", range(10))

@@ -163,7 +163,16 @@ class Bucket:
         """Damage an object."""
         data = bytearray(self.objects[key])
         data[self._rng.randrange(len(data))] ^= 1 << self._rng.randrange(8)
-        self.damaged[key] = bytes(data)
+        self._damage(key, bytes(data))
+
+    def hide(self, key: str) -> None:
+        """Let an object vanish."""
+        self._damage(key, None)
+
+    def _damage(self, key: str, data: bytes | None) -> None:
+        self.damaged[key] = data
+        if (parsed := parse_key(key)) is not None:
+            self.journal.causes.damaged_objects.add(parsed.topic.topic)
 
     def find(self, key: str) -> bytes:
         """Return an object. Raises NoSuchObject."""
@@ -187,7 +196,13 @@ class Bucket:
             self._keep_version(key, None)
             self.damaged.pop(key, None)
             if self.objects.pop(key, None) is not None:
-                self._tell(key, lambda parsed: self.on_deleted and self.on_deleted(parsed))
+                self._tell(key, self._note_deletion)
+
+    def _note_deletion(self, parsed: ParsedKey) -> None:
+        if parsed.partition is not None and isinstance(parsed.name, SegmentName | PageName):
+            self.journal.causes.deleted_objects.add((parsed.topic.topic, parsed.partition))
+        if self.on_deleted is not None:
+            self.on_deleted(parsed)
 
     def _tell(self, key: str, tell: Callable[[ParsedKey], object]) -> None:
         if key.startswith(f"{PROBE_PREFIX}/"):

@@ -54,6 +54,7 @@ BROKER_SETTINGS = {
 }
 
 
+WRONG_DECISION = "wrong incremental decision"
 # The interval at which the number of running brokers is reconciled.
 _SUPERVISION_S = 0.5
 
@@ -68,6 +69,7 @@ class ControllerHost:
         self.lives = 0
         self.process: Process | None = None
         self.controller: Controller | None = None
+        self._reported_fallbacks = 0
 
     def start(self) -> None:
         """Start a controller, unless one runs here."""
@@ -100,18 +102,27 @@ class ControllerHost:
             rng=random.Random(self.rng.random()),
             placement_wait_s=3.0,
             check_interval_s=1.0,
+            on_pass=lambda duration_s, failed: self._check_decisions(),
             has_volumes=cluster.has_volumes,
             **tenancy,
         )
         if users is not None:
             process.spawn(users.run(), "users")
+        self._reported_fallbacks = 0
         await self.controller.run()
+
+    def _check_decisions(self) -> None:
+        """Report new fall-backs to a full decision, which would otherwise hide a wrong incremental one."""
+        if self.controller is not None and self.controller.fallbacks > self._reported_fallbacks:
+            self._reported_fallbacks = self.controller.fallbacks
+            self.cluster.journal.violation(WRONG_DECISION, f"{self.host} has used a full decision instead")
 
     def kill(self) -> None:
         """Kill the process."""
         process, self.process = self.process, None
         if process is not None:
             self.cluster.journal.event(f"{process.name} ends")
+            self._check_decisions()
             process.kept.append(self.controller)
             self.controller = None
             process.kill()

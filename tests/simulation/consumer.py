@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 from tests.simulation import messages
 from tests.simulation.client import SimClient
-from tests.simulation.fetch_errors import check_fetch_error
+from tests.simulation.fetch_errors import OUT_OF_RANGE, check_fetch_error
 from tests.simulation.frames import ChannelClosed
 from tests.simulation.journal import TopicPartition
 from tests.simulation.messages import Fetched, FetchFrom, Leader
@@ -125,11 +125,12 @@ class Follower:
 
     def _note_error(self, position: Position, fetched: Fetched, leader: Leader) -> None:
         journal = self.client.journal
-        check_fetch_error(journal, position.partition, position.offset, fetched.error)
+        check_fetch_error(journal, leader, position.offset, fetched)
         if fetched.error == _OUT_OF_RANGE:
-            if position.offset >= journal.log_starts[position.partition]:
+            # These schedules delete only tiered records, so the ledger knows which deletions a leader has begun.
+            if max(position.offset + 1, fetched.log_start) > journal.log_starts[position.partition]:
                 journal.violation(
-                    "position out of range",
+                    OUT_OF_RANGE,
                     f"{position.reader} at {position.partition} offset {position.offset}, epoch {leader.epoch}",
                 )
             self.seek(position, max(0, fetched.log_start))

@@ -8,7 +8,7 @@ import itertools
 from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any
 
-from tests.simulation.bucket import Trap
+from tests.simulation.bucket import BUCKET_HOST, Trap
 from tests.simulation.schedule import Step
 from tests.simulation.store import STORE_HOST
 
@@ -222,6 +222,8 @@ class Faults:
         pairs = [(first, second)]
         if details["both"]:
             pairs.append((second, first))
+        if second == BUCKET_HOST:
+            self.journal.causes.note_bucket_fault([first], self.cluster.loop.time(), details["lasts"])
         if details["reset"]:
             self.cluster.network.reset(first, second)
         await self._cut(pairs, details["lasts"])
@@ -263,13 +265,16 @@ class Faults:
     # -- disks ---------------------------------------------------------------------------------------------------------
 
     async def _slow_disk(self, details: dict[str, Any]) -> None:
-        speed = self._node(details).speed
+        node = self._node(details)
+        self.journal.causes.note_disk_fault(node.id)
+        speed = node.speed
         speed.stall_s = details["stall"]
         await asyncio.sleep(details["lasts"])
         speed.stall_s = 0.0
 
     async def _full_disk(self, details: dict[str, Any]) -> None:
         node = self._node(details)
+        self.journal.causes.note_disk_fault(node.id, errno.ENOSPC)
         used = node.disk.capacity - node.disk.free_bytes()
         node.disk.capacity = used + details["room"]
         await asyncio.sleep(details["lasts"])
@@ -277,6 +282,7 @@ class Faults:
 
     async def _failing_sync(self, details: dict[str, Any]) -> None:
         node = self._node(details)
+        self.journal.causes.note_disk_fault(node.id, errno.EIO)
         node.disk.fail_next(
             "datasync", errno.EIO, skip=details["skip"], times=details["times"], path_part=".log"
         )
@@ -348,6 +354,7 @@ class Faults:
     async def _bucket(self, details: dict[str, Any]) -> None:
         bucket = self.cluster.bucket
         assert bucket is not None, "a schedule that tiers"
+        self.journal.causes.note_bucket_fault(details["hosts"], self.cluster.loop.time(), details["lasts"])
         bucket.set_faults(details["hosts"], details["rates"], details["requests"])
         await asyncio.sleep(details["lasts"])
         bucket.set_faults(details["hosts"], {})

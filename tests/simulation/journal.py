@@ -11,6 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from tests.crash.history import Ack, History, Key, Read, Send
+from tests.simulation.causes import Causes
 
 TopicPartition = tuple[str, int]
 
@@ -84,6 +85,7 @@ class Journal:
     committed: dict[TopicPartition, list[Committed]] = field(default_factory=lambda: defaultdict(list))
     seen: dict[tuple[int, int], bytes] = field(default_factory=dict)
     """The value that some consumer saw at (partition number, offset)."""
+    causes: Causes = field(default_factory=Causes)
     rolled_back: set[str] = field(default_factory=set)
     """What has been restored from a backup so far: "directory", "volume" or "store"."""
     unclean: set[str] = field(default_factory=set)
@@ -141,6 +143,10 @@ class Journal:
         if topic not in self.deletable:
             return topic
         return self._labels.setdefault(topic_id, f"{topic}#{len(self._labels) + 1}")
+
+    def is_recreated(self, topic: str) -> bool:
+        """Whether more than one topic has had this name."""
+        return sum(label.partition("#")[0] == topic for label in self._labels.values()) > 1
 
     def topic_key(self, label: str) -> str | bytes:
         """Return the name or id by which a broker finds the topic with this label."""

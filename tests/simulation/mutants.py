@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import Any
 
 from tests.simulation.combined.bucket_mutants import BUCKET_MUTANTS
+from tests.simulation.combined.excuse_mutants import EXCUSE_MUTANTS
 from tests.simulation.combined.mutants import COMBINED_MUTANTS
 from tests.simulation.combined.rollback_mutants import ROLLBACK_MUTANTS
 from tests.simulation.combined.share_mutants import SHARE_MUTANTS
@@ -273,4 +274,5 @@ MUTANTS: dict[str, Mutant] = {
     **SHARE_MUTANTS,
     **VOLUME_MUTANTS,
     **ROLLBACK_MUTANTS,
+    **EXCUSE_MUTANTS,
 }

@@ -93,6 +93,8 @@ class Probes:
             f"high watermark {partition.high_watermark}"
         )
         journal.count("elections")
+        epochs, place = journal.causes.leader_epochs, (partition.topic, partition.index)
+        epochs[place] = max(epoch, epochs.get(place, 0))
         key = ((partition.topic_id, partition.index), epoch)
         before = self._led.get(key)
         now = (node.id, node.lives)

@@ -121,10 +121,7 @@ def _run(schedule: Schedule, show: Callable[[str], None] | None, *, halt: bool) 
 
 
 class LoggedErrors(logging.Handler):
-    """Reports an unexpected exception in the product's log as a violation.
-
-    It also reports the controller's message that an incremental decision differed from a full one.
-    """
+    """Reports an exception in the product's log as a violation, unless the schedule has injected it."""
 
     def __init__(self, journal: Journal) -> None:
         super().__init__(logging.ERROR)
@@ -132,15 +129,18 @@ class LoggedErrors(logging.Handler):
 
     def emit(self, record: logging.LogRecord) -> None:
         """See `logging.Handler`."""
-        if "led to other decisions" in str(record.msg):
-            self._journal.violation("overlooked", record.getMessage())
         error = record.exc_info[1] if record.exc_info else None
-        # Schedules inject disk failures, which the product is expected to log.
-        if error is not None and not isinstance(error, OSError | PowerLoss):
+        if error is not None and not self._is_injected(error):
             self._journal.violation("logged error", f"{record.getMessage()}: {error!r} at {_place(error)}")
         # pytest has formatted the record and keeps it. Its references would keep the run's coroutines alive beyond
         # `no_collections`, and their finalization would then fail an unrelated test.
         record.msg, record.args, record.exc_info = record.getMessage(), None, None
+
+    def _is_injected(self, error: BaseException) -> bool:
+        # A timeout, a lost connection and a missing file are OSErrors too, but the product must handle them.
+        if isinstance(error, OSError):
+            return error.errno in self._journal.causes.disk_errnos
+        return isinstance(error, PowerLoss)
 
 
 def _place(error: BaseException) -> str:
@@ -323,6 +323,7 @@ class Simulation:
                 missing = self.combined.pending()
             if not missing:
                 self.journal.event("-- healthy")
+                self.journal.causes.note_healthy()
                 return True
             if self.loop.time() >= deadline:
                 for rule, what in missing[:5]:

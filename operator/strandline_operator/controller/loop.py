@@ -161,6 +161,8 @@ class Controller:
         self._auto_create_topics = auto_create_topics
         self._check_interval_s = check_interval_s
         self._checked_at = self._statuses_written_at = monotonic()
+        self.fallbacks = 0
+        """How often a full decision has replaced an incremental one that differed. Each time is a bug."""
         rng = rng or random.SystemRandom()
         self._has_listed_restore = False
         self._was_recovering = False
@@ -474,6 +476,7 @@ class Controller:
             if (full := decide(whole)) != decision:
                 message = "using a full decision, because the incremental one differs; please report this: %s, not %s"
                 logger.error(message, _summary(decision), _summary(full))
+                self.fallbacks += 1
                 self._inventory, decision = whole.inventory, full
         self._cache = decision.cache
         self._inventory.clear_changes()

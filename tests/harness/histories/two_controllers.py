@@ -390,9 +390,7 @@ def check_history(versions: Sequence[PartitionSet]) -> None:
             newest[part.name, number] = state
 
 
-def check_concurrent_writes(
-    seed: int, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
+def check_concurrent_writes(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(rebalances, "SPREAD_MS", 0)
     monkeypatch.setattr(loop, "REPLAN_S", 0.005)
     monkeypatch.setattr(loop, "REPLAN_AFTER_WRITE_S", 0.005)
@@ -407,6 +405,8 @@ def check_concurrent_writes(
                 with contextlib.suppress(Conflict, NotFound):
                     await running.step()
             orders = await running.calm()
+            fallbacks = sum(controller.fallbacks for controller in running.controllers)
+            assert not fallbacks, f"{fallbacks} incremental decisions differ from full ones with seed {seed}"
             state = await running.cluster_state()
             cluster = await running.store.get(CLUSTER, "demo")
             assert state is not None
@@ -428,4 +428,3 @@ def check_concurrent_writes(
                     assert len(state.isr) == len(state.replicas)
 
     virtual_run.run(scenario())
-    assert "other decisions" not in caplog.text, f"seed {seed}"

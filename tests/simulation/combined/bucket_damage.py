@@ -155,7 +155,7 @@ class BucketDamage(Feature):
             if key is not None and key in self._bucket.objects:
                 self._kinds[key] = kind
                 if details["vanishes"] or kind == "claim":
-                    self._bucket.damaged[key] = None
+                    self._bucket.hide(key)
                 else:
                     self._bucket.flip_bit(key)
                 self.journal.count("objects damaged")

@@ -226,10 +226,10 @@ class Reader:
             await client.refresh()
             return [], offset
         (fetched,) = messages.read_fetched(response)
-        if fetched.error == ErrorCode.OFFSET_OUT_OF_RANGE:
-            return [], max(fetched.log_start, 0)
         if fetched.error:
-            check_fetch_error(client.journal, partition, offset, fetched.error)
+            check_fetch_error(client.journal, leader, offset, fetched)
+            if fetched.error == ErrorCode.OFFSET_OUT_OF_RANGE:
+                return [], max(fetched.log_start, 0)
             await client.refresh()
             return [], offset
         records, next_offset = read_committed(fetched.records, fetched.aborted, offset)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
+from tests.simulation.cluster import WRONG_DECISION
 from tests.simulation.combined import status
 from tests.simulation.combined.compaction import COMPACTED, compacted_config
 from tests.simulation.combined.deletion import DELETABLE, LOCAL_CONFIG
@@ -13,7 +14,7 @@ from tests.simulation.combined.tiering import QUIET_TOPIC
 from tests.simulation.mutant import Mutant, Patch, step
 from tests.simulation.schedule import Schedule, Step, TopicPlan
 
-from strandline_broker.api.outcomes import OutcomeWatch
+from strandline_broker.api.outcomes import Failures, OutcomeWatch
 from strandline_broker.coordinator.markers import MarkerSender
 from strandline_broker.group.consumer.group import ConsumerGroup
 from strandline_broker.log.append_times import AppendTimes, Mark
@@ -22,9 +23,11 @@ from strandline_broker.log.cleaner_worker import InlineWorker
 from strandline_broker.log.config import LONG_MAX
 from strandline_broker.replica import fetcher
 from strandline_broker.seams.disk import Disk
+from strandline_broker.server.link_watch import LinkWatch
 from strandline_broker.tiering import archiver, cluster_recorder, flush_progress
 from strandline_broker.tiering.offset_snapshots import OffsetSnapshots
 from strandline_broker.tiering.points.writer import PointWriter
+from strandline_operator.controller import decisions
 from strandline_tiered.protocol_rules import RULES
 
 
@@ -97,6 +100,17 @@ def _record_only_at_refresh() -> list[Patch]:
 
 def _assign_before_release() -> list[Patch]:
     return [(ConsumerGroup, "has_owner", lambda *args: False)]
+
+
+def overlook_changes() -> list[Patch]:
+    """Let incremental decisions skip the topics whose own objects have changed."""
+    select_topics = decisions._select_topics
+
+    def mutated(world: Any, previous: decisions.DecisionCache) -> tuple[set[str], decisions.DecisionCache]:
+        world.inventory.clear_changes()
+        return select_topics(world, previous)
+
+    return [(decisions, "_select_topics", mutated)]
 
 
 def delete_topic(at: float, then: str, *, hidden: float, stall: float, grace: str = "1h") -> Step:
@@ -193,6 +207,30 @@ COMBINED_MUTANTS: dict[str, CombinedMutant] = {
         lambda: [(OutcomeWatch, "check", lambda *args: None)],
         (step(1.0, "long-outage", how="unexplained"),),
         rule=status.RULE,
+        topics=(QUIET_TOPIC,),
+    ),
+    **{
+        f"{how}-ignored": CombinedMutant(
+            "a broker does not report a coordinator whose records are never committed",
+            lambda: [(Failures, "coordinator_waits", lambda *args: None)],
+            (step(1.0, "long-outage", how=how),),
+            rule=status.RULE,
+            topics=(QUIET_TOPIC,),
+        )
+        for how in ("offsets-stuck", "transactions-stuck", "share-state-stuck")
+    },
+    "unreachable-coordinator-ignored": CombinedMutant(
+        "a broker does not report that it cannot connect to a coordinator",
+        lambda: [(LinkWatch, "_extend", lambda *args: None)],
+        (step(1.0, "long-outage", how="share-state-cut"),),
+        rule=status.RULE,
+        topics=(QUIET_TOPIC,),
+    ),
+    "change-of-topic-overlooked": CombinedMutant(
+        "an incremental decision ignores a changed Topic or PartitionSet",
+        overlook_changes,
+        (step(5.0, "pause-uploads", topic=QUIET_TOPIC.name, setting="remote.log.copy.disable", lasts=3.0),),
+        rule=WRONG_DECISION,
         topics=(QUIET_TOPIC,),
     ),
     "upload-age-reset-by-restart": CombinedMutant(

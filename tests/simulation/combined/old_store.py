@@ -150,6 +150,7 @@ class OldStore(LastingFeature):
     def _restore(self, backup: Backup, repositories: list[Git], details: dict[str, Any], count: str) -> None:
         cluster, method = self.world.cluster, details["method"]
         self.journal.rolled_back.add("store")
+        self.journal.causes.is_store_recovering = True
         self.journal.count(count)
         self.journal.event(f"-- {count}: {method}")
         for part in cluster.partition_sets():

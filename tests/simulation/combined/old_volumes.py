@@ -85,7 +85,7 @@ class OldVolumes(LastingFeature):
             if loop.time() > deadline:
                 backups = {(key, logs.topic_id(*key)): (0, {}) for key in points if key[0][0] != "+"}
             older = {
-                "{}-{}".format(*key): files
+                key: files
                 for (key, topic_id), (end_offset, files) in backups.items()
                 if logs.topic_id(*key) == topic_id and end_offset < points.get(key, 0)
             }
@@ -94,8 +94,10 @@ class OldVolumes(LastingFeature):
             node.start()
             details = details | {"how": "stop"}  # a clean stop syncs every log
             await asyncio.sleep(_EVIDENCE_TIMEOUT_S)
-        for directory, files in older.items():
+        for key, files in older.items():
+            directory = "{}-{}".format(*key)
             node.disk.restore(files, directory)
+            self.journal.causes.restored_logs.add((node.id, key))
             self._record("directory", "directories restored", f"{node.host} {directory}")
         await self._start_first(node, details["others_down"])
 
@@ -107,6 +109,7 @@ class OldVolumes(LastingFeature):
             await asyncio.sleep(_POLL_S)
         await self._stop(node, details["how"])
         node.disk.restore(files)
+        self.journal.causes.restored_volumes.add(node.id)
         self._record("volume", "volumes restored", node.host)
         await self._start_first(node, details["others_down"])
 
@@ -119,6 +122,7 @@ class OldVolumes(LastingFeature):
         controller.kill()
         node.kill()
         node.disk.restore(files)
+        self.journal.causes.restored_volumes.add(node.id)
         self._record("volume", "recent volumes restored", node.host)
         node.start()
         await self._ready_node(details)

@@ -83,7 +83,7 @@ def check_point(
                 and write.transaction.outcome is not Outcome.ABORTED
             ):
                 last_offsets[write.key] = max(ack.offset + 1, last_offsets.get(write.key, 0))
-        unplaced = {w.key for w in history.writes.values() if w.tombstone and w.ack is None}
+        unplaced = _keys_of_unplaced_tombstones(history, name)
         for ack, write in acknowledged:
             is_due = write.transaction in visible or write.transaction in promise.committed
             if not is_due or write.id in seen or ack.offset < promise.deleted_below.get(name, 0):
@@ -93,6 +93,19 @@ def check_point(
             )
             if ack.offset >= log.end_offset or not is_cleaned:
                 yield "transaction not whole at the point", f"{name} lacks {write.id!r} at {ack.offset}"
+
+
+def _keys_of_unplaced_tombstones(history: History, log: TopicPartition) -> set[bytes]:
+    """Return the keys that a tombstone without an acknowledgement, and so at an unknown offset, may have deleted."""
+    partition = (log[0].partition("#")[0], log[1])
+    return {
+        write.key
+        for write in history.writes.values()
+        if write.tombstone
+        and write.ack is None
+        and write.partition == partition
+        and write.transaction.outcome is not Outcome.ABORTED
+    }
 
 
 class Points(Feature):

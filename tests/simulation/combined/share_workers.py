@@ -24,6 +24,7 @@ from tests.harness.share_client import (
 )
 from tests.simulation import messages
 from tests.simulation.admin import Admin
+from tests.simulation.combined.bucket_damage import KEPT
 from tests.simulation.combined.history import Outcome, id_of
 from tests.simulation.combined.share_history import LOCK_S, Delivery, Session, ShareHistory
 from tests.simulation.frames import ChannelClosed
@@ -225,11 +226,14 @@ class Worker:
     def _expect(self, error: int, allowed: tuple[ErrorCode, ...], what: str) -> None:
         if error in _DENIED and self._world.principals:
             self.client.journal.count("share requests denied")
-        elif error == ErrorCode.CORRUPT_MESSAGE and self.client.journal.counts["segments misread"]:
-            self.client.journal.count("share fetches of damaged batches")  # the batch awaits its repair
         elif error and error not in allowed:
             text = f"{self.client.name}: {ErrorCode(error).name} for {what}"
             self.client.journal.violation("share request rejected", text)
+
+    def _may_be_damaged(self, partition: TopicIdPartition) -> bool:
+        """Whether an upload has misread a batch of this partition, after which its leader rejects that batch."""
+        has_misread = self.client.journal.counts["segments misread"] > 0
+        return has_misread and self._world.topic_name(partition[0]) == KEPT
 
     # -- membership --
 
@@ -304,7 +308,10 @@ class Worker:
             return
         rows = share_client.rows(response)
         for partition, row in rows.items():
-            self._expect(row.error_code, _FETCH_ERRORS, f"a fetch of {partition}")
+            if row.error_code == ErrorCode.CORRUPT_MESSAGE and self._may_be_damaged(partition):
+                client.journal.count("share fetches of damaged batches")  # the batch awaits its repair
+            else:
+                self._expect(row.error_code, _FETCH_ERRORS, f"a fetch of {partition}")
             if row.acquired_records:
                 self._held[partition] = list(self._receive(connection, partition, row))
         self._check_fetch(max_records, denied_before & self._world.denied_topics(broker, client.name))

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 from tests.harness import share_client
+from tests.simulation.combined import coordinator_canaries
 from tests.simulation.combined.dead_letters import check_letters
 from tests.simulation.combined.deletion import DELETABLE
 from tests.simulation.combined.feature import Action, Draft, Feature, World
@@ -130,6 +131,8 @@ class Shares(Feature):
         self, leader: SharePartitionLeader, member: str, ranges: list[AcquiredRecords]
     ) -> None:
         cluster, partition = self.world.cluster, leader.partition
+        if leader.key.group_id == coordinator_canaries.SHARE_GROUP:
+            return
         group = next(one for one in self.world.share_groups if one.name == leader.key.group_id)
         node = next(one for one in cluster.nodes if one.process is current_process())
         log = (self.journal.label(partition.topic, partition.topic_id), partition.index)

@@ -3,13 +3,15 @@
 The other clients move between partitions and give up early, so a *canary* client does the observing. It keeps reading the
 oldest record of every partition, and keeps writing to a topic of its own. It runs from the start in a schedule with a
 fault that lasts a minute. Some schedules also end with a long outage, which is cheap because the other
-clients have stopped.
+clients have stopped. During that outage, the canaries of `coordinator_canaries.py` also commit offsets, run transactions
+and fetch from a share group.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import random
 import re
 from collections.abc import Iterator
@@ -17,13 +19,21 @@ from typing import TYPE_CHECKING, Any
 
 from tests.harness.problem_polls import problems_of
 from tests.simulation import messages
+from tests.simulation.combined.coordinator_canaries import CANARIES, CANARY, Canary
 from tests.simulation.combined.feature import Action, Draft, Feature, World
+from tests.simulation.fetch_errors import check_fetch_error
 from tests.simulation.frames import ChannelClosed
 from tests.simulation.mutant import Patch, patched
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.replica.partition import Partition
 from strandline_broker.wire.batch import Record, build_batch
+from strandline_cluster.internal_topics import (
+    CONSUMER_OFFSETS,
+    SHARE_GROUP_STATE,
+    TRANSACTION_STATE,
+    partition_for,
+)
 from strandline_cluster.model import CLUSTER, TOPIC
 from strandline_operator.controller.broker_http import TIMEOUT_S
 from strandline_operator.controller.health_poller import HealthPoller
@@ -31,30 +41,47 @@ from strandline_operator.controller.loop import Controller
 
 if TYPE_CHECKING:
     from tests.simulation.client import SimClient
+    from tests.simulation.combined.checks import Finding
     from tests.simulation.journal import TopicPartition
 
     from strandline_cluster.model import BrokerLease
 
-CANARY = "canary"
 RULE = "green while clients fail"
 FAILING_S = 60.0
-OUTAGES = ("unexplained", "disks-full", "brokers-down", "bucket-down")
+_STUCK_TOPICS = {
+    "unexplained": CANARY,
+    "offsets-stuck": CONSUMER_OFFSETS,
+    "transactions-stuck": TRANSACTION_STATE,
+    "share-state-stuck": SHARE_GROUP_STATE,
+}
+"""The outages that stand for a bug that no component knows about. The high watermarks of one topic stop advancing."""
+_CUT_COORDINATORS = {"transactions-cut": TRANSACTION_STATE, "share-state-cut": SHARE_GROUP_STATE}
+"""The outages in which the leader of the canaries' topic cannot reach one coordinator. Every ISR keeps its minimum."""
+OUTAGES = (*_STUCK_TOPICS, *_CUT_COORDINATORS, "disks-full", "brokers-down", "bucket-down")
+_WARM_UP_S = 30.0
 _OUTAGE_S = FAILING_S + 8
 _PROBE_INTERVAL_S = 2.0
 _STALE_METADATA_S = 1.5 * _PROBE_INTERVAL_S
 """A probe uses the metadata of the previous one, so the first probe after a recovery fails although the status is true."""
+_SHORTENED_LIST = re.compile(r"-\d+ and \d+ more")
+"""The end of a list of failing partitions that is too long for a message."""
 _BROKER_CAUSES = ("DiskStalled", "BrokersNotReporting")
+
+
+def _ready_of(status: dict[str, Any]) -> dict[str, str]:
+    return next(entry for entry in status["conditions"] if entry["type"] == "Ready")
 
 
 class Status(Feature):
     """Polls the brokers as the operator does, and compares the statuses with what the canary experiences."""
 
-    counts = ("long failures named",)
+    counts = ("long failures named", "long coordinator failures named")
 
     def __init__(self, world: World) -> None:
         super().__init__(world)
         self._outage = ""
         self._has_canary = False
+        self._coordinator_canaries: list[Canary] = []
         # When each request, by its API and partition, began to fail without interruption.
         self._failing_since: dict[tuple[str, TopicPartition], float] = {}
         self._named_at: dict[tuple[str, TopicPartition], float] = {}
@@ -105,36 +132,60 @@ class Status(Feature):
         if not how:
             return False
         self._start_canary()
-        await asyncio.sleep(2 * _PROBE_INTERVAL_S)
+        await self._start_coordinator_canaries()
         self.journal.event(f"-- long outage: {how}")
         with self._broken(how):
             await asyncio.sleep(_OUTAGE_S)
+            self._judge_coordinator_canaries()
+        for canary in self._coordinator_canaries:
+            canary.stop_after = self.world.cluster.loop.time()
         return True
+
+    def pending(self) -> Iterator[Finding]:
+        """After the outage, the work of every coordinator canary must succeed again."""
+        for canary in self._coordinator_canaries:
+            if not canary.has_stopped:
+                yield "stuck", f"{canary.work} has not succeeded since the long outage"
 
     @contextlib.contextmanager
     def _broken(self, how: str) -> Iterator[None]:
         cluster, advance = self.world.cluster, Partition.advance_high_watermark
         nodes = [node for node in cluster.nodes if node.in_use]
         with contextlib.ExitStack() as undo:
-            if how == "unexplained":  # A bug that no component knows about.
-                stuck = lambda partition: None if partition.topic == CANARY else advance(partition)  # noqa: E731
+            if topic := _STUCK_TOPICS.get(how):
+                stuck = lambda partition: None if partition.topic == topic else advance(partition)  # noqa: E731
                 undo.enter_context(patched([(Partition, "advance_high_watermark", stuck)]))
+            elif topic := _CUT_COORDINATORS.get(how):
+                for link in self._links_to_coordinator(topic):
+                    cluster.network.cut(*link)
+                    undo.callback(cluster.network.heal, *link)
             elif how == "disks-full":
-                for disk in (node.disk for node in nodes):
-                    undo.callback(setattr, disk, "capacity", disk.capacity)
-                    disk.capacity = 0  # Releasing the reserve frees nothing either.
+                for node in nodes:
+                    self.journal.causes.note_disk_fault(node.id, errno.ENOSPC)
+                    undo.callback(setattr, node.disk, "capacity", node.disk.capacity)
+                    node.disk.capacity = 0  # Releasing the reserve frees nothing either.
             elif how == "brokers-down":
                 for node in nodes[1:]:
                     node.kill()
                     undo.callback(node.start)
             else:
                 assert cluster.bucket is not None
-                cluster.bucket.set_faults([node.host for node in nodes], {"UNAVAILABLE": 1.0})
+                hosts = [node.host for node in nodes]
+                self.journal.causes.note_bucket_fault(hosts, cluster.loop.time(), _OUTAGE_S)
+                cluster.bucket.set_faults(hosts, {"UNAVAILABLE": 1.0})
                 undo.callback(cluster.bucket.heal)
                 for node in nodes:  # A restart empties the caches.
                     node.kill()
                     node.start()
             yield
+
+    def _links_to_coordinator(self, topic: str) -> list[tuple[str, str]]:
+        """Return both directions between the leader of the canaries' topic and their coordinator, if these differ."""
+        (canary,) = self.world.live_partitions([CANARY])
+        shards = list(self.world.live_partitions([topic]))
+        shard = shards[partition_for(CANARY, len(shards))]
+        first, second = (self.world.cluster.node(live.state.leader).host for live in (canary, shard))
+        return [(first, second), (second, first)] if first != second else []
 
     # -- the canary --
 
@@ -179,9 +230,59 @@ class Status(Feature):
         )
         (fetched,) = messages.read_fetched(response)
         if fetched.error == ErrorCode.OFFSET_OUT_OF_RANGE:
+            check_fetch_error(self.journal, leader, offset, fetched)
             self._oldest[partition] = max(fetched.log_start, 0)
             return True
         return not fetched.error and (len(fetched.records) > 0 or offset >= fetched.high_watermark)
+
+    # -- the coordinator canaries --
+
+    async def _start_coordinator_canaries(self) -> None:
+        """Start the canaries, and wait until each one has succeeded."""
+        loop = self.world.cluster.loop
+        await asyncio.sleep(_PROBE_INTERVAL_S)  # the topic is being created
+        self.world.history.add_commit(CANARY, (CANARY, 0), 0, loop.time())  # a restore returns this offset
+        for kind in CANARIES:
+            canary = kind(self.world.new_client(f"{CANARY}-{kind.__name__}", 0))
+            canary.client.process.spawn(canary.run())
+            self._coordinator_canaries.append(canary)
+        deadline = loop.time() + _WARM_UP_S
+        while failing := [canary for canary in self._coordinator_canaries if canary.succeeded_at is None]:
+            if loop.time() >= deadline:
+                self.journal.violation("stuck", f"{failing[0].work} fails in a healthy cluster")
+                return
+            await asyncio.sleep(0.5)
+
+    def _judge_coordinator_canaries(self) -> None:
+        """Check that the status names a cause for each canary that has failed for a minute."""
+        loop = self.world.cluster.loop
+        failing = [
+            canary
+            for canary in self._coordinator_canaries
+            if canary.succeeded_at is not None and loop.time() - canary.succeeded_at >= FAILING_S
+        ]
+        unnamed = [canary for canary in failing if not self._is_cause_named(canary)]
+        self.journal.count("long coordinator failures named", len(failing) - len(unnamed))
+        for canary in unnamed:
+            shown = _ready_of(self._cluster_status())["message"]
+            self.journal.violation(RULE, f"{canary.work} has failed for a minute: {shown}")
+
+    def _cluster_status(self) -> dict[str, Any]:
+        cluster = self.world.cluster
+        return cluster.server.get(CLUSTER, cluster.name)["status"]
+
+    def _is_cause_named(self, canary: Canary) -> bool:
+        """Return whether the statuses name a failing partition or broker that the canary needs."""
+        if CANARY in canary.topics and self._is_named("Produce", (CANARY, 0)):
+            return True
+        status = self._cluster_status()
+        if _ready_of(status)["status"] != "False":
+            return False
+        if CANARY in canary.topics and self._is_leader_named((CANARY, 0), ("RequestsFailing",)):
+            return True
+        entries = [_ready_of(status), *status.get("problems", ())]
+        text = " ".join(entry["message"] for entry in entries)
+        return any(f"{topic}-" in text for topic in canary.topics) or bool(_SHORTENED_LIST.search(text))
 
     # -- the check --
 
@@ -214,7 +315,7 @@ class Status(Feature):
         topic = next(
             obj for obj in self.world.cluster.server.list_objects(TOPIC)[0] if obj["metadata"]["name"] == name
         )
-        return next(entry for entry in topic["status"]["conditions"] if entry["type"] == "Ready")
+        return _ready_of(topic["status"])
 
     def _is_named(self, api: str, partition: TopicPartition) -> bool:
         """Return whether the stored statuses name the partition as failing, or a cause that applies to it."""
@@ -228,11 +329,15 @@ class Status(Feature):
             for entry in own["status"]["conditions"]
         ):
             return True
+        return self._is_leader_named(partition, _BROKER_CAUSES)
+
+    def _is_leader_named(self, partition: TopicPartition, reasons: tuple[str, ...]) -> bool:
+        """Return whether a problem of the Cluster with one of these reasons names the leader of a partition."""
         leaders = [
             live.state.leader for live in self.world.live_partitions([partition[0]]) if live.name == partition
         ]
         return any(
-            entry["reason"] in _BROKER_CAUSES and re.search(rf"brokers? [^:]*\b{leader}\b", entry["message"])
-            for entry in own["status"].get("problems", ())
+            entry["reason"] in reasons and re.search(rf"brokers? [^:]*\b{leader}\b", entry["message"])
+            for entry in self._cluster_status().get("problems", ())
             for leader in leaders
         )

@@ -192,6 +192,7 @@ class Volumes(Feature):
     async def _hang(self, details: dict[str, Any]) -> None:
         node, loop = self.world.cluster.nodes[details["node"]], self.world.cluster.loop
         node.speed.hangs_until = loop.time() + details["lasts"]
+        self.journal.causes.note_disk_fault(node.id)
         broker, process, waited_s = node.broker, node.process, 0.0
         if broker is None or process is None:
             return
@@ -245,6 +246,7 @@ class Volumes(Feature):
                 position = len(batch) - 1
             if self._flip(node, log, key, batch, (position, rng.randrange(8)), header.next_offset):
                 self.journal.count("batches damaged")
+                self.journal.causes.damaged_batches.add((node.id, details["topic"]))
         await self._restart(nodes, details["then"])
 
     def _flip(
@@ -302,6 +304,8 @@ class Volumes(Feature):
                 )
                 self.journal.event(f"{node.host} flips a bit of {path}")
             self.journal.count("files damaged")
+            topic = details["topic"] if kind in PARTITION_FILES else None
+            self.journal.causes.damaged_files.add((node.id, topic))
         await self._restart(nodes, details["then"])
 
     async def _restart(self, nodes: list[Node], how: str) -> None:
