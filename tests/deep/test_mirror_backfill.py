@@ -45,7 +45,7 @@ def test_a_backfill_waits_for_the_bucket_and_follows_a_move_and_an_election(tmp_
             bucket.plan = SimpleNamespace(draw=lambda *_: Fault(Kind.UNAVAILABLE))
             both = Pair(source, site_of(three.made, *three.brokers.values()))
             await both.start(MirrorSpec((Selector(TOPIC),)))
-            assert "not in the bucket yet" in await both.problem(Reason.TARGET_UNAVAILABLE)
+            assert "disk is used" in await both.problem(Reason.TARGET_UNAVAILABLE)
             assert 0 < both.copier.status().lag < len(VALUES)
 
             bucket.plan = None

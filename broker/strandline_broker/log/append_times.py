@@ -132,6 +132,10 @@ class AppendTimes:
             AppendAge(offset, max(now_ms - time_ms, 0), known) for offset, time_ms, known in self._marks
         )
 
+    def has_mark(self, offset: int) -> bool:
+        """Return whether a mark begins exactly at `offset`."""
+        return 0 <= offset <= self.newest_offset and self._marks[self._index_of(offset)].offset == offset
+
     def mark_next_append(self) -> None:
         """Set marks from now on, the first one with the next append."""
         self._follows_leader = False

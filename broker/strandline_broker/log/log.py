@@ -859,6 +859,11 @@ class Log:
         self.take_snapshot()
         return True
 
+    def seal(self, now_ms: int) -> None:
+        """Roll the active segment as `roll` does, and schedule the sync of the sealed one. Raises KafkaError."""
+        if self.roll(now_ms):
+            self.sync_soon()
+
     def roll_if_older(self, now_ms: int, age_ms: int) -> bool:
         """Roll if the active segment's first append is older than `age_ms`, and return the result. Raises KafkaError."""
         return self.age_ms(self.active.base_offset, now_ms) > age_ms and self.roll(now_ms)

@@ -14,7 +14,7 @@ sealing at the latest. As in Kafka, they do delay total retention and the retent
 gigabytes in that time, so `LocalRetention` also checks tiered logs once a second. It acts when more segments have been
 *released* for deletion (the leader advanced `tieredThrough`) or a released segment has expired. `may_delete_released`
 detects both with two comparisons. If the disk still fills up, `LocalRetention.make_room` deletes released segments
-regardless of the retention settings.
+regardless of the retention settings. `log.sealing` chooses the active segments that should be uploaded early.
 
 **Pace.** Segments leave the log only when a thread has synced the new log start. These syncs compete with those of
 producers, so `LocalRetention` handles one log at a time and then pauses for `PAUSE_FACTOR` times as long as the log took.
@@ -36,6 +36,7 @@ from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.config import LONG_MAX
 from strandline_broker.log.record_times import is_older, read_hidden_times
 from strandline_broker.log.scan import CorruptBatch
+from strandline_broker.log.sealing import seal_if_released
 from strandline_broker.wire.batch import NO_TIMESTAMP
 
 if TYPE_CHECKING:
@@ -272,6 +273,11 @@ class LocalRetention:
     async def make_room(self, wanted_bytes: int) -> int:
         """Free `wanted_bytes` by deleting released segments, ignoring `local.retention.*`. Return the bytes freed."""
         freed = 0
+        for log in tuple(self._logs):
+            try:
+                seal_if_released(log, self._clock.now_ms())
+            except KafkaError as error:
+                logger.error("cannot free disk space in %s: %s", log.directory, error)
         chosen = plan_room(self._logs, wanted_bytes, self._high_watermark_of)
         for log, count in chosen.items():
             started_s = self._clock.monotonic()

@@ -104,14 +104,19 @@ class DiskPressure:
 
     @property
     def wanted_bytes(self) -> int:
-        """Bytes of uploaded segments to delete locally so that producers need not be throttled.
+        """Bytes of uploaded segments to delete locally so that producers need not be throttled."""
+        return self.wanted_bytes_after(0)
+
+    def wanted_bytes_after(self, growth_bytes: float) -> int:
+        """Return what `wanted_bytes` will be once `growth_bytes` more are used.
 
         Deletion starts `HYSTERESIS` below the first threshold and aims for twice that distance.
         """
         threshold = min(self._throttle_ratio, self._reject_ratio) - HYSTERESIS
-        if self.used_ratio < threshold:
+        used_ratio = min(self.used_ratio + growth_bytes / max(self.total_bytes, 1), 1.0)
+        if used_ratio < threshold:
             return 0
-        return round((self.used_ratio - threshold + HYSTERESIS) * self.total_bytes)
+        return round((used_ratio - threshold + HYSTERESIS) * self.total_bytes)
 
     @property
     def rate(self) -> float | None:
@@ -164,5 +169,5 @@ class DiskPressure:
         self.refused += 1
         return KafkaError(
             ErrorCode.KAFKA_STORAGE_ERROR,
-            f"{self.used_ratio:.0%} of this broker's disk is used, by records that are not in the bucket yet",
+            f"{self.used_ratio:.0%} of this broker's disk is used; the Cluster's condition DiskPressure has the cause",
         )

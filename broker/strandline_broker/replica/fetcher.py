@@ -213,6 +213,12 @@ class Fetchers:
             self._stopping.add(task)
             task.add_done_callback(self._stopping.discard)
 
+    def request_seal(self, partition: Partition, offset: int) -> None:
+        """Send a seal request with the next Fetch to the partition's leader. It may be lost, so the caller repeats it."""
+        key = (partition.topic_id, partition.index)
+        if (leader_id := self._leader_of.get(key)) is not None:
+            self._fetchers[leader_id].request_seal(key, offset)
+
     @property
     def followed_count(self) -> int:
         """Number of partitions that this broker follows."""
@@ -300,6 +306,8 @@ class LeaderFetcher:
         self._unapplied: dict[FetchKey, None] = {}
         # The partitions whose leader looks for a copy of records that the bucket has lost.
         self._holding: dict[FetchKey, None] = {}
+        # The offsets whose segments the next request tells the leader to seal.
+        self._seals: dict[FetchKey, int] = {}
         self._delayed: dict[FetchKey, None] = {}
         self._unsynced: dict[FetchKey, None] = {}
         # Unsynced partitions that are left out of fetches until their sync completes.
@@ -342,9 +350,14 @@ class LeaderFetcher:
         self._bootstraps.cancel(key)
         for table in (self._changed, self._delayed, self._unsynced):
             table.pop(key, None)
+        self._seals.pop(key, None)
         self._slow.discard(key)
         self._dropped[key] = None
         self._wake.set()
+
+    def request_seal(self, key: FetchKey, offset: int) -> None:
+        """See `Fetchers.request_seal`."""
+        self._seals[key] = offset
 
     def epoch_of(self, key: FetchKey) -> int:
         """Return the leader epoch in which a partition is followed, or -1 if it is not followed."""
@@ -403,6 +416,10 @@ class LeaderFetcher:
         }
         return [(*key, partitions[key].log.start_offset) for key in self._holding]
 
+    def _take_seals(self) -> list[tuple[bytes, int, int]]:
+        seals, self._seals = self._seals, {}
+        return [(*key, offset) for key, offset in seals.items()]
+
     async def _round(self, connection: PeerConnection) -> None:
         if self._unsynced:
             await self._until_durable()
@@ -433,6 +450,7 @@ class LeaderFetcher:
             topics=topics,
             forgotten=forgotten,
             local_starts=self._local_starts() if self._holding else (),
+            seals=self._take_seals() if self._seals else (),
         )
         sent_at = self._clock.monotonic()
         response_body = await connection.request(ApiKey.FETCH, FETCH_VERSION, body)

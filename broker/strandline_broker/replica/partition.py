@@ -38,6 +38,7 @@ from typing import TYPE_CHECKING, NamedTuple, NoReturn, Protocol
 
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.config import LONG_MAX
+from strandline_broker.log.sealing import seal_with_leader
 from strandline_broker.log.transactions import ALL_SETTLED
 from strandline_broker.replica import record_count
 from strandline_broker.replica.compaction import adopt_incomplete_log
@@ -785,6 +786,8 @@ class Partition:
         """
         assert not self.is_leader, "only followers append replicated batches"
         self.log.now_ms = now_ms
+        if self.tier is not None:
+            seal_with_leader(self.log, now_ms)
         gaps_below = self.log.compaction.offsets.compacted_below if knows_gaps else LONG_MAX
         self.log.append_follower(records, self.leader_epoch, gaps_below)
         self.replicated_in += len(records)

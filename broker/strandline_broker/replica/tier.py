@@ -36,6 +36,7 @@ class PartitionTier:
         "_deferred_log_start",
         "_log",
         "_moved",
+        "_seal_offset",
         "follower_starts",
         "frozen_at",
         "lost_until",
@@ -58,6 +59,8 @@ class PartitionTier:
         log.start_tiering()
         self._log = log
         self._moved = moved
+        self._seal_offset = -1
+        """While leading: the last offset that `request_seal` has accepted."""
         self.remote: RemoteLog | None = None
         """While leading: the records in the bucket, once the manifest is loaded."""
         self.segment_key = ""
@@ -127,6 +130,7 @@ class PartitionTier:
 
     def clear_leader_state(self) -> None:
         """Reset the leader's fields, because the epoch has ended."""
+        self._seal_offset = -1
         self.remote = None
         self.segment_key = ""
         self.wanted_log_start = self._deferred_log_start = 0
@@ -231,6 +235,21 @@ class PartitionTier:
         if fetch_offset >= end or log.segment_of(fetch_offset) == log.segment_of(end):
             return False
         return is_added or end - fetch_offset > fetch_offset - log.start_offset
+
+    # -- sealing early (design section 7.2) ----------------------------------------------------------------------------
+
+    def request_seal(self, offset: int) -> None:
+        """On the leader, request that the segment with the record at `offset` is sealed, which starts its upload.
+
+        The request has no effect if that segment is sealed already, so several replicas can repeat it and get one object.
+        """
+        if self._log.active.base_offset <= offset < self._log.end_offset:
+            self._seal_offset = offset
+
+    @property
+    def is_seal_requested(self) -> bool:
+        """Whether `request_seal` has named a record of the active segment."""
+        return self._log.active.base_offset <= self._seal_offset < self._log.end_offset
 
     # -- guarding local copies (design section 7.9) --------------------------------------------------------------------
 

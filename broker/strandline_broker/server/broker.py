@@ -465,7 +465,13 @@ class Broker:
         )
         self.transaction_watch = TransactionWatch(self.clock, self.config.transaction_max_timeout_ms)
         self.disk_watch = DiskSpace(
-            config, self._disk, self.logs, self.clock, self.replicas.high_watermark_of, self.disk_threads.run
+            config,
+            self._disk,
+            self.logs,
+            self.clock,
+            self.replicas.high_watermark_of,
+            self.disk_threads.run,
+            self.replication.request_seal,
         )
 
     def _create_handlers(self) -> None:
@@ -636,6 +642,7 @@ class Broker:
                 self.tiering,
                 config.tiering_max_unuploaded_age_ms,
                 pressure=self.disk_watch.pressure,
+                filled_by=lambda: self.disk_watch.filled_by,
                 lease_keeper=self._registration.keeper,
                 clock=self.clock,
             )
@@ -777,6 +784,8 @@ class Broker:
     async def _free_space(self) -> None:
         """Apply retention and purges from the newest cluster state, even though a full disk cannot persist that state."""
         self.replicas.configure()
+        if self.tiering is not None:
+            self.tiering.expire_soon()
         is_due = self.logs.is_retention_due(self.clock.now_ms(), self.replicas.high_watermark_of)
         kept_bytes = 0 if is_due else RETENTION_RESERVE_BYTES
         # Appends would use up the reserve before the threads have written the new log starts.

@@ -1,7 +1,8 @@
 """Keeps the disk of a tiered broker from filling up, by measuring it every second and applying local retention promptly.
 
-Segments that are safely in the bucket are deleted first. If that is not enough, producers are throttled or rejected
-(`replica.disk_pressure`), and each change of level is logged.
+1. When active segments take too much of the free space, their leaders seal and upload the largest ones (`log.sealing`).
+2. When the disk is about to reach the first threshold, the oldest segments that are in the bucket are deleted.
+3. If that is not enough, producers are throttled or rejected (`replica.disk_pressure`). Each change of level is logged.
 
 This module does not run without a bucket, because waiting would free no space. Producers then write until the disk is
 full (ADR 0010).
@@ -14,10 +15,17 @@ import logging
 from typing import TYPE_CHECKING, Final, cast
 
 from strandline_broker.log.retention import LocalRetention
-from strandline_broker.replica.disk_pressure import DiskPressure, Pressure
+from strandline_broker.log.sealing import MIN_SEAL_BYTES, LocalBytes, measure_log, plan_seals
+from strandline_broker.replica.disk_pressure import NEVER, DiskPressure, Pressure
+from strandline_broker.tasks import in_groups
+from strandline_cluster.model.storage_report import (
+    FILLED_BY_BACKLOG,
+    FILLED_BY_LOCAL_DATA,
+    FILLED_BY_TRANSACTIONS,
+)
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterable
+    from collections.abc import Awaitable, Callable, Iterable, Sequence
 
     from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.log.log import Log
@@ -28,7 +36,11 @@ logger = logging.getLogger(__name__)
 
 CHECK_INTERVAL_S: Final = 1.0
 ROOM_INTERVAL_S: Final = 5.0
-"""Minimum interval between attempts to free space."""
+"""How long to wait after enough segments were deleted, because a thread removes their files gradually."""
+LOOKAHEAD_S: Final = ROOM_INTERVAL_S + 3 * CHECK_INTERVAL_S
+"""Room is made for the writes of this period, which lasts until the next deletion has taken effect."""
+GROWTH_HALF_LIFE_S: Final = 10.0
+"""How fast a peak of the growth rate is forgotten. Deletions hide the growth from the measurements that include them."""
 
 _LEVEL_MESSAGES: Final = {
     Pressure.FREE: "producers are no longer throttled",
@@ -38,7 +50,10 @@ _LEVEL_MESSAGES: Final = {
 
 
 class DiskSpace:
-    """Measures the disk and frees space. `run_blocking` runs a job in the disk thread and may raise OSError."""
+    """Measures the disk and frees space.
+
+    `run_blocking` runs a job in the disk thread and may raise OSError. `request_seal` is `Replication.request_seal`.
+    """
 
     def __init__(
         self,
@@ -48,8 +63,17 @@ class DiskSpace:
         clock: Clock,
         high_watermark_of: Callable[[Log], int],
         run_blocking: Callable[[Callable[[], object]], Awaitable[object]],
+        request_seal: Callable[[Log, int], None],
     ) -> None:
         self._disk = disk
+        self._logs = logs
+        self._request_seal = request_seal
+        self._has_threshold = config.tiering_disk_throttle_percent < NEVER
+        self._measured_at = clock.monotonic()
+        self._growth_bytes_per_s = 0.0
+        """The recent peak of the rate at which the disk fills."""
+        self.filled_by = ""
+        """See `StorageReport.filled_by`."""
         self._run_blocking = run_blocking
         self._failing = False
         self._clock = clock
@@ -79,7 +103,9 @@ class DiskSpace:
             return
         self._failing = False
         pressure = self.pressure
-        changed = pressure.measured(*cast("tuple[int, int]", measured))
+        free_bytes, total_bytes = cast("tuple[int, int]", measured)
+        self._note_growth(max(pressure.free_bytes - free_bytes, 0))
+        changed = pressure.measured(free_bytes, total_bytes)
         if changed:
             logger.log(
                 logging.INFO if pressure.level is Pressure.FREE else logging.WARNING,
@@ -88,13 +114,46 @@ class DiskSpace:
                 pressure.free_bytes,
                 _LEVEL_MESSAGES[pressure.level],
             )
-        await self._make_room()
+        if self._has_threshold:
+            sizes = await self._measure_logs()
+            self.filled_by = (
+                "" if pressure.level is Pressure.FREE else _filled_by(sizes, pressure.wanted_bytes)
+            )
+            for log, offset in plan_seals(sizes, pressure.room_bytes or 0, total_bytes).items():
+                self._request_seal(log, offset)
+            await self._make_room()
+
+    def _note_growth(self, grown_bytes: int) -> None:
+        now = self._clock.monotonic()
+        elapsed_s, self._measured_at = max(now - self._measured_at, CHECK_INTERVAL_S), now
+        former_peak = self._growth_bytes_per_s * 0.5 ** (elapsed_s / GROWTH_HALF_LIFE_S)
+        self._growth_bytes_per_s = max(grown_bytes / elapsed_s, former_peak)
+
+    async def _measure_logs(self) -> list[LocalBytes]:
+        """Measure the tiered logs. Those that are too small for a seal matter only as the cause of disk pressure."""
+        min_bytes = MIN_SEAL_BYTES if self.pressure.level is Pressure.FREE else 1
+        tiered = [log for log in self._logs if log.tier is not None and log.size_bytes >= min_bytes]
+        sizes: list[LocalBytes] = []
+        async for logs in in_groups(tiered):
+            sizes += map(measure_log, logs)
+        return sizes
 
     async def _make_room(self) -> None:
         """Delete uploaded segments before producers are throttled, even if local retention would keep them."""
         now = self._clock.monotonic()
-        wanted = self.pressure.wanted_bytes
-        if wanted > 0 and now >= self._room_after:
-            # A thread removes the files, so the freed space appears only in a later measurement.
+        wanted = self.pressure.wanted_bytes_after(self._growth_bytes_per_s * LOOKAHEAD_S)
+        if wanted == 0 or now < self._room_after:
+            return
+        if await self.retention.make_room(wanted) >= wanted:
             self._room_after = now + ROOM_INTERVAL_S
-            await self.retention.make_room(wanted)
+
+
+def _filled_by(sizes: Sequence[LocalBytes], wanted_bytes: int) -> str:
+    """Return what keeps the volume from losing `wanted_bytes`, which would end the disk pressure."""
+    blocked_bytes = sum(size.blocked for size in sizes)
+    tiered_bytes = sum(size.released + size.backlog + size.active for size in sizes)
+    if tiered_bytes < wanted_bytes:
+        return FILLED_BY_LOCAL_DATA
+    if tiered_bytes - blocked_bytes < wanted_bytes:
+        return FILLED_BY_TRANSACTIONS
+    return FILLED_BY_BACKLOG

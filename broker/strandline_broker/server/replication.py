@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 
     from strandline_broker.config.broker import BrokerConfig
+    from strandline_broker.log.log import Log
     from strandline_broker.log.manager import LogManager
     from strandline_broker.net.peers import Peers
     from strandline_broker.replica.isr_keeper import TopicIdPartition
@@ -273,6 +274,16 @@ class Replication:
         self.keeper.wake(keys if live == self._live else None)
         self._live = live
         self.handler.roles_changed()
+
+    def request_seal(self, log: Log, offset: int) -> None:
+        """Pass a request to `PartitionTier.request_seal` on the leader of a log, which may be this broker."""
+        partition = self.replicas.partition_of(log)
+        if partition is None or partition.tier is None:
+            return
+        if partition.is_leader:
+            partition.tier.request_seal(offset)
+        else:
+            self.fetchers.request_seal(partition, offset)
 
     def _may_join(self, keys: Iterable[tuple[str | bytes, int]]) -> None:
         found = (self.replicas.find_for_broker(*key) for key in keys)

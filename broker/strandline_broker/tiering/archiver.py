@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING
 from strandline_broker.errors import KafkaError
 from strandline_broker.log.config import LONG_MAX
 from strandline_broker.log.scan import CorruptBatch
+from strandline_broker.log.sealing import MIN_SEAL_BYTES
 from strandline_broker.problems import Kind, PartitionId, Problems, Tier
 from strandline_broker.replica.compaction import adopt_incomplete_log, prepare_adoption
 from strandline_broker.replica.partition import Recovery
@@ -97,8 +98,6 @@ NEW_REPLICA_WAIT_S = 15.0
 """Maximum time that a new replica waits for the upload of the active segment."""
 START_VALID_S = 30.0
 """How long a computed start offset for new replicas is reused."""
-SEAL_FROM_BYTES = 1 << 20
-"""A smaller active segment is replicated to a new replica instead of being rolled, to avoid tiny objects."""
 MAX_START_BYTES = 1 << 20
 """Maximum size of the producer state sent to a new replica. The replica reads a larger state from the bucket."""
 KEEP_TOMBSTONES_S = 30.0
@@ -706,9 +705,8 @@ class Archiver:
         log = self.partition.log
         if log.config.compact:
             return 0  # a new replica copies the whole local log, so it waits for no upload
-        if self.copies and not self.is_failing and log.active.size >= SEAL_FROM_BYTES:
-            log.roll(self.clock.now_ms())
-            log.sync_soon()
+        if self.copies and not self.is_failing and log.active.size >= MIN_SEAL_BYTES:
+            log.seal(self.clock.now_ms())
             self.poll_log()
         return log.active.base_offset
 

@@ -23,6 +23,7 @@ from uuid import UUID
 from strandline_broker.config.broker import DIRECTORY_PREFIX
 from strandline_broker.errors import ErrorCode, IdentityError, KafkaError
 from strandline_broker.log.record_times import read_hidden_times
+from strandline_broker.log.sealing import exceeds_local_retention
 from strandline_broker.problems import Problems
 from strandline_broker.replica.partition import Recovery
 from strandline_broker.replica.remote import RemoteCorrupt, RemoteUnavailable
@@ -227,6 +228,8 @@ class Tiering:
         self._restart_at: dict[TopicIdPartition, float] = {}
         self._closing: dict[asyncio.Task[None], None] = {}
         self._polls = 0
+        self._next_expiry_at = clock.monotonic() + config.log_retention_check_interval_ms / 1000
+        self._expires_unuploaded = False
         self._restored_at_ms, self._is_temporary = restored_at_ms, is_temporary
         self._suspension = suspension
         self._protects_compacted = False
@@ -426,10 +429,25 @@ class Tiering:
             await asyncio.sleep(POLL_INTERVAL_S)
             self._polls += 1
             self._forget_purged_topics()
+            self._schedule_expiry()
             async for keys in in_groups(self._archivers):
                 for key in keys:
                     if (archiver := self._archivers.get(key)) is not None:
                         self._poll_or_restart(key, archiver)
+
+    def _schedule_expiry(self) -> None:
+        """Decide whether this poll lets records expire that are not uploaded yet.
+
+        They are checked as often as the records of an untiered log, because each new log start costs a manifest.
+        """
+        now = self._clock.monotonic()
+        self._expires_unuploaded = self._polls % RETENTION_EVERY == 0 and now >= self._next_expiry_at
+        if self._expires_unuploaded:
+            self._next_expiry_at = now + self._config.log_retention_check_interval_ms / 1000
+
+    def expire_soon(self) -> None:
+        """Apply retention to all records within a few seconds, because the volume is full."""
+        self._next_expiry_at = self._clock.monotonic()
 
     def _poll_or_restart(self, key: TopicIdPartition, archiver: Archiver) -> None:
         try:
@@ -466,9 +484,10 @@ class Tiering:
         log = partition.log
         if log.failed or not partition.is_leader:
             return
-        if archiver.copies and self._is_seal_due(archiver) and log.roll(self._clock.now_ms()):
-            log.sync_soon()
-        archiver.poll_log()
+        now_ms = self._clock.now_ms()
+        if exceeds_local_retention(log, now_ms):
+            archiver.tier.request_seal(log.active.base_offset)
+        self._seal_if_due(archiver)
         if self._polls % RETENTION_EVERY == 0:
             self._apply_retention(archiver)
             archiver.check_rewrite()
@@ -477,9 +496,15 @@ class Tiering:
             self._scrub_at[key] = now + self._config.tiering_scrub_interval_ms / 1000
             archiver.scrub()
 
+    def _seal_if_due(self, archiver: Archiver) -> None:
+        """Seal the active segment if that is due, and start the uploads of sealed segments. Raises KafkaError."""
+        if archiver.copies and self._is_seal_due(archiver):
+            archiver.partition.log.seal(self._clock.now_ms())
+        archiver.poll_log()
+
     def _is_seal_due(self, archiver: Archiver) -> bool:
-        """Return whether the oldest record of the active segment that is not in the bucket has reached the deadline."""
-        if archiver.waits_for_active_segment:
+        """Return whether the active segment is needed in the bucket, or has a record that has reached the deadline."""
+        if archiver.tier.is_seal_requested or archiver.waits_for_active_segment:
             return True
         log = archiver.partition.log
         offset = _first_unprotected(archiver)
@@ -525,9 +550,9 @@ class Tiering:
                 tier.request_log_start(log_start)
             if plan.needs_page is not None:
                 archiver.handle(PageNeeded())
-            if archiver.should_copy or log_start < manifest.end_offset:
+            if log_start < manifest.end_offset or (archiver.should_copy and not self._expires_unuploaded):
                 return
-        # The local log decides, because the bucket has only a copy of it, or will not receive the remaining records.
+        # The local log decides, because the bucket has only a copy of it, or has no records that are still needed.
         try:
             read_hidden_times(log, log.segments, cutoff_ms, self._clock.now_ms())
             log_start = expired_below(log, partition.high_watermark, now_ms)
@@ -537,6 +562,10 @@ class Tiering:
             ) from error
         if log_start > manifest.log_start:
             tier.request_log_start(log_start)
+            if not is_copy and log_start > log.active.base_offset:
+                # A later record would keep the expired ones on the volume. A segment below the log start is not uploaded.
+                tier.request_seal(log_start - 1)
+                self._seal_if_due(archiver)
 
     def _retention_time_ms(self, retention_ms: int) -> int:
         """Return the current time for retention. After a restore it is 0 for a while, so that no record expires unread.

@@ -24,6 +24,8 @@ from strandline_tiered.probe import PROBE_PREFIX
 from strandline_tiered.protocol import ArchiverPhase
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from strandline_broker.cluster.lease_keeper import LeaseKeeper
     from strandline_broker.replica.disk_pressure import DiskPressure
     from strandline_broker.seams.clock import Clock
@@ -138,7 +140,10 @@ class BucketWatch:
         pressure: DiskPressure,
         lease_keeper: LeaseKeeper,
         clock: Clock,
+        filled_by: Callable[[], str] = lambda: "",
     ) -> None:
+        """`filled_by` returns `StorageReport.filled_by`."""
+        self._filled_by = filled_by
         self._tiering = tiering
         self._pressure = pressure
         self._lease_keeper = lease_keeper
@@ -178,7 +183,8 @@ class BucketWatch:
             await self._ping()
         await self._check_partitions()
         report = self.findings.report(tiering.capabilities, self._pressure.level.value)
-        report = replace(report, failing=self._check_operations(is_reachable=not report.unreachable_since))
+        failing = self._check_operations(is_reachable=not report.unreachable_since)
+        report = replace(report, failing=failing, filled_by=self._filled_by())
         former = self._lease_keeper.lease.storage
         if report != former:
             self._log(former, report)

@@ -49,13 +49,18 @@ LAST_FOLLOWER_VERSION: Final = 18
 TIER_TAG: Final = 10_000
 """Far above Kafka's own tag numbers. The tag is sent only on the inter-broker listener."""
 COMPACTION_TAG: Final = 10_001
+SEAL_TAG: Final = 10_001
+"""A tag of the request, whereas `COMPACTION_TAG` belongs to a partition of the response."""
 MAX_LOCAL_STARTS: Final = 10_000
+"""The most partitions in each tagged field of a request."""
 SMALL_RESPONSE_BYTES: Final = 16_000
 """The most record bytes in a response that is encoded as one buffer. Their length is a varint of at most two bytes."""
 FetchPartition = tuple[int, int, int, int, int, int]
 """(index, current leader epoch, fetch offset, last fetched epoch, log start offset, max bytes)"""
 LocalStart = tuple[bytes, int, int]
 """(topic id, partition, first offset on the follower's volume). A follower sends it while its leader sends holds."""
+SealRequest = tuple[bytes, int, int]
+"""(topic id, partition, offset). A follower whose volume is filling needs the segment with that offset in the bucket."""
 Part = bytes | memoryview | FileSlice
 
 _TOPIC_ID_BYTES: Final = 16
@@ -133,7 +138,7 @@ _AGES_TAG: Final = 1
 _GUARD_TAG: Final = 2
 _OFFSET = struct.Struct(">q")
 _HOLD = struct.Struct(">qq")
-_LOCAL_START = struct.Struct(">16siq")
+_PARTITION_OFFSET = struct.Struct(">16siq")
 _AGE = struct.Struct(">qq?")
 _START = struct.Struct(">qi")
 _START_EPOCH = struct.Struct(">iq")
@@ -215,6 +220,7 @@ class FetchRequest:
         "rack_id",
         "replica_epoch",
         "replica_id",
+        "seals",
         "session_epoch",
         "session_id",
         "topics",
@@ -234,8 +240,10 @@ class FetchRequest:
         forgotten: list[tuple[TopicKey, list[int]]],
         rack_id: str,
         local_starts: Sequence[LocalStart] = (),
+        seals: Sequence[SealRequest] = (),
     ) -> None:
         self.local_starts = local_starts
+        self.seals = seals
         self.replica_id = replica_id
         self.replica_epoch = replica_epoch
         self.max_wait_ms = max_wait_ms
@@ -287,6 +295,7 @@ def _decode_one_partition(frame: memoryview, pos: int) -> FetchRequest | None:
 def _decode_flexible_request(frame: memoryview, pos: int, version: int) -> FetchRequest:
     replica_id = replica_epoch = -1
     local_starts: Sequence[LocalStart] = ()
+    seals: Sequence[SealRequest] = ()
     limits: tuple[int, int, int, int, int, int]
     if version >= FIRST_WITH_REPLICA_STATE:
         limits = _LIMITS_V15(frame, pos)
@@ -334,10 +343,14 @@ def _decode_flexible_request(frame: memoryview, pos: int, version: int) -> Fetch
         if version >= FIRST_WITH_REPLICA_STATE and _REPLICA_STATE_TAG in tags:
             replica_id, replica_epoch = _unpack_replica_state(tags[_REPLICA_STATE_TAG])
             skip_tagged_fields(tags[_REPLICA_STATE_TAG], 12)
-            local_starts = tuple(
-                _LOCAL_START.iter_unpack(tags.get(TIER_TAG, b"")[: MAX_LOCAL_STARTS * _LOCAL_START.size])
-            )
-    return FetchRequest(replica_id, replica_epoch, *limits, topics, forgotten, rack_id, local_starts)
+            local_starts = _read_partition_offsets(tags.get(TIER_TAG, b""))
+            seals = _read_partition_offsets(tags.get(SEAL_TAG, b""))
+    return FetchRequest(replica_id, replica_epoch, *limits, topics, forgotten, rack_id, local_starts, seals)
+
+
+def _read_partition_offsets(field: Buffer) -> tuple[tuple[bytes, int, int], ...]:
+    """Decode a tagged field that has a topic id, a partition and an offset for each entry."""
+    return tuple(_PARTITION_OFFSET.iter_unpack(field[: MAX_LOCAL_STARTS * _PARTITION_OFFSET.size]))
 
 
 def _read_forgotten_flexible(
@@ -709,6 +722,7 @@ def encode_fetch_request(
     forgotten: Sequence[tuple[bytes, Sequence[int]]],
     rack_id: str = "",
     local_starts: Sequence[LocalStart] = (),
+    seals: Sequence[SealRequest] = (),
 ) -> bytes:
     """Return the body of a Fetch request, of version 15 to 18; topics are named by their ids of 16 bytes.
 
@@ -720,7 +734,7 @@ def encode_fetch_request(
             len(topics) == 1
             and len(topics[0][1]) == 1
             and replica_id >= 0
-            and not (forgotten or rack_id or local_starts)
+            and not (forgotten or rack_id or local_starts or seals)
         ):
             topic_id, (partition,) = topics[0]
             return _pack_one_partition(
@@ -746,15 +760,22 @@ def encode_fetch_request(
         append(encode_compact_string(rack_id))
         if (replica_id, replica_epoch) == _DEFAULT_PAIR:
             append(b"\x00")
-        elif local_starts:
-            body = b"".join(_LOCAL_START.pack(*start) for start in local_starts[:MAX_LOCAL_STARTS])
-            append(_pack_replica_state(2, 1, 13, replica_id, replica_epoch, 0))
-            append(_ENCODED_TIER_TAG + encode_uvarint(len(body)) + body)
+        elif local_starts or seals:
+            fields = [
+                (tag, entries) for tag, entries in ((TIER_TAG, local_starts), (SEAL_TAG, seals)) if entries
+            ]
+            append(_pack_replica_state(1 + len(fields), 1, 13, replica_id, replica_epoch, 0))
+            parts += [_encode_partition_offsets(tag, entries) for tag, entries in fields]
         else:
             append(_pack_replica_state(1, 1, 13, replica_id, replica_epoch, 0))
     except (struct.error, TypeError, ValueError) as error:
         raise EncodeError(f"Fetch request, version {version}: {error}") from error
     return b"".join(parts)
+
+
+def _encode_partition_offsets(tag: int, entries: Sequence[tuple[bytes, int, int]]) -> bytes:
+    body = b"".join(_PARTITION_OFFSET.pack(*entry) for entry in entries[:MAX_LOCAL_STARTS])
+    return encode_uvarint(tag) + encode_uvarint(len(body)) + body
 
 
 def _checked_id(topic_id: bytes) -> bytes:

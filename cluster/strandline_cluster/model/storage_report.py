@@ -16,6 +16,12 @@ BUCKET_READY: Final = "Ready"
 PRODUCERS_FREE: Final = "free"
 PRODUCERS_THROTTLED: Final = "throttled"
 PRODUCERS_REFUSED: Final = "refused"
+FILLED_BY_BACKLOG: Final = "backlog"
+"""The volume is filling with records that wait for their upload."""
+FILLED_BY_TRANSACTIONS: Final = "transactions"
+"""The volume is filling with records that open transactions keep from being uploaded."""
+FILLED_BY_LOCAL_DATA: Final = "local"
+"""The volume is filling with data that no upload would free."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,6 +46,8 @@ class StorageReport:
     stuck: int = 0
     producers: str = PRODUCERS_FREE
     failing: str = ""
+    filled_by: str = ""
+    """One of the `FILLED_BY` values while producers are restricted. Earlier versions do not report it."""
 
     @classmethod
     def parse(cls, text: str) -> StorageReport:
@@ -63,6 +71,7 @@ class StorageReport:
             stuck=stuck if type(stuck) is int and stuck > 0 else 0,
             producers=_text(document, "producers") or PRODUCERS_FREE,
             failing=_text(document, "failing")[:MAX_MESSAGE],
+            filled_by=_text(document, "filledBy")[:MAX_MESSAGE],
         )
 
     def to_annotation(self) -> str:
@@ -78,6 +87,7 @@ class StorageReport:
             "stuck": self.stuck,
             "producers": self.producers,
             "failing": self.failing,
+            "filledBy": self.filled_by,
         }
         return json.dumps({key: value for key, value in document.items() if value}, sort_keys=True)
 

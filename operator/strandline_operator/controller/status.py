@@ -40,6 +40,7 @@ from strandline_operator.controller.conditions import (
     plural,
 )
 from strandline_operator.controller.lost_replicas import has_lost_all, loss_incident
+from strandline_operator.controller.pressure_cause import explain_pressure
 from strandline_operator.controller.reassignments import factor_overrides, progress
 from strandline_operator.controller.restore_as_of import unapplied_problems
 from strandline_operator.controller.slices import replication_factor
@@ -587,10 +588,9 @@ def _disk_pressure(world: World) -> Iterator[Finding]:
         if levels[level]
     ]
     if sentences:
-        message = (
-            f"{' and '.join(sentences)}, because volumes are filling with records that are not uploaded: "
-            "restore the bucket, speed up uploads, or increase spec.storage.size"
-        )
+        are_uploads_failing = any(entry["reason"] in _UNPROTECTED for entry in _cluster_entries(world))
+        cause = explain_pressure(world.storage, are_uploads_failing=are_uploads_failing)
+        message = f"{' and '.join(sentences)}, because {cause}"
         reason = Reason.PRODUCERS_REFUSED if levels[PRODUCERS_REFUSED] else _THROTTLED
         yield Finding(DISK_PRESSURE, reason, message, holds=True)
 

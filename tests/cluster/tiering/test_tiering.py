@@ -129,7 +129,7 @@ def test_a_new_replica_copies_only_what_is_not_in_the_bucket(tmp_path: Path) -> 
 def test_a_new_replica_waits_until_the_open_segment_is_in_the_bucket(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("strandline_broker.tiering.archiver.SEAL_FROM_BYTES", 1)
+    monkeypatch.setattr("strandline_broker.tiering.archiver.MIN_SEAL_BYTES", 1)
 
     async def scenario() -> None:
         async with trio(tmp_path, bucket=MemoryStore()) as three:

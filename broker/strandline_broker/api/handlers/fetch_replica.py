@@ -323,6 +323,10 @@ class ReplicaFetchHandler:
             partition = self._replicas.find_for_broker(topic_id, index)
             if partition is not None and partition.tier is not None and partition.is_leader:
                 partition.tier.follower_starts[request.replica_id] = local_start
+        for topic_id, index, offset in request.seals:
+            partition = self._replicas.find_for_broker(topic_id, index)
+            if partition is not None and partition.tier is not None and partition.is_leader:
+                partition.tier.request_seal(offset)
         feed = self._feeds.get(connection)
         if feed is None:
             feed = self._feeds[connection] = ReplicaFeed(

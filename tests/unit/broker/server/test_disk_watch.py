@@ -48,6 +48,7 @@ def watch_of(disk: Sized, *assignments: str) -> DiskSpace:
         LoopClock(),
         lambda log: 0,
         blocking,
+        lambda log, offset: None,
     )
 
 
@@ -136,28 +137,62 @@ def test_disk_pressure_appears_in_the_storage_report() -> None:
     virtually(test)
 
 
-def test_room_is_made_before_producers_are_slowed_down() -> None:
+def record_deletions(watch: DiskSpace, available_bytes: int = SIZE) -> list[int]:
+    """Replace the deletion by one that can free `available_bytes`. Return the list of its requests."""
+    wanted: list[int] = []
+
+    async def make_room(wanted_bytes: int) -> int:
+        wanted.append(wanted_bytes)
+        return min(wanted_bytes, available_bytes)
+
+    watch.retention.make_room = make_room  # type: ignore[method-assign]
+    return wanted
+
+
+async def measure_for(watch: DiskSpace, seconds: float) -> None:
+    for _ in range(round(seconds / CHECK_INTERVAL_S)):
+        await watch.measure()
+        await asyncio.sleep(CHECK_INTERVAL_S)
+
+
+@pytest.mark.parametrize(("used", "expected"), [(829, []), (831, [21]), (900, [90])])
+def test_room_is_made_before_producers_are_slowed_down(used: int, expected: list[int]) -> None:
+    async def test() -> None:
+        disk = Sized()
+        disk.used = used
+        watch = watch_of(disk)
+        wanted = record_deletions(watch)
+        await measure_for(watch, ROOM_INTERVAL_S)
+        assert wanted == expected, "what was deleted is not measured at once"
+        await measure_for(watch, 2 * CHECK_INTERVAL_S)
+        assert wanted == 2 * expected
+
+    virtually(test)
+
+
+def test_a_deletion_that_frees_too_little_is_repeated_with_each_measurement() -> None:
+    async def test() -> None:
+        disk = Sized()
+        disk.used = 900
+        watch = watch_of(disk)
+        wanted = record_deletions(watch, available_bytes=10)
+        await measure_for(watch, 3 * CHECK_INTERVAL_S)
+        assert wanted == [90, 90, 90]
+
+    virtually(test)
+
+
+def test_a_disk_that_fills_fast_is_freed_earlier_until_the_burst_is_forgotten() -> None:
     async def test() -> None:
         disk = Sized()
         watch = watch_of(disk)
-        wanted: list[int] = []
-
-        async def make_room(wanted_bytes: int) -> int:
-            wanted.append(wanted_bytes)
-            return wanted_bytes
-
-        watch.retention.make_room = make_room  # type: ignore[method-assign]
-        task = asyncio.get_running_loop().create_task(watch.run())
-        for used, asked in ((829, []), (831, [21]), (900, [90]), (810, [])):
-            wanted.clear()
+        wanted = record_deletions(watch)
+        for used in (400, 450):
             disk.used = used
-            await asyncio.sleep(CHECK_INTERVAL_S)
-            assert wanted == asked
-            await asyncio.sleep(ROOM_INTERVAL_S - 2 * CHECK_INTERVAL_S)
-            assert wanted == asked, "what was deleted is not measured at once"
-            await asyncio.sleep(CHECK_INTERVAL_S)
-        task.cancel()
-        await asyncio.gather(task, return_exceptions=True)
+            await measure_for(watch, CHECK_INTERVAL_S)
+        assert wanted == [40], "eight more seconds at this rate would use 850 bytes"
+        await measure_for(watch, 60)
+        assert wanted == [40]
 
     virtually(test)
 

@@ -139,7 +139,7 @@ def test_rebuilt_producer_states_are_freed_with_their_archiver() -> None:
 @pytest.fixture
 def small_segments(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let every open segment be worth an object."""
-    monkeypatch.setattr("strandline_broker.tiering.archiver.SEAL_FROM_BYTES", 1)
+    monkeypatch.setattr("strandline_broker.tiering.archiver.MIN_SEAL_BYTES", 1)
 
 
 async def beginning(tier: PartitionTier) -> tuple[TierStart, float]:
