@@ -193,6 +193,11 @@ MB ?= 300
 tiering: $(STAMP) ## MB=300 of records through both tiers of three brokers, every byte compared
 	$(BIN)/python -m tests.crash.tiering_run --mb $(MB)
 
+.PHONY: small-volume
+small-volume: $(STAMP) ## five times a small volume at half the upload rate, on one and three brokers, without a rejection [root: tmpfs]
+	$(BIN)/python -m tests.crash.small_volume_run --brokers 1
+	$(BIN)/python -m tests.crash.small_volume_run --brokers 3
+
 SEEDS ?= 0:200
 MODE ?= replication
 .PHONY: simulate

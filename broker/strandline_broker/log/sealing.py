@@ -7,8 +7,8 @@ until it reaches `segment.bytes` or the upload deadline, and twenty of them can 
       in the bucket   sealed, and    not sealed
                       not uploaded
 
-Each seal creates an object, so each rule has a minimum size. Smaller segments wait for the upload deadline. The caller passes
-the chosen segments to `PartitionTier.request_seal` on their leaders. A follower seals only where its leader has sealed.
+Each seal creates an object, so each rule has a minimum size. Smaller segments wait for the upload deadline. The caller
+passes the chosen segments to `PartitionTier.request_seal` on their leaders. A follower seals where its leader has sealed.
 """
 
 from __future__ import annotations

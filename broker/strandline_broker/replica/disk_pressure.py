@@ -113,7 +113,7 @@ class DiskPressure:
         Deletion starts `HYSTERESIS` below the first threshold and aims for twice that distance.
         """
         threshold = min(self._throttle_ratio, self._reject_ratio) - HYSTERESIS
-        used_ratio = min(self.used_ratio + growth_bytes / max(self.total_bytes, 1), 1.0)
+        used_ratio = self.used_ratio + growth_bytes / max(self.total_bytes, 1)
         if used_ratio < threshold:
             return 0
         return round((used_ratio - threshold + HYSTERESIS) * self.total_bytes)

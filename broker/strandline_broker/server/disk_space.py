@@ -36,7 +36,7 @@ logger = logging.getLogger(__name__)
 
 CHECK_INTERVAL_S: Final = 1.0
 ROOM_INTERVAL_S: Final = 5.0
-"""How long to wait after enough segments were deleted, because a thread removes their files gradually."""
+"""How long a sufficient deletion is not repeated, because a thread removes the files gradually."""
 LOOKAHEAD_S: Final = ROOM_INTERVAL_S + 3 * CHECK_INTERVAL_S
 """Room is made for the writes of this period, which lasts until the next deletion has taken effect."""
 GROWTH_HALF_LIFE_S: Final = 10.0
@@ -77,7 +77,10 @@ class DiskSpace:
         self._run_blocking = run_blocking
         self._failing = False
         self._clock = clock
-        self._room_after = clock.monotonic()
+        self._has_measured = asyncio.Event()
+        self._freeing_bytes = 0
+        """The size of a recent deletion, which measurements may not show before `_freeing_until`."""
+        self._freeing_until = clock.monotonic()
         self.pressure = DiskPressure(config.tiering_disk_throttle_percent, config.tiering_disk_refuse_percent)
         self.retention = LocalRetention(logs, clock=clock, high_watermark_of=high_watermark_of)
 
@@ -86,6 +89,7 @@ class DiskSpace:
         async with asyncio.TaskGroup() as group:
             group.create_task(self.retention.run())
             group.create_task(self._measure_periodically())
+            group.create_task(self._make_room_when_measured())
 
     async def _measure_periodically(self) -> None:
         while True:
@@ -93,7 +97,7 @@ class DiskSpace:
             await asyncio.sleep(CHECK_INTERVAL_S)
 
     async def measure(self) -> None:
-        """Measure the disk, log a change of level and free space if needed. A failed measurement changes nothing."""
+        """Measure the disk, log a change of level and start freeing space. A failed measurement changes nothing."""
         try:
             measured = await self._run_blocking(lambda: (self._disk.free_bytes(), self._disk.total_bytes()))
         except OSError as error:
@@ -104,7 +108,8 @@ class DiskSpace:
         self._failing = False
         pressure = self.pressure
         free_bytes, total_bytes = cast("tuple[int, int]", measured)
-        self._note_growth(max(pressure.free_bytes - free_bytes, 0))
+        is_resized = total_bytes != pressure.total_bytes
+        self._note_growth(0 if is_resized else max(pressure.free_bytes - free_bytes, 0))
         changed = pressure.measured(free_bytes, total_bytes)
         if changed:
             logger.log(
@@ -121,7 +126,7 @@ class DiskSpace:
             )
             for log, offset in plan_seals(sizes, pressure.room_bytes or 0, total_bytes).items():
                 self._request_seal(log, offset)
-            await self._make_room()
+            self._has_measured.set()
 
     def _note_growth(self, grown_bytes: int) -> None:
         now = self._clock.monotonic()
@@ -138,14 +143,26 @@ class DiskSpace:
             sizes += map(measure_log, logs)
         return sizes
 
+    async def _make_room_when_measured(self) -> None:
+        """Free space in a task of its own, so that slow deletions delay neither measurements nor seals."""
+        while True:
+            await self._has_measured.wait()
+            await self._make_room()
+            self._has_measured.clear()  # a measurement during the deletions does not show their effect
+
     async def _make_room(self) -> None:
         """Delete uploaded segments before producers are throttled, even if local retention would keep them."""
         now = self._clock.monotonic()
-        wanted = self.pressure.wanted_bytes_after(self._growth_bytes_per_s * LOOKAHEAD_S)
-        if wanted == 0 or now < self._room_after:
+        if now >= self._freeing_until:
+            self._freeing_bytes = 0
+        wanted = (
+            self.pressure.wanted_bytes_after(self._growth_bytes_per_s * LOOKAHEAD_S) - self._freeing_bytes
+        )
+        if wanted <= 0:
             return
-        if await self.retention.make_room(wanted) >= wanted:
-            self._room_after = now + ROOM_INTERVAL_S
+        freed = await self.retention.make_room(wanted)
+        if freed >= wanted and self._freeing_bytes == 0:
+            self._freeing_bytes, self._freeing_until = freed, now + ROOM_INTERVAL_S
 
 
 def _filled_by(sizes: Sequence[LocalBytes], wanted_bytes: int) -> str:

@@ -588,7 +588,8 @@ def _disk_pressure(world: World) -> Iterator[Finding]:
         if levels[level]
     ]
     if sentences:
-        are_uploads_failing = any(entry["reason"] in _UNPROTECTED for entry in _cluster_entries(world))
+        reasons = {entry["reason"] for entry in _cluster_entries(world)}
+        are_uploads_failing = Reason.UPLOADS_FAILING in reasons or Reason.BUCKET_IS_NEWER in reasons
         cause = explain_pressure(world.storage, are_uploads_failing=are_uploads_failing)
         message = f"{' and '.join(sentences)}, because {cause}"
         reason = Reason.PRODUCERS_REFUSED if levels[PRODUCERS_REFUSED] else _THROTTLED

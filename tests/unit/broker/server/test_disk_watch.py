@@ -150,9 +150,10 @@ def record_deletions(watch: DiskSpace, available_bytes: int = SIZE) -> list[int]
 
 
 async def measure_for(watch: DiskSpace, seconds: float) -> None:
-    for _ in range(round(seconds / CHECK_INTERVAL_S)):
-        await watch.measure()
-        await asyncio.sleep(CHECK_INTERVAL_S)
+    task = asyncio.get_running_loop().create_task(watch.run())
+    await asyncio.sleep(seconds - CHECK_INTERVAL_S / 2)
+    task.cancel()
+    await asyncio.gather(task, asyncio.sleep(CHECK_INTERVAL_S / 2), return_exceptions=True)
 
 
 @pytest.mark.parametrize(("used", "expected"), [(829, []), (831, [21]), (900, [90])])
@@ -193,6 +194,19 @@ def test_a_disk_that_fills_fast_is_freed_earlier_until_the_burst_is_forgotten() 
         assert wanted == [40], "eight more seconds at this rate would use 850 bytes"
         await measure_for(watch, 60)
         assert wanted == [40]
+
+    virtually(test)
+
+
+def test_a_burst_does_not_wait_for_the_previous_deletion() -> None:
+    async def test() -> None:
+        disk = Sized()
+        watch = watch_of(disk)
+        wanted = record_deletions(watch)
+        for used in (831, 841):
+            disk.used = used
+            await measure_for(watch, CHECK_INTERVAL_S)
+        assert wanted == [21, 90]
 
     virtually(test)
 
