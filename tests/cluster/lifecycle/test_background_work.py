@@ -81,9 +81,13 @@ def test_a_restarted_background_task_does_not_run_twice(tmp_path: Path) -> None:
                 await made.stop_controller()
                 kept = set(broker.tasks.failures) | BESIDE_TASKS
                 parts = {"Tasks._keep", "Tasks._repeat", "ClusterView._follow", "LocalRetention.run"}
-                # Of the test itself, and the two halves of `BucketWatch` and `DiskSpace`.
+                # Of the test itself, and the parts of `BucketWatch` and `DiskSpace`.
                 parts |= {"run_with_processes.<locals>.run_and_close", "BucketWatch._poll_forever"}
-                parts |= {"DiskSpace._measure_periodically", "Tiering.probe"}
+                parts |= {
+                    "DiskSpace._measure_periodically",
+                    "DiskSpace._make_room_when_measured",
+                    "Tiering.probe",
+                }
                 parts |= {"WatchProbe.run", "ClusterView._follow_unless_frozen"}  # of `ClusterView.run`
 
                 def others() -> set[str]:
