@@ -35,6 +35,8 @@ class Kind(StrEnum):
     """Requests keep failing or hanging on a partition, whatever the cause, or on the way to another broker."""
     DISK_STALLED = "DiskStalled"
     """A call to the volume has missed its deadline."""
+    NO_ROOM_FOR_REPLICA = "NoRoomForReplica"
+    """A new replica waits, because its records do not fit on this broker's volume."""
     INTER_BROKER_TOKEN_REJECTED = "InterBrokerTokenRejected"  # noqa: S105 - the name of a reason
     """Another broker does not accept this broker's token."""
     REPLICA_DAMAGED = "ReplicaDamaged"
@@ -61,7 +63,12 @@ class Kind(StrEnum):
     """Another cluster was restored from this cluster's bucket and has replaced this cluster."""
 
 
-_LEADER_ONLY: Final = frozenset(Kind) - {Kind.REPLICA_DAMAGED, Kind.CLEANER_STOPPED, Kind.DISK_STALLED}
+_LEADER_ONLY: Final = frozenset(Kind) - {
+    Kind.REPLICA_DAMAGED,
+    Kind.CLEANER_STOPPED,
+    Kind.DISK_STALLED,
+    Kind.NO_ROOM_FOR_REPLICA,
+}
 
 
 class Tier(StrEnum):

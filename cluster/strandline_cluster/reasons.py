@@ -334,6 +334,12 @@ class Reason(StrEnum):
         Effect.WARNING,
         Listing.STATUS_PROBLEMS,
     )
+    NO_ROOM_FOR_REPLICA = (
+        "NoRoomForReplica",
+        "Enlarge the volume, shorten a retention, or revert the change; the copy starts by itself when there is room.",
+        Effect.WARNING,
+        Listing.STATUS_PROBLEMS,
+    )
     INTER_BROKER_TOKEN_REJECTED = (
         "InterBrokerTokenRejected",
         "Give all brokers the same token; a new inter-broker Secret reaches running pods in about two minutes.",

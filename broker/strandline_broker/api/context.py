@@ -401,6 +401,10 @@ class BrokerApi(Protocol):
         """Return a local replica, whether leader or follower. Raises KafkaError as `partition` does."""
         ...
 
+    async def copy_size(self, topic_id: bytes, index: int) -> tuple[int, int]:
+        """Return the bytes that a new replica of a led partition copies, and its first offset. Raises KafkaError."""
+        ...
+
     async def describe_log_dirs(self) -> Sequence[LogDir]:
         """Return the log directories with their replicas."""
         ...

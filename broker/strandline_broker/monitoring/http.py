@@ -347,11 +347,16 @@ class HttpServer:
         return web.Response(body=await self._topics.get(), content_type="application/json")
 
     async def _report_topics(self) -> bytes:
+        pressure, copy_room_bytes = self._broker.disk_watch.pressure, None
+        if pressure.room_bytes is not None:
+            admission = self._broker.replication.admission
+            copy_room_bytes = admission.room_for_copies(pressure.free_bytes, pressure.total_bytes)
         found = TierReport(
             self._broker.config.broker_id,
             self._broker.tiering,
-            self._broker.disk_watch.pressure.room_bytes,
+            pressure.room_bytes,
             self._broker.transaction_watch.hanging,
+            copy_room_bytes,
         )
         async for partitions_slice in in_groups(self._broker.replicas):
             found.add(partitions_slice)

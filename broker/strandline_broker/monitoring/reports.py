@@ -264,8 +264,13 @@ class TierReport:
         tiering: Tiering | None,
         room_bytes: int | None = None,
         hanging: Iterable[HangingTransaction] = (),
+        copy_room_bytes: int | None = None,
     ) -> None:
-        """`room_bytes` is how much the volume can accept before producers are throttled, if known."""
+        """`room_bytes` is how much the volume can accept before producers are throttled, if known.
+
+        `copy_room_bytes` is how much it admits of new replicas, for which it would delete uploaded segments.
+        """
+        self._copy_room_bytes = copy_room_bytes
         self._hanging: dict[tuple[str, UUID], list[dict[str, Any]]] = {}
         for transaction in hanging:
             row = {
@@ -310,6 +315,7 @@ class TierReport:
             "topics": _by_name(tiered),
             **({"untiered": _by_name(untiered)} if untiered else {}),
             **({"roomBytes": self._room_bytes} if self._room_bytes is not None else {}),
+            **({"copyRoomBytes": self._copy_room_bytes} if self._copy_room_bytes is not None else {}),
         }
 
 

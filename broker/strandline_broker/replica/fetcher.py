@@ -10,6 +10,7 @@ delay the others.
 | leader's response | follower's action |
 |---|---|
 | records | append them unchanged |
+| records for a new replica that has no room | drop them, and fetch again when `replica.copy_room` allows it |
 | a diverging epoch | durably truncate the log to the point of divergence (KIP-595) |
 | the same, below the follower's high watermark | keep the records, unless `replica.old_logs` allows their loss |
 | OFFSET_OUT_OF_RANGE, below the leader's log start | discard the log and restart at the leader's log start |
@@ -52,6 +53,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Hashable, Iterable, Mapping
 
     from strandline_broker.log.log import Log
+    from strandline_broker.replica.copy_room import CopyRoom
     from strandline_broker.replica.copying import CopyLimit
     from strandline_broker.replica.partition import Partition
     from strandline_broker.replica.remote import TierBootstrap
@@ -73,6 +75,8 @@ _SLOW_SYNC_POLL_MS = 50
 """Maximum wait of a Fetch while some partitions are left out until their sync completes."""
 _DISK_POLL_MS = 10
 """Maximum wait of a Fetch while a thread truncates a log or writes its start offset, which the next Fetch reports."""
+_ROOM_POLL_S = 1.0
+"""How often a replica that waits for room is checked, unless `CopyRoom` resumes it earlier."""
 _SESSION_ERRORS = (
     ErrorCode.FETCH_SESSION_ID_NOT_FOUND,
     ErrorCode.INVALID_FETCH_SESSION_EPOCH,
@@ -134,6 +138,7 @@ class Fetchers:
         loop: asyncio.AbstractEventLoop,
         rng: random.Random,
         limit: CopyLimit | None = None,
+        room: CopyRoom | None = None,
         bootstrap: TierBootstrap | None = None,
     ) -> None:
         """`bootstrap` is None if this broker has no bucket."""
@@ -144,6 +149,7 @@ class Fetchers:
         self._view = view
         self._settings = settings
         self._limit = limit
+        self._room = room
         self._clock = clock
         self._loop = loop
         self._rng = rng
@@ -181,6 +187,7 @@ class Fetchers:
                 connect=self.connect,
                 settings=self._settings,
                 limit=self._limit,
+                room=self._room,
                 clock=self._clock,
                 loop=self._loop,
                 rng=self._rng,
@@ -278,6 +285,7 @@ class LeaderFetcher:
         clock: Clock,
         loop: asyncio.AbstractEventLoop,
         rng: random.Random,
+        room: CopyRoom | None = None,
         counters: FetchCounters | None = None,
         bootstrap: TierBootstrap | None = None,
         reports_gaps: Callable[[], bool] = lambda: False,
@@ -292,6 +300,7 @@ class LeaderFetcher:
         self._connect = connect
         self._settings = settings
         self._limit = limit
+        self._room = room
         self._clock = clock
         self._loop = loop
         self._rng = rng
@@ -335,6 +344,8 @@ class LeaderFetcher:
         self._delayed.pop(followed.key, None)
         self._slow.discard(followed.key)
         self._changed[followed.key] = None
+        if self._room is not None:
+            self._room.follow(partition, partial(self._room_granted, followed))
         partition.watch_syncs(self._wake.set)
         if partition.wants_sync:
             self._unsynced[followed.key] = None
@@ -490,7 +501,7 @@ class LeaderFetcher:
                 self._awaiting_disk.append(key)
                 self._delay(followed, 0.0)
                 continue
-            if self._throttle(followed):
+            if self._wait_for_room(followed) or self._throttle(followed):
                 continue
             if log.changes.pending and log.is_moving_start:
                 self._awaiting_disk.append(key)
@@ -565,6 +576,36 @@ class LeaderFetcher:
             self._delay(followed, wait_s)
         return wait_s > 0
 
+    def _wait_for_room(self, followed: _Followed) -> bool:
+        """Delay a lagging new replica that has no room on the volume. Return whether it was delayed.
+
+        The first fetch in an epoch is never delayed. It shows whether the replica lags, and it makes the leader of a tiered
+        partition upload the records that the replica would otherwise have to copy.
+        """
+        partition = followed.partition
+        if self._room is None or partition.leader_high_watermark <= partition.log.end_offset:
+            return False
+        followed.awaits_room = not self._room.may_fetch(partition, self._clock.monotonic())
+        if followed.awaits_room:
+            self._delay(followed, _ROOM_POLL_S)
+        return followed.awaits_room
+
+    def _admit_records(self, followed: _Followed, row: FetchedPartition) -> bool:
+        """Return whether the volume has room for the records of a lagging replica. If not, delay the replica."""
+        partition = followed.partition
+        if self._room is None or self._room.admit(partition, len(row.records), self._clock.monotonic()):
+            return True
+        partition.note_leader_high_watermark(row.high_watermark)
+        followed.awaits_room = True
+        self._delay(followed, _ROOM_POLL_S)
+        return False
+
+    def _room_granted(self, followed: _Followed) -> None:
+        if followed.awaits_room and followed.key not in self._slow:
+            followed.awaits_room = False
+            followed.delayed_until = 0.0
+            self._wake.set()
+
     def _resume_delayed(self) -> int:
         """Resume the partitions whose delay has expired. Return the maximum wait (ms) of the next Fetch."""
         wait_s = self._settings.wait_max_ms / 1000
@@ -578,6 +619,7 @@ class LeaderFetcher:
                     wait_s = min(wait_s, remaining_s)
                 else:
                     del self._delayed[key]
+                    self._followed[key].awaits_room = False
                     self._dropped.pop(key, None)
                     self._changed[key] = None
                     self._session.repeat(key)
@@ -646,6 +688,8 @@ class LeaderFetcher:
         if row.tier is not None:
             self._learn_tier(followed, row.tier, sent_at)
         if len(row.records):
+            if row.high_watermark > partition.log.end_offset and not self._admit_records(followed, row):
+                return False
             if not partition.log.active.size and self._restart_at_first_batch(followed, row):
                 return False
             partition.append_from_leader(row.records, self._clock.now_ms(), knows_gaps=self._reports_gaps())
@@ -797,6 +841,7 @@ class _Followed:
     """One partition that is followed in one epoch."""
 
     __slots__ = (
+        "awaits_room",
         "backoff",
         "delayed_until",
         "epoch",
@@ -814,6 +859,8 @@ class _Followed:
         self.epoch = epoch
         self.backoff = backoff
         self.delayed_until = 0.0
+        self.awaits_room = False
+        """Whether the current delay is a wait for room on the volume."""
         self.requested = False
         """Whether the partition was requested in this epoch. Responses for it are ignored until then."""
         self.leader_log_start = 0

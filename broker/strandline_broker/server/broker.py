@@ -59,6 +59,7 @@ from strandline_broker.recovery.guarded_store import GuardedStore
 from strandline_broker.recovery.participant import Participant
 from strandline_broker.recovery.stamp import VolumeStamp
 from strandline_broker.replica.compaction import removal_limit
+from strandline_broker.replica.copy_sizes import CopySize, copy_size
 from strandline_broker.replica.copying import UPDATE_INTERVAL_S
 from strandline_broker.replica.repair import Repairs
 from strandline_broker.replica.transaction_watch import WATCH_INTERVAL_S, TransactionWatch
@@ -611,6 +612,7 @@ class Broker:
         self.replicas.stay_retired(self._registration.keeper.lease.retired)
         await self.replicas.reconcile()
         self.tasks.keep(self._view_follower.run)
+        self.tasks.keep(self.replication.admit_copies)
 
     async def _record_bucket(self) -> None:
         assert self.tiering is not None
@@ -879,6 +881,14 @@ class Broker:
     def replica(self, topic: str, index: int) -> Partition:
         """Return a partition that has a replica here, led or not. Raises KafkaError."""
         return self.replicas.partition(topic, index)
+
+    async def copy_size(self, topic_id: bytes, index: int) -> CopySize:
+        """See `BrokerApi.copy_size`."""
+        partition = self.replicas.find_for_broker(topic_id, index)
+        if partition is None:
+            raise self.replicas.absence_error(topic_id, index)
+        partition.check_leader()
+        return await copy_size(partition.log)
 
     async def describe_log_dirs(self) -> Sequence[LogDir]:
         """Return the one directory that holds logs, with every replica in it."""

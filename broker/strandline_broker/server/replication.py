@@ -20,6 +20,7 @@ from strandline_broker.replica.isr_keeper import ATTEMPTS_FILE, IsrKeeper, decod
 from strandline_broker.replica.manager import ReplicaManager
 from strandline_broker.replica.partition import FlushMode
 from strandline_broker.replica.throttle import FOLLOWER_REPLICAS, LEADER_REPLICAS, ReplicationThrottle
+from strandline_broker.server.copy_admission import CopyAdmission
 from strandline_cluster.model import ReplicaRef
 from strandline_cluster.transitions import effective_min_isr, is_available_without, removable_followers
 
@@ -31,6 +32,7 @@ if TYPE_CHECKING:
     from strandline_broker.log.log import Log
     from strandline_broker.log.manager import LogManager
     from strandline_broker.net.peers import Peers
+    from strandline_broker.replica.copy_room import CopyRoom
     from strandline_broker.replica.isr_keeper import TopicIdPartition
     from strandline_broker.replica.partition import Partition
     from strandline_broker.replica.remote import TierBootstrap
@@ -114,6 +116,7 @@ def _make_fetchers(
     own: ReplicaRef,
     *,
     limit: CopyLimit,
+    room: CopyRoom,
     peers: Peers | None,
     view: ClusterView,
     clock: Clock,
@@ -142,6 +145,7 @@ def _make_fetchers(
         loop=asyncio.get_running_loop(),
         rng=rng,
         limit=limit,
+        room=room,
         bootstrap=bootstrap,
     )
 
@@ -220,10 +224,15 @@ class Replication:
         self._awaited = -1, False  # the view's version at the last `is_awaited`, and the result
         self.throttles = Throttles.make(config.broker_id, view)
         self.copying = make_copying(self.throttles, view)
+        own, has_bucket = ReplicaRef(config.broker_id, volume.identity.generation), bootstrap is not None
+        self.admission = CopyAdmission(
+            config, own, view, logs, disk, clock, run_blocking, has_bucket=has_bucket
+        )
         self.fetchers = _make_fetchers(
             config,
-            ReplicaRef(config.broker_id, volume.identity.generation),
+            own,
             limit=self.copying.follower,
+            room=self.admission.room,
             peers=peers,
             view=view,
             clock=clock,
@@ -241,8 +250,9 @@ class Replication:
             clock=clock,
             run_blocking=run_blocking,
             open_blocking=open_blocking,
-            has_bucket=bootstrap is not None,
+            has_bucket=has_bucket,
         )
+        replicas.on_created = self.admission.note_created
         self.keeper = IsrKeeper(
             store=store,
             view=view,
@@ -255,9 +265,13 @@ class Replication:
             persist=lambda image: disk.write_atomic(ATTEMPTS_FILE, image),
             run_blocking=run_blocking,
         )
-        self.handler = ReplicaFetchHandler(
-            replicas,
-            view,
+        self.handler = self._make_handler(clock, rng)
+
+    def _make_handler(self, clock: Clock, rng: random.Random) -> ReplicaFetchHandler:
+        config = self._config
+        return ReplicaFetchHandler(
+            self.replicas,
+            self._view,
             FetchSessionCache(rng, slots=_REPLICA_SESSIONS),
             clock,
             asyncio.get_running_loop(),
@@ -266,6 +280,10 @@ class Replication:
             limit=self.copying.leader,
             full_scan_interval_max_s=config.replica_lag_time_max_ms / 4000,
         )
+
+    async def admit_copies(self) -> None:
+        """Decide which new replicas have room on the volume, until cancelled."""
+        await self.admission.run(self.fetchers.connect)
 
     def roles_changed(self, keys: Collection[TopicIdPartition] | None = None) -> None:
         """Handle a possible role change of these partitions, or of any if None."""

@@ -33,6 +33,7 @@ VERIFIED_STEP_MS: Final = 3_600_000
 """A time in `status.verified` advances by at least this much, so that frequent scrubs cause no frequent writes."""
 _MAX_TIME_MS: Final = 1 << 47
 """In the year 6429, so every accepted time can be formatted."""
+_MAX_CAUSES: Final = 5
 _KNOWN: Final = frozenset(reason.value for reason in Reason)
 
 Entry = dict[str, str]
@@ -189,7 +190,7 @@ def problem_entries(
         entries.append(
             {
                 "reason": reason,
-                "message": f"{subject}: {oldest.cause.rstrip('.')}",
+                "message": f"{subject}: {_cause_of(group)}",
                 "nextStep": oldest.next_step,
                 "since": format_time(oldest.since_ms),
             }
@@ -204,6 +205,14 @@ def problem_entries(
         )
     entries.sort(key=lambda entry: (not Reason(entry["reason"]).effect.is_unready, entry["reason"]))
     return entries[:MAX_ENTRIES]
+
+
+def _cause_of(problems: Sequence[Reported]) -> str:
+    """Return the cause of the oldest of these problems of one reason. A lack of room has a cause for each broker."""
+    if problems[0].reason != Reason.NO_ROOM_FOR_REPLICA:
+        return problems[0].cause.rstrip(".")
+    causes = {problem.broker: problem.cause for problem in problems}
+    return "; ".join(causes[broker] for broker in sorted(causes)[:_MAX_CAUSES])
 
 
 def describe(entry: Mapping[str, str]) -> str:

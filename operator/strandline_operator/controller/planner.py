@@ -88,7 +88,7 @@ class Sizes:
     """Known byte counts by (topic, partition) or by broker. Entries are missing until brokers report them.
 
     `local` is what a new replica copies from another broker. `stored` is the long-term size on a volume, of the largest
-    replica. `tiered` is the size in the bucket. `free` is what a broker's volume accepts before producers are throttled.
+    replica. `tiered` is the size in the bucket. `free` is how many bytes of new replicas a broker's volume admits.
     """
 
     local: Mapping[tuple[str, int], int]

@@ -102,9 +102,12 @@ class Reassigner:
     @cached_property
     def _free_slots(self) -> int:
         groups = (group for sets in self._examined for slice_ in sets.slices for group in slice_.groups)
-        return max_moving(self._world) - sum(
-            count for state, count in groups if is_copied(state, self._world)
+        copied = sum(count for state, count in groups if is_copied(state, self._world))
+        # A copy that waits for room occupies no slot, because it would block the moves to other brokers.
+        waiting = sum(
+            is_copied(shortage.state, self._world) for shortage in self._world.without_room.values()
         )
+        return max_moving(self._world) - copied + waiting
 
 
 def _has_stale_override(state: PartitionState, factor: int | None) -> bool:
@@ -154,7 +157,7 @@ def progress(world: World, sets: TopicSets, factor: int | None) -> Problem:
     message = f"moving {moving} of {sets.partition_count} partitions"
     if waiting:
         message += f", {waiting} wait for their turn (at most {max_moving(world)} at once)"
-    # A broker that is down comes first, because it needs a user's attention.
+    # A broker that is down or lacks room comes first, because it needs a user's attention.
     _, first = min(blockers, key=lambda found: found[0], default=(2, ""))
     if first:
         message += f"; waiting for {first}"
@@ -176,7 +179,7 @@ def factor_overrides(sets: TopicSets, factor: int) -> list[Problem]:
 
 
 def blocker(world: World, partition: str, state: PartitionState) -> tuple[int, str]:
-    """Return a rank and a description of what a partition waits for: 0 is an outage, 1 copying, and 2 a free slot."""
+    """Return a rank and a description of what a partition waits for: 0 needs attention, 1 is copying, 2 a free slot."""
     if state.leader not in world.live_by_id:
         return 0, f"a leader of {partition}"
     missing = [broker_id for broker_id in state.adding if broker_id not in state.isr_ids]
@@ -184,6 +187,8 @@ def blocker(world: World, partition: str, state: PartitionState) -> tuple[int, s
     for broker_id in missing:
         if broker_id not in world.live_by_id:
             return 0, f"broker {broker_id}, which is down, on {partition}"
+    if (shortage := world.without_room.get(partition)) is not None:
+        return 0, f"room for {partition}, because {shortage.cause}"
     if not transitions.is_moving(state):
         return 2, ""
     return 1, f"broker {missing[0]} on {partition}" if missing else f"enough in-sync replicas of {partition}"

@@ -36,7 +36,7 @@ from strandline_operator.controller import balancing, planner
 from strandline_operator.controller.actions import Action, Create, Delete, Patch, Priority, StatusWrite
 from strandline_operator.controller.conditions import Problem, conditions, internal_error, plural
 from strandline_operator.controller.reassignments import blocker, can_begin, is_copied, max_moving
-from strandline_operator.controller.world import TopicSets, World
+from strandline_operator.controller.world import World
 
 logger = logging.getLogger(__name__)
 
@@ -195,16 +195,14 @@ class Rebalances:
         all_begun = True
         due = self._due(rebalance)
         states = self._states(rebalance.plan)
-        room = self._pace(rebalance) - sum(
-            is_copied(state, self._world) for state in states if state is not None
-        )
+        free_slots = self._pace(rebalance) - self._count_copied(rebalance.plan, states)
         for index, (move, state) in enumerate(zip(rebalance.plan, states, strict=True)):
             if state is None or not self._concerns(rebalance, move, state):
                 begun = index + 1 if all_begun else begun
                 continue
             if transitions.target_of(state) != move.after and index >= rebalance.begun:
                 # A move that cannot start takes no slot, because it would block all later moves.
-                if len(goals) < room and index < due and can_begin(state, move.after, self._world):
+                if len(goals) < free_slots and index < due and can_begin(state, move.after, self._world):
                     goals[move.topic, move.partition] = move.after
                 waiting = waiting or (move, state)
                 unfinished.append(index)
@@ -229,6 +227,14 @@ class Rebalances:
                 f"{plural(moved, 'partition')} in place" if rebalance.plan else rebalance.status["message"]
             )
             self._end(rebalance, "Done", message, begun=begun, moved=moved)
+
+    def _count_copied(self, plan: Sequence[Move], states: Sequence[PartitionState | None]) -> int:
+        """Return how many moves of a plan occupy a slot. A copy that waits for room occupies none."""
+        return sum(
+            is_copied(state, self._world) and f"{move.topic}-{move.partition}" not in self._world.without_room
+            for move, state in zip(plan, states, strict=True)
+            if state is not None
+        )
 
     def _pace(self, rebalance: Rebalance) -> int:
         """Return how many partitions may move at once. A short plan moves few, because each move delays producers."""
@@ -266,7 +272,7 @@ class Rebalances:
         """Return the partition of each move, or None if it no longer exists."""
         topics = {name: self._world.live_sets(name) for name in {move.topic for move in plan}}
         return [
-            partition_of(sets, move.partition) if (sets := topics[move.topic]) is not None else None
+            sets.partition(move.partition) if (sets := topics[move.topic]) is not None else None
             for move in plan
         ]
 
@@ -383,14 +389,6 @@ def remaining_work(rebalance: Rebalance, unfinished: Sequence[int]) -> str:
     byte_count = sum(plan[index].get("bytes", 0) for index in unfinished)
     duration = f"about {_estimate_s(len(plan), len(unfinished), byte_count)} s left"
     return f"{size(byte_count)} to copy, {duration}" if byte_count else duration
-
-
-def partition_of(sets: TopicSets, number: int) -> PartitionState | None:
-    """Return one partition of a topic, if it exists."""
-    for slice_ in sets.slices:
-        if 0 <= number - slice_.first_partition < len(slice_.partitions):
-            return slice_.partition(number)
-    return None
 
 
 def make_plan(

@@ -58,16 +58,18 @@ class _BrokerReport:
     sizes: SizeReports
     """The sizes of the partitions that the broker leads, by topic id."""
     free_bytes: int
-    """How much more the broker's volume accepts before producers are throttled."""
+    """How many bytes of new replicas the broker admits. This includes the uploaded segments that it may delete."""
     load: LoadReport | None
     """None if the broker does not report its load."""
 
     @classmethod
     def from_json(cls, document: Any) -> _BrokerReport:
         """Parse a response. Raises ValueError if it is malformed."""
+        sizes = parse_size_reports(document)
+        free_bytes = document.get("roomBytes", _UNLIMITED_BYTES)  # all that older brokers report
         return cls(
-            sizes=parse_size_reports(document),
-            free_bytes=int(document.get("roomBytes", _UNLIMITED_BYTES)),
+            sizes=sizes,
+            free_bytes=int(document.get("copyRoomBytes", free_bytes)),
             load=parse_load_report(document),
         )
 

@@ -6,7 +6,7 @@ from bisect import bisect_left, insort
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import cached_property
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 from uuid import UUID
 
 from strandline_cluster.cluster_settings import config_defaults, count_replicas
@@ -19,6 +19,7 @@ from strandline_cluster.model import (
     Object,
     ObjectMeta,
     PartitionSet,
+    PartitionState,
     Rebalance,
     Recovery,
     StorageReport,
@@ -28,6 +29,7 @@ from strandline_cluster.model import (
     parse_partitions,
 )
 from strandline_cluster.placement import Load
+from strandline_cluster.reasons import Reason
 from strandline_cluster.recovery import recovery_of
 from strandline_cluster.suspension import Suspension, suspension_of
 from strandline_cluster.tenancy import (
@@ -84,6 +86,13 @@ class TopicSets:
         """The number of partitions in all slices."""
         return sum(len(slice_.partitions) for slice_ in self.slices)
 
+    def partition(self, number: int) -> PartitionState | None:
+        """Return one partition, if it exists."""
+        for slice_ in self.slices:
+            if 0 <= number - slice_.first_partition < len(slice_.partitions):
+                return slice_.partition(number)
+        return None
+
     @property
     def replica_count(self) -> int:
         """The number of replicas in all slices."""
@@ -103,6 +112,13 @@ class TopicSets:
     def purge_at_ms(self) -> int:
         """Wall-clock milliseconds when the grace period ends; only meaningful while deleting."""
         return self.deleted_at_ms + self.grace_period_ms
+
+
+class Shortage(NamedTuple):
+    """A partition whose new replica waits for room. `cause` is the broker's text, which names it and the missing bytes."""
+
+    cause: str
+    state: PartitionState
 
 
 class Inventory:
@@ -297,7 +313,7 @@ class World:
     full_brokers: frozenset[int] = frozenset()
     # The known sizes of topics.
     tiers: TopicSizes = field(default_factory=dict)
-    # The bytes that each broker's volume accepts before producers are throttled, if known.
+    # How many bytes of new replicas each broker's volume admits, if known.
     room: Mapping[int, int] = field(default_factory=dict)
     # The load and the volume usage that the brokers have measured.
     measurements: Measurements = field(default_factory=Measurements)
@@ -410,6 +426,21 @@ class World:
                 tails[sets.topic_name, number] = tail // sets.partition_count
                 tiered[sets.topic_name, number] = stored // sets.partition_count
         return Sizes(local=tails, stored=tails, tiered=tiered, free=self.room)
+
+    @cached_property
+    def without_room(self) -> Mapping[str, Shortage]:
+        """The partitions with a new replica that waits for room on its broker's volume, by name (`orders-3`)."""
+        shortages = {}
+        for problem in self.health.problems:
+            if problem.reason != Reason.NO_ROOM_FOR_REPLICA or problem.topic_id not in self.inventory.by_id:
+                continue
+            sets = self.inventory.by_id[problem.topic_id]
+            for number in problem.partitions:
+                state = sets.partition(number)
+                # A report is a few seconds old, so the replica may have caught up or been removed since.
+                if state is not None and problem.broker in set(state.replicas).difference(state.isr_ids):
+                    shortages[f"{sets.topic_name}-{number}"] = Shortage(problem.cause, state)
+        return shortages
 
     @cached_property
     def purged(self) -> frozenset[UUID]:

@@ -174,6 +174,9 @@ class FakeBroker:
         self.markers.append((partition.topic, partition.partition, marker))
         ticket.respond({})
 
+    async def copy_size(self, topic_id: bytes, index: int) -> tuple[int, int]:
+        raise KafkaError(ErrorCode.UNKNOWN_TOPIC_ID)
+
     async def describe_log_dirs(self) -> list[LogDir]:
         return self.log_dirs
 

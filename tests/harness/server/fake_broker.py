@@ -40,6 +40,7 @@ def replication() -> Any:
         keeper=SimpleNamespace(shrinks=6, expansions=7),
         throttles=throttles,
         copying=copying,
+        admission=SimpleNamespace(room_for_copies=lambda free_bytes, total_bytes: 19),
     )
 
 

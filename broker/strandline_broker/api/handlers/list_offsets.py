@@ -10,6 +10,7 @@ timeout (KIP-1075), v11 earliest pending upload (-6, KIP-1023).
 
 On the inter-broker listener only, timestamps from `COUNT_FROM` down request a count of records or a skip
 (`coordinator.offset_queries`). A broker without counts responds with UNSUPPORTED_VERSION. Skips need format 7.
+`COPY_SIZE` requests the size of a new replica there (`replica.copy_sizes`).
 """
 
 from __future__ import annotations
@@ -18,12 +19,14 @@ import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Mapping
 from typing import Any
+from uuid import UUID
 
 from strandline_broker.api.authorization import DESCRIBE_TOPIC
 from strandline_broker.api.context import BrokerApi, PartitionHandle, Request
 from strandline_broker.coordinator.offset_queries import COUNT_FROM, SKIP_FROM
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.lookup import OffsetAt
+from strandline_broker.replica.copy_sizes import COPY_SIZE
 from strandline_broker.replica.record_count import batch_limit
 from strandline_broker.wire.apis import ApiKey
 
@@ -63,6 +66,10 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any] | Awaitable
         part.timestamp <= COUNT_FROM for topic in topics for part in topic.partitions
     ):
         return _count_records(broker, request)
+    if request.connection.listener.internal and any(
+        part.timestamp == COPY_SIZE for topic in topics for part in topic.partitions
+    ):
+        return _measure_copies(broker, request)
     occurrences = Counter((topic.name, part.partition_index) for topic in topics for part in topic.partitions)
     if any(_reads_records(part.timestamp) for topic in topics for part in topic.partitions):
         return _look_up_in_records(broker, request, occurrences)
@@ -100,6 +107,31 @@ async def _count_records(broker: BrokerApi, request: Request) -> Mapping[str, An
             await asyncio.sleep(0)
         topics.append({"name": topic.name, "partitions": rows})
     return {"topics": topics}
+
+
+async def _measure_copies(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
+    """Report to a follower how much its new replicas must copy. Each topic's name is its id in hexadecimal."""
+    topics = []
+    for topic in request.body.topics:
+        rows = []
+        for part in topic.partitions:
+            found, error = _NOT_FOUND, ErrorCode.NONE
+            try:
+                byte_count, start_offset = await broker.copy_size(_topic_id(topic.name), part.partition_index)
+                found = (byte_count, start_offset, -1)
+            except KafkaError as failure:
+                error = failure.code
+            rows.append(_result_row(request, part, found, error))
+            await asyncio.sleep(0)
+        topics.append({"name": topic.name, "partitions": rows})
+    return {"topics": topics}
+
+
+def _topic_id(name: str) -> bytes:
+    try:
+        return UUID(hex=name).bytes
+    except ValueError:
+        raise KafkaError(ErrorCode.INVALID_REQUEST, f"{name!r} is not a topic id") from None
 
 
 def latest_offset(partition: PartitionHandle) -> int:

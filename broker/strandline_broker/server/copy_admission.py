@@ -1,0 +1,253 @@
+"""Supplies `replica.copy_room` with measurements, and reports the copies that wait for room (design section 6.11).
+
+While this broker has new replicas, a *round* runs about once a second. It requests the sizes of the copies from their
+leaders, measures the volume, and lets `CopyRoom` decide. Without new replicas, nothing runs.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections import defaultdict
+from typing import TYPE_CHECKING, Final, cast
+from uuid import UUID
+
+from strandline_broker.coordinator.broker_link import BrokerLink
+from strandline_broker.coordinator.offset_queries import request_body
+from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.net.peers import PeerError
+from strandline_broker.problems import Kind
+from strandline_broker.replica.copy_room import CopyRoom, Room, Urgency
+from strandline_broker.replica.copy_sizes import COPY_SIZE, bytes_from, deletable_bytes
+from strandline_broker.replica.disk_pressure import NEVER
+from strandline_broker.replica.replacements import Replacements
+from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.transitions import effective_min_isr
+from strandline_cluster.validation.quantity import size
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Sequence
+
+    from strandline_broker.config.broker import BrokerConfig
+    from strandline_broker.log.manager import LogManager
+    from strandline_broker.net.peers import PeerConnection
+    from strandline_broker.problems import PartitionId, Problems
+    from strandline_broker.replica.copy_room import Copy
+    from strandline_broker.replica.partition import Partition
+    from strandline_broker.seams.clock import Clock
+    from strandline_broker.seams.disk import Disk
+    from strandline_cluster.model import PartitionState, ReplicaRef
+    from strandline_cluster.view import ClusterView
+
+logger = logging.getLogger(__name__)
+
+ROUND_INTERVAL_S: Final = 1.0
+REPORT_AFTER_S: Final = 10.0
+"""A shorter wait is not reported, because the upload or deletion that ends it may be under way."""
+_PAUSE_PER_COPY_S: Final = 0.0001
+"""The minimum pause between two rounds for each copy, which limits their cost on a broker with thousands of copies."""
+_SIZE_AGE_PER_COPY_S: Final = 0.002
+"""Likewise, how long a size is used before it is requested again."""
+_SIZES_PER_REQUEST: Final = 250
+_REQUEST_TIMEOUT_S: Final = 2.0
+_LIST_OFFSETS_VERSION: Final = 7
+_REPORTED_PRECISION: Final = 0.1
+"""The reported shortage changes only by more than this fraction, because each new text costs status writes."""
+
+
+class CopyAdmission:
+    """The rounds of one broker. `run_blocking` runs a job in the disk thread and may raise OSError."""
+
+    def __init__(
+        self,
+        config: BrokerConfig,
+        own: ReplicaRef,
+        view: ClusterView,
+        logs: LogManager,
+        disk: Disk,
+        clock: Clock,
+        run_blocking: Callable[[Callable[[], object]], Awaitable[object]],
+        *,
+        has_bucket: bool,
+    ) -> None:
+        self._own = own
+        self._view = view
+        self._logs = logs
+        self._disk = disk
+        self._clock = clock
+        self._run_blocking = run_blocking
+        # Without a bucket no producer is throttled, so copies only leave the space that is reserved for replication.
+        self._threshold_percent = (
+            config.tiering_disk_throttle_percent if has_bucket else config.tiering_disk_refuse_percent
+        )
+        self._deletes_uploaded = has_bucket and self._threshold_percent != NEVER
+        self._wake = asyncio.Event()
+        self._replacements = Replacements(disk)
+        self._links: dict[int, BrokerLink] = {}
+        self._report = ShortageReport(own.broker_id, logs.problems)
+        self.room = CopyRoom(self._urgency_of, self._wake.set)
+
+    def note_created(self, partition: PartitionId) -> None:
+        """Record that a replica's log was created. Unless the partition or the replica is new, a volume was replaced."""
+        state = self._state_if_behind(partition)
+        if state is not None and self._own.broker_id not in state.adding:
+            self._replacements.add(partition)
+            self._wake.set()
+
+    def room_for_copies(self, free_bytes: int, total_bytes: int) -> int:
+        """Return how many bytes of copies a volume with this usage admits."""
+        room = Room.of(free_bytes, total_bytes, self._threshold_percent)
+        return max(room.to_start_line + self._deletable_bytes(), 0)
+
+    def _deletable_bytes(self) -> int:
+        return deletable_bytes(self._logs) if self._deletes_uploaded else 0
+
+    def _state_if_behind(self, partition: PartitionId) -> PartitionState | None:
+        """Return a partition's state if this broker is one of its replicas, but in neither its ISR nor its ELR."""
+        topic_id, index = partition
+        topic = self._view.visible_or_hidden(topic_id)
+        state = topic.partition(index) if topic is not None else None
+        if state is None or self._own.broker_id not in state.replicas:
+            return None
+        return None if self._own in state.isr or self._own in state.elr else state
+
+    def _urgency_of(self, partition: Partition) -> Urgency | None:
+        """Return the urgency of a followed replica, or None if the replica is not new."""
+        key = _id_of(partition)
+        state = self._state_if_behind(key)
+        if state is None:
+            return None
+        is_added = self._own.broker_id in state.adding
+        if not is_added and key not in self._replacements:
+            return None
+        topic = self._view.visible_or_hidden(key[0])
+        part = topic.partition_set(partition.index) if topic is not None else None
+        if part is not None and len(state.isr) < effective_min_isr(part.min_insync_replicas, state):
+            return Urgency.AWAITED
+        return Urgency.ADDED if is_added else Urgency.REPLACEMENT
+
+    async def run(self, connect: Callable[[int], Awaitable[PeerConnection]]) -> None:
+        """Run rounds until cancelled. `connect` opens a connection to another broker."""
+        try:
+            while True:
+                self._wake.clear()
+                await self._round(connect)
+                await asyncio.sleep(len(self.room) * _PAUSE_PER_COPY_S)
+                is_idle = not self.room and self._replacements.is_settled
+                if is_idle:
+                    self._close_links()
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(None if is_idle else ROUND_INTERVAL_S):
+                        await self._wake.wait()
+        finally:
+            self._close_links()
+
+    def _close_links(self) -> None:
+        while self._links:
+            self._links.popitem()[1].close()
+
+    async def _round(self, connect: Callable[[int], Awaitable[PeerConnection]]) -> None:
+        self._replacements.retain(lambda partition: self._state_if_behind(partition) is not None)
+        self.room.refresh()
+        if self.room:
+            await self._request_sizes(connect)
+            copied_bytes = self.room.copied_bytes
+            room = await self._measure()
+            self.room.decide(room, self._deletable_bytes(), copied_bytes, self._clock.monotonic())
+        now = self._clock.monotonic()
+        self._report.update([copy.partition for copy in self.room.waiting(now)], self.room.lacking_bytes, now)
+        await self._replacements.save(self._run_blocking)
+
+    async def _measure(self) -> Room | None:
+        """Return the volume's room, or None if it cannot be measured."""
+        try:
+            measured = await self._run_blocking(lambda: (self._disk.free_bytes(), self._disk.total_bytes()))
+        except OSError as error:
+            logger.debug("cannot measure the room for new replicas: %s", error)
+            return None
+        free_bytes, total_bytes = cast("tuple[int, int]", measured)
+        return Room.of(free_bytes, total_bytes, self._threshold_percent) if total_bytes > 0 else None
+
+    async def _request_sizes(self, connect: Callable[[int], Awaitable[PeerConnection]]) -> None:
+        """Update the sizes that are missing or old. A copy keeps its last size if its leader does not respond."""
+        oldest = self._clock.monotonic() - max(ROUND_INTERVAL_S, len(self.room) * _SIZE_AGE_PER_COPY_S)
+        copies_by_leader: dict[int, list[Copy]] = defaultdict(list)
+        for copy in self.room:
+            leader_id = copy.partition.leader_id
+            if leader_id not in (-1, self._own.broker_id) and (
+                copy.sized_at is None or copy.sized_at <= oldest
+            ):
+                copies_by_leader[leader_id].append(copy)
+
+        async def request_from(leader_id: int, copies: Sequence[Copy]) -> None:
+            link = self._links.setdefault(leader_id, BrokerLink(leader_id, connect))
+            try:
+                for start in range(0, len(copies), _SIZES_PER_REQUEST):
+                    await self._request_batch(link, copies[start : start + _SIZES_PER_REQUEST])
+            except (PeerError, TimeoutError) as error:
+                logger.debug("broker %d did not report the sizes of new replicas: %r", leader_id, error)
+
+        await asyncio.gather(
+            *(request_from(leader_id, copies) for leader_id, copies in copies_by_leader.items())
+        )
+
+    async def _request_batch(self, link: BrokerLink, copies: Sequence[Copy]) -> None:
+        body = request_body(
+            (copy.partition.topic_id.hex(), copy.partition.index, COPY_SIZE) for copy in copies
+        )
+        async with asyncio.timeout(_REQUEST_TIMEOUT_S):
+            response = await link.request(ApiKey.LIST_OFFSETS, _LIST_OFFSETS_VERSION, body)
+        rows = (row for topic in response.topics for row in topic.partitions)
+        for copy, row in zip(copies, rows, strict=False):
+            if row.error_code == ErrorCode.UNSUPPORTED_VERSION:
+                copy.note_size(None, self._clock.monotonic())
+            elif not row.error_code:
+                with contextlib.suppress(KafkaError):  # the log has failed, so it copies nothing now
+                    present_bytes = await bytes_from(copy.partition.log, row.offset)
+                    copy.note_size(max(row.timestamp - present_bytes, 0), self._clock.monotonic())
+
+
+class ShortageReport:
+    """Keeps the problem `NoRoomForReplica` of each waiting copy up to date."""
+
+    def __init__(self, broker_id: int, problems: Problems) -> None:
+        self._broker_id = broker_id
+        self._problems = problems
+        self._waiting_since: dict[Partition, float] = {}
+        # None stands for all hidden partitions. They have no status of their own, so the Cluster's status shows them.
+        self._reported: set[PartitionId | None] = set()
+        self._shown_bytes = 0
+
+    def update(self, waiting: Sequence[Partition], lacking_bytes: int, now: float) -> None:
+        """Report the partitions that have waited for `REPORT_AFTER_S`, and clear the problems of all others."""
+        self._waiting_since = {partition: self._waiting_since.get(partition, now) for partition in waiting}
+        due = dict.fromkeys(
+            None if partition.hidden else _id_of(partition)
+            for partition, since in self._waiting_since.items()
+            if now - since >= REPORT_AFTER_S
+        )
+        if abs(lacking_bytes - self._shown_bytes) > _REPORTED_PRECISION * self._shown_bytes:
+            self._shown_bytes = lacking_bytes
+        cause = self._cause()
+        if due and not self._reported:
+            logger.warning("%s; they start when there is room", cause)
+        elif self._reported and not due:
+            logger.info("no new replica waits for room any more")
+        for ended in self._reported.difference(due):
+            self._problems.clear(Kind.NO_ROOM_FOR_REPLICA, ended)
+        for key in due:
+            note = (
+                ", which include those of deleted topics that can still be undeleted" if key is None else ""
+            )
+            self._problems.report(Kind.NO_ROOM_FOR_REPLICA, cause + note, key)
+        self._reported = set(due)
+
+    def _cause(self) -> str:
+        if not self._shown_bytes:
+            return f"the volume of broker {self._broker_id} has no room left for its new replicas"
+        return f"the volume of broker {self._broker_id} lacks {size(self._shown_bytes)} for its new replicas"
+
+
+def _id_of(partition: Partition) -> PartitionId:
+    return UUID(bytes=partition.topic_id), partition.index
