@@ -117,6 +117,15 @@ groups:
           summary: "The disk of broker {{ $labels.instance }} does not respond"
           description: "Other brokers lead its partitions if they have replicas in sync. Check the volume and its node."
           runbook_url: https://github.com/strandline/strandline/blob/main/docs/reference/problems.md#diskstalled
+      - alert: StrandlineNoRoomForReplica
+        expr: sum by (namespace, instance) (strandline_problems{reason="NoRoomForReplica"}) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "New replicas do not fit on the volume of broker {{ $labels.instance }}"
+          description: "A move or the repair of a replaced volume waits. status.problems of the Cluster has the missing bytes."
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/reference/problems.md#noroomforreplica
       - alert: StrandlineDamageNotRepaired
         expr: sum by (namespace, topic, reason) (strandline_problems{reason=~"ReplicaDamaged|ObjectDamaged"}) > 0
         for: 10m

@@ -27,7 +27,7 @@ RECORD_BYTES = 100 << 10
 MIB = 1 << 20
 REPORTED_S = 22
 """A broker reports a wait after 10 s, and the operator polls every 10 s."""
-UNTIERED = {"remote.storage.enable": "false"}
+UNTIERED = {"remote.storage.enable": "false", "retention.ms": "-1"}
 TIERED = {"internal.segment.bytes": str(2 * RECORD_BYTES), "retention.ms": "-1"}
 
 
