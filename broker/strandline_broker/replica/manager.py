@@ -88,6 +88,8 @@ class ReplicaManager:
 
     request_reconcile: Callable[[], None] | None = None
     """Schedules a call of `reconcile` although the view is unchanged."""
+    on_created: Callable[[TopicIdPartition], None] | None = None
+    """Called when a replica starts with a new log, before it gets its role."""
 
     def __init__(
         self,
@@ -135,8 +137,6 @@ class ReplicaManager:
         """Called with the partitions whose roles may have changed, so that coordinators can load or unload them."""
         self.on_recovered: Callable[[Collection[TopicIdPartition]], None] = _ignore
         """Called when a partition has a change for the store. Set it before partitions are opened."""
-        self.on_created: Callable[[TopicIdPartition], None] = _ignore
-        """Called when a replica starts with a new log, before it gets its role."""
         self.damage_watcher, self.promotions = DamageWatcher(), Promotions(clock)
         self._partition_of: dict[Log, Partition] = {}
         # How many partitions each broker replicates from this one, and the replica lists included in that count.
@@ -770,7 +770,8 @@ class ReplicaManager:
             if self._unopened.opened((topic.topic_id, index)) or late:
                 logger.info("opened %s after a retry; it ends at %d", log.directory, log.end_offset)
             # The log of a hidden partition is created when it is opened.
-            if (topic.topic_id, index) in created or (topic.deleting and log.end_offset == 0):
+            is_new = (topic.topic_id, index) in created or (topic.deleting and log.end_offset == 0)
+            if is_new and self.on_created is not None:
                 self.on_created((topic.topic_id, index))
             self._add_partition(topic, index, log)
 
