@@ -737,7 +737,7 @@ spec:
                   description: >-
                     What happens to the records when this object is deleted. Retain keeps the topic, and re-applying the
                     Topic adopts it again. Delete hides it from clients immediately and purges it after
-                    deletionGracePeriod.
+                    deletionGracePeriod, unless another Topic in this namespace declares the same topic.
                   type: string
                   enum: [Retain, Delete]
                   default: Retain

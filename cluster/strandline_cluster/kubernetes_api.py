@@ -26,7 +26,8 @@ import orjson
 from yarl import URL
 
 from strandline_cluster.kubernetes_access import Access, AccessError
-from strandline_cluster.model import KINDS, LABEL_CLUSTER, LEASE, NAMESPACE, Object
+from strandline_cluster.model import KINDS, LABEL_CLUSTER, LEASE, NAMESPACE, TOPIC, Object
+from strandline_cluster.model.declaration import needs_managed_fields
 from strandline_cluster.store import (
     Event,
     EventType,
@@ -417,12 +418,13 @@ def delete_body(uid: str, version: str | None) -> bytes:
 def received(kind: str, obj: Object) -> Object:
     """Normalize an object in place to the form of the store contract, and return it.
 
-    Items in a list of Leases arrive without their kind. `managedFields` is dropped, because it is half of an object's size
-    and is never used.
+    Items in a list of Leases arrive without their kind. `managedFields` is dropped, because it is half of an object's size.
+    Only some Topics keep it, to show which of their fields a manifest declares.
     """
     obj["apiVersion"] = KINDS[kind].api_version
     obj["kind"] = kind
-    obj["metadata"].pop("managedFields", None)
+    if kind != TOPIC or not needs_managed_fields(obj["metadata"]):
+        obj["metadata"].pop("managedFields", None)
     return obj
 
 

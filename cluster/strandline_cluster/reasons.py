@@ -304,6 +304,16 @@ class Reason(StrEnum):
     )
     DELETING = "Deleting", "Wait: it is being deleted.", Effect.WAITING, Listing.SUMMARY
     NOT_UNDELETED = "NotUndeleted", "Choose one of the topics that the message lists.", Effect.NOTE
+    PREDECESSOR_DELETED = (
+        "PredecessorDeleted",
+        'Set the annotation strandline.io/undelete to "true" for the earlier records, or to "false" to accept their loss.',
+        Effect.NOTE,
+    )
+    RETENTION_ADOPTED = (
+        "RetentionAdopted",
+        "Declare the settings that the message names in the manifest, or remove them from the Topic.",
+        Effect.NOTE,
+    )
     BROKERS_NOT_REPORTING = (
         "BrokersNotReporting",
         "Check the broker's log, and that the operator may connect to its HTTP port.",

@@ -335,13 +335,13 @@ def topic_rejection(tenants: Tenants, topic: Topic, owner: TopicOwner | None) ->
 
 
 def managing_topic(tenants: Tenants, topics: Iterable[Topic], owner: TopicOwner | None) -> Topic | None:
-    """Return the Topic that manages a topic, among the Topics of its name, oldest first.
+    """Return the Topic that manages a topic, among the Topics of its name in the order of `Topic.precedence`.
 
     A Topic that the Cluster's author declared precedes a tenant's, which precedes a generated one.
     """
     admitted = [topic for topic in topics if not topic_rejection(tenants, topic, owner)]
     if any(topic.is_foreign for topic in admitted):
-        admitted.sort(key=lambda topic: (topic.is_generated, topic.is_foreign))
+        admitted.sort(key=lambda topic: (topic.is_replaceable, topic.is_foreign))
     return next(iter(admitted), None)
 
 
@@ -360,7 +360,7 @@ def next_owner(
     former = owner and owner._replace(shared_with=())
     if tenant is None:
         # The Cluster's author takes the topic of a former tenant back by declaring it.
-        is_reclaimed = manager is not None and not manager.is_generated
+        is_reclaimed = manager is not None and not manager.is_replaceable
         is_awaited = tenancy.obstacle or tenant_of_topic(tenancy.granted, name, owner)
         return None if is_reclaimed and not is_awaited else former
     if not tenant.may_own(owner):

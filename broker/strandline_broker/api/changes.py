@@ -66,6 +66,7 @@ from strandline_cluster.model import (
     access_rules_name,
     cluster_state_name,
 )
+from strandline_cluster.model.declaration import ANNOTATION_DELETED_BY_CLIENT
 from strandline_cluster.patches import patch_partitions, patch_topic_epoch
 from strandline_cluster.quotas import Entity, Limit, Quota
 from strandline_cluster.reasons import Reason
@@ -76,6 +77,7 @@ from strandline_cluster.store import (
     NotFound,
     Operation,
     StoreError,
+    Test,
     Unavailable,
     retry_on_conflict,
 )
@@ -482,7 +484,12 @@ async def _delete_object(broker: BrokerApi, name: str, topic: TopicView | None) 
             operations.append(
                 {"op": "add", "path": "/metadata/finalizers", "value": [*finalizers, TOPIC_FINALIZER]}
             )
-        tests = [("/metadata/finalizers", finalizers or None)]
+        tests: list[Test] = [("/metadata/finalizers", finalizers or None)]
+        if not found.is_from_client:
+            # The operator would otherwise take the deletion for a rename, and wait for another Topic to inherit the topic.
+            annotations = found.meta.annotations | {ANNOTATION_DELETED_BY_CLIENT: found.uid}
+            operations.append({"op": "add", "path": "/metadata/annotations", "value": annotations})
+            tests.append(("/metadata/annotations", found.meta.annotations or None))
         await broker.store.patch_if(TOPIC, found.name, uid=found.uid, tests=tests, operations=operations)
         await broker.store.delete_if(TOPIC, found.name, uid=found.uid)
 

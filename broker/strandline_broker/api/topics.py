@@ -293,7 +293,7 @@ async def find_topic(store: ClusterStore, cluster: str, topic_name: str) -> Topi
     """Return the Topic object that manages a Kafka topic, or None. Raises Unavailable.
 
     An object with a generated name saves the list of all Topics if the operator has accepted it. If the operator has
-    accepted no object, the oldest wins, as it does in the operator.
+    accepted no object, `Topic.precedence` decides, as it does in the operator.
     """
     for name in object_names(cluster, topic_name):
         try:

@@ -25,12 +25,13 @@ from strandline_cluster.cluster_settings import has_tiering
 from strandline_cluster.json_patch import apply as apply_patch
 from strandline_cluster.json_patch import pointer
 from strandline_cluster.model import TOPIC, Object, Topic, new_object, topic_object_name
-from strandline_cluster.store import ClusterStore, StoreError
+from strandline_cluster.reasons import Reason
+from strandline_cluster.store import ClusterStore, Conflict, NotFound, StoreError
 from strandline_cluster.validation.manifests import validate
 from strandline_cluster.validation.quantity import format_time, parse_duration_ms
 from strandline_cluster.validation.schema import ManifestError
 from strandline_operator.controller.adoption import adoption_patch
-from strandline_operator.controller.topics import describe_deleted, parse_topic_id
+from strandline_operator.controller.undelete import describe_deleted, parse_topic_id
 from strandline_operator.controller.world import (
     ANNOTATION_UNDELETE,
     DEFAULT_GRACE_PERIOD_MS,
@@ -106,7 +107,7 @@ async def _undelete(
     world = await _read_after_deletions(store, cluster, names, is_running)
     if world.cluster is None:
         raise click.ClickException(f"there is no Cluster {cluster}")
-    chosen = [_choose(world, name, topic_id) for name in names]
+    chosen = [_choose(world, name, topic_id, is_running=is_running()) for name in names]
     for sets in chosen:
         try:
             await _request(store, world, sets)
@@ -139,7 +140,7 @@ async def _read_after_deletions(
         await asyncio.sleep(POLL_INTERVAL_S)
 
 
-def _choose(world: World, name: str, topic_id: str | None) -> TopicSets:
+def _choose(world: World, name: str, topic_id: str | None, *, is_running: bool) -> TopicSets:
     """Select the deleted topic by name and optional id. Raises ClickException if it cannot be undeleted."""
     deleted, served = world.deleted_sets(name), world.live_sets(name)
     if not deleted and served is not None:
@@ -159,17 +160,43 @@ def _choose(world: World, name: str, topic_id: str | None) -> TopicSets:
         raise click.ClickException(
             f"no deleted topic {name} has the id {topic_id}; {describe_deleted(deleted)}"
         )
-    if served is not None:
-        raise click.ClickException(
-            f"a new topic {name} has taken the name; {describe_deleted(deleted)}. Stop its clients, copy the records "
-            f"that you need, and delete it. Then repeat this command with --id {chosen.topic_id}"
-        )
+    # The controller replaces a new topic that has never had a record. It needs that topic's Topic, and running brokers.
+    if served is not None and (world.owner(name) is None or not is_running):
+        raise _name_taken(world, chosen)
     if topic_id is None and len(deleted) > 1:
         click.echo(
             f"{describe_deleted(deleted)}; without --id, the first of these is undeleted",
             err=True,
         )
     return chosen
+
+
+def _name_taken(world: World, sets: TopicSets) -> click.ClickException:
+    offer = describe_deleted(world.deleted_sets(sets.topic_name))
+    return click.ClickException(
+        f"a new topic {sets.topic_name} has taken the name; {offer}. Stop its clients, copy the records that you need, "
+        f"and delete it. Then repeat this command with --id {sets.topic_id}"
+    )
+
+
+def _is_blocked_by_records(topic: Topic) -> bool:
+    """Return whether the controller has found records in the new topic that an undelete would have to replace."""
+    conditions = topic.status.get("conditions") or ()
+    states = {(entry.get("type"), entry.get("status"), entry.get("reason")) for entry in conditions}
+    return ("Stalled", "True", Reason.NOT_UNDELETED) in states
+
+
+async def _withdraw(store: ClusterStore, topic: Topic, sets: TopicSets) -> None:
+    """Remove this command's request, so that the Topic does not stay stalled. Raises StoreError."""
+    path = pointer("metadata", "annotations", ANNOTATION_UNDELETE)
+    with contextlib.suppress(Conflict, NotFound):
+        await store.patch_if(
+            TOPIC,
+            topic.name,
+            uid=topic.uid,
+            tests=[(path, str(sets.topic_id))],
+            operations=[{"op": "remove", "path": path}],
+        )
 
 
 async def _request(store: ClusterStore, world: World, sets: TopicSets) -> None:
@@ -221,8 +248,15 @@ async def _wait(store: ClusterStore, cluster: str, sets: TopicSets, is_running: 
             raise click.ClickException(f"topic {sets.topic_name} was purged before it could be undeleted")
         if not any(slice_.deleting for slice_ in found.slices):
             return True
+        owner = world.owner(sets.topic_name)
+        if (
+            owner is not None
+            and world.live_sets(sets.topic_name) is not None
+            and _is_blocked_by_records(owner)
+        ):
+            await _withdraw(store, owner, sets)
+            raise _name_taken(world, sets)
         if time.monotonic() > deadline:
-            owner = world.owner(sets.topic_name)
             reason = summary.reason(owner.status if owner else {}) or "check that the operator is running"
             raise click.ClickException(
                 f"topic {sets.topic_name} is not undeleted after {TIMEOUT_S:.0f} s. The request stays in force: {reason}"

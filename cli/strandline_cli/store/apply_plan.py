@@ -34,6 +34,8 @@ from strandline_cluster.json_patch import pointer
 from strandline_cluster.model import (
     ANNOTATION_RESTORED_FROM,
     CLUSTER,
+    CREATED_BY_KAFKA_ADMIN,
+    LABEL_CREATED_BY,
     NAMESPACE,
     TOPIC,
     USER,
@@ -41,19 +43,20 @@ from strandline_cluster.model import (
     Object,
     Topic,
 )
+from strandline_cluster.model.declaration import ANNOTATION_ADOPTED_CONFIG, ANNOTATION_LAST_APPLIED
 from strandline_cluster.sqlite_store import SqliteStore
 from strandline_cluster.store import AlreadyExists, Conflict, NotFound, Operation, retry_on_conflict
 from strandline_cluster.tenancy import DEFAULT_NAMESPACE
 from strandline_cluster.validation.manifests import Document, validate
 from strandline_cluster.validation.schema import ManifestError, Problem, child_path
 from strandline_operator.controller.adoption import (
-    ANNOTATION_ADOPTED_CONFIG,
     adoption_patch,
     current_replicas,
+    kept_retention,
 )
 from strandline_operator.controller.conditions import first_names
 from strandline_operator.controller.losses import ambiguous_settings, cluster_losses
-from strandline_operator.controller.topics import undelete_target
+from strandline_operator.controller.undelete import undelete_target
 from strandline_operator.controller.world import ANNOTATION_PAUSED, TopicSets, World
 
 ANNOTATION_SOURCE = "strandline.io/manifest"
@@ -64,6 +67,10 @@ ANNOTATION_MANIFEST_NAME = "strandline.io/manifest-name"
 _SET_BY_COMMANDS = frozenset(
     ("replicas", "kafkaAdmin", "deletionPolicy", "tiering", "flush", "config", "cordonedBrokers", "drainedBrokers")
 )  # fmt: skip
+# The part of kubectl's last-applied annotation that shows that a manifest has the clients' label.
+_LABELLED_MANIFEST = json.dumps(
+    {"metadata": {"labels": {LABEL_CREATED_BY: CREATED_BY_KAFKA_ADMIN}}, "spec": {}}
+)
 _CHANGED = (AlreadyExists, Conflict, NotFound)
 
 
@@ -204,7 +211,34 @@ class ApplyPlanner:
                 change = self._plan_topic(document, old, wanted) if kind == TOPIC else _change(old, wanted)
         except ManifestError as error:
             raise ManifestError([problem.at(document.file) for problem in error.problems]) from None
-        return replace(change, warnings=(*change.warnings, *self._surprises(change)))
+        warnings = (*change.warnings, *self._surprises(change), *self._name_warnings(document, change))
+        return replace(change, warnings=warnings)
+
+    def _name_warnings(self, document: Document, change: ObjectChange) -> Iterator[str]:
+        """Yield a warning if a manifest has another name for the Cluster than the store or the Cluster's manifest has."""
+        local_name = self._world.cluster_name
+        if document.key.kind == CLUSTER:
+            former_name = _annotations(change.old).get(ANNOTATION_MANIFEST_NAME) if change.old else None
+            if _annotations(change.new)[ANNOTATION_MANIFEST_NAME] not in (local_name, former_name):
+                yield f"a data directory has one Cluster, which this manifest configures; commands call it {local_name}"
+            return
+        referenced = document.object["spec"]["clusterRef"]["name"]
+        if self._declared_names and referenced not in (local_name, *self._declared_names):
+            yield (
+                f"spec.clusterRef.name is {referenced}, but the Cluster's manifest has the name "
+                f"{self._declared_names[-1]}; this works here, but on Kubernetes the Cluster would not be found"
+            )
+
+    @cached_property
+    def _declared_names(self) -> list[str]:
+        """The names in these Cluster manifests, or else the name in the last one that was applied."""
+        if self._clusters:
+            return [
+                _annotations(cluster).get(ANNOTATION_MANIFEST_NAME, cluster["metadata"]["name"])
+                for cluster in self._clusters
+            ]
+        annotations = self._world.cluster.meta.annotations if self._world.cluster is not None else {}
+        return [annotations[ANNOTATION_MANIFEST_NAME]] if ANNOTATION_MANIFEST_NAME in annotations else []
 
     def _surprises(self, change: ObjectChange) -> Iterator[str]:
         """Yield a warning for each valid value that will not have the effect that its author probably expects."""
@@ -443,7 +477,13 @@ class ApplyPlanner:
         else:
             wanted["spec"].setdefault("replicas", 1)
         change = _change(old, wanted)
-        if existing is None or change.outcome is Applied.UNCHANGED:
+        if change.outcome is Applied.UNCHANGED:
+            return change
+        if _has_client_label(wanted):
+            # The operator would otherwise take the Topic for a client's, or the label for a leftover.
+            _annotate(wanted, ANNOTATION_LAST_APPLIED, _LABELLED_MANIFEST)
+            change = _change(old, wanted)
+        if existing is None:
             return change
         return replace(change, warnings=tuple(self._topic_losses(existing, Topic.from_object(change.new))))
 
@@ -454,6 +494,8 @@ class ApplyPlanner:
         defaults = self._world.topic_defaults
         own = topic_config.usable(topic.config, defaults=defaults, tiering=has_tiering(self._world))
         yield from config_losses(existing.head.config, self._with_tenant_limits(existing, defaults | own))
+        if message := kept_retention(topic, defaults | own, defaults):
+            yield message
 
 
 def _keep_undeclared(old: Object, wanted: Object, given: frozenset[str]) -> None:
@@ -490,7 +532,8 @@ def _change(old: Object | None, wanted: Object) -> ObjectChange:
 def _difference(old: Object, wanted: Object) -> list[Operation]:
     """Return a patch that replaces the spec and adds the declared labels and annotations.
 
-    Others are preserved, except the annotation that pauses the object, because only a manifest can have set it.
+    Others are preserved, except the annotation that pauses the object, because only a manifest can have set it, and the
+    label that leaves a topic to Kafka clients.
     """
     operations: list[Operation] = []
     if old["spec"] != wanted["spec"]:
@@ -508,7 +551,13 @@ def _difference(old: Object, wanted: Object) -> list[Operation]:
             ]
     if ANNOTATION_PAUSED in _annotations(old).keys() - _annotations(wanted).keys():
         operations.append({"op": "remove", "path": pointer("metadata", "annotations", ANNOTATION_PAUSED)})
+    if _has_client_label(old) and not _has_client_label(wanted):
+        operations.append({"op": "remove", "path": pointer("metadata", "labels", LABEL_CREATED_BY)})
     return operations
+
+
+def _has_client_label(obj: Object) -> bool:
+    return (obj["metadata"].get("labels") or {}).get(LABEL_CREATED_BY) == CREATED_BY_KAFKA_ADMIN
 
 
 def _annotations(obj: Object) -> Mapping[str, str]:

@@ -26,6 +26,7 @@ from strandline_cluster.model.cluster_state import (
     Leaving,
     leaving_object,
 )
+from strandline_cluster.model.declaration import ANNOTATION_RESTORED_FROM
 from strandline_cluster.model.lease import (
     ANNOTATION_BROKER_ID,
     ANNOTATION_CERTIFICATE,
@@ -128,7 +129,7 @@ from strandline_cluster.model.storage_report import (
     PRODUCERS_THROTTLED,
     StorageReport,
 )
-from strandline_cluster.model.topic import ANNOTATION_RESTORED_FROM, TOPIC_FINALIZER, Topic
+from strandline_cluster.model.topic import TOPIC_FINALIZER, Topic
 from strandline_cluster.model.user import User
 
 __all__ = [

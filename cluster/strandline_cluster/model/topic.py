@@ -5,6 +5,13 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any, Final
 
+from strandline_cluster.model.declaration import (
+    ANNOTATION_LABEL_REMOVED,
+    ANNOTATION_RESTORED_FROM,
+    AppliedManifest,
+    is_deleted_by_client,
+    read_manifest,
+)
 from strandline_cluster.model.objects import (
     CREATED_BY_KAFKA_ADMIN,
     GROUP,
@@ -15,7 +22,6 @@ from strandline_cluster.model.objects import (
 )
 from strandline_cluster.topic_config import config_strings
 
-ANNOTATION_RESTORED_FROM: Final = f"{GROUP}/restored-from"
 TOPIC_FINALIZER: Final = f"{GROUP}/topic"
 
 
@@ -40,6 +46,10 @@ class Topic(DeclaredObject):
     status: dict[str, Any]
     declares_replicas: bool = True
     shared_with: tuple[str, ...] = ()
+    manifest: AppliedManifest | None = None
+    """The manifest that was applied to the object, if that has left a trace."""
+    is_deleted_by_client: bool = False
+    """Whether the object is being deleted for a DeleteTopics request."""
 
     @property
     def is_foreign(self) -> bool:
@@ -52,27 +62,42 @@ class Topic(DeclaredObject):
         return self.meta.namespace if self.is_foreign else ""
 
     @property
-    def precedence(self) -> tuple[bool, str, bool, str]:
+    def precedence(self) -> tuple[bool, bool, str, bool, str]:
         """The sort key among the Topics of one topic name. The lowest manages the topic.
 
+        A declared Topic precedes one of a Kafka client, which precedes a placeholder. Otherwise the oldest comes first.
         Creation times have whole seconds. Within a second, the Topic that already manages the topic has the finalizer.
         """
         is_new = TOPIC_FINALIZER not in self.meta.finalizers
-        return self.is_placeholder, self.meta.creation_timestamp, is_new, self.uid
+        return self.is_placeholder, self.is_from_client, self.meta.creation_timestamp, is_new, self.uid
 
     @property
     def is_placeholder(self) -> bool:
         """Whether a restore created the object in place of a declared Topic, and it is still unchanged."""
         meta = self.meta
-        return (
-            meta.annotations.keys() == {ANNOTATION_RESTORED_FROM} and not meta.labels and meta.generation <= 1
-        )
+        has_own_metadata = meta.annotations.keys() == {ANNOTATION_RESTORED_FROM} and not meta.labels
+        return has_own_metadata and meta.generation <= 1 and self.manifest is None
+
+    @property
+    def is_from_client(self) -> bool:
+        """Whether the object exists only because a Kafka client created its topic."""
+        return self.created_by_kafka_admin and not self.is_foreign and self.manifest is None
+
+    @property
+    def is_declared(self) -> bool:
+        """Whether a person wrote or edited the object, so that it may take a topic over or inherit one."""
+        return not self.is_from_client and not self.is_placeholder
 
     @property
     def is_generated(self) -> bool:
-        """Whether a broker or a restore wrote the object, and not an author of manifests."""
+        """Whether a broker or a restore created the object. A manifest may have been applied to it since."""
         is_restored = ANNOTATION_RESTORED_FROM in self.meta.annotations
         return not self.is_foreign and (self.created_by_kafka_admin or is_restored)
+
+    @property
+    def is_replaceable(self) -> bool:
+        """Whether the object is generated and no manifest declares it, so that a tenant's Topic may replace it."""
+        return self.is_generated and self.manifest is None
 
     @property
     def deleting(self) -> bool:
@@ -81,7 +106,18 @@ class Topic(DeclaredObject):
 
     @property
     def created_by_kafka_admin(self) -> bool:
-        """Whether a Kafka client created the topic."""
+        """Whether the topic is left to Kafka clients: a client created it, or its manifest has the clients' label."""
+        return self._has_client_label and not self.has_outdated_label
+
+    @property
+    def has_outdated_label(self) -> bool:
+        """Whether the object still has the clients' label, although a manifest without it was applied."""
+        if self.manifest is None or self.is_foreign or ANNOTATION_LABEL_REMOVED in self.meta.annotations:
+            return False
+        return self._has_client_label and not self.manifest.has_client_label
+
+    @property
+    def _has_client_label(self) -> bool:
         return self.meta.labels.get(LABEL_CREATED_BY) == CREATED_BY_KAFKA_ADMIN
 
     @classmethod
@@ -90,6 +126,7 @@ class Topic(DeclaredObject):
         meta, spec = ObjectMeta.from_object(obj), obj["spec"]
         cluster, namespace = spec["clusterRef"]["name"], spec["clusterRef"].get("namespace")
         is_foreign = namespace and meta.namespace and namespace != meta.namespace
+        managed_fields = obj["metadata"].get("managedFields") or ()
         return cls(
             meta=meta,
             cluster=f"{namespace}/{cluster}" if is_foreign else cluster,
@@ -102,4 +139,6 @@ class Topic(DeclaredObject):
             deletion_grace_period=spec.get("deletionGracePeriod", "24h"),
             status=obj.get("status") or {},
             declares_replicas="replicas" in spec,
+            manifest=read_manifest(meta, managed_fields),
+            is_deleted_by_client=is_deleted_by_client(meta, managed_fields),
         )

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from enum import IntEnum
 from typing import Any, Literal, NamedTuple
 
-from strandline_cluster.model import Object
+from strandline_cluster.model import Object, Topic
 from strandline_operator.controller.work_queue import Key
 
 
@@ -73,6 +73,8 @@ class Patch:
     owner: Key | None = None
     # The namespace of a tenant's Topic. Everything else is written in the Cluster's namespace, for which this is empty.
     namespace: str = ""
+    # The decision relies on this deleted Topic having no heir, so the writer confirms that with a consistent list.
+    unless_heir_of: Topic | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,6 +3,8 @@
 A manifest that omits `cleanup.policy` or `retention.ms` must not hand existing records to the defaults, which would delete
 them. So the values that the topic has are copied into the fields that the Topic omits, once. They are written to the spec
 because Kafka's admin requests and `kubectl edit` change settings there, and `kubectl apply` leaves such fields alone.
+
+A kept setting may itself delete records that the author of the manifest expects to stay, so a condition reports it.
 """
 
 from __future__ import annotations
@@ -11,14 +13,17 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from strandline_cluster import topic_config
+from strandline_cluster.config_losses import config_losses
 from strandline_cluster.json_patch import pointer
 from strandline_cluster.model import Topic
+from strandline_cluster.model.declaration import ANNOTATION_ADOPTED_CONFIG
+from strandline_cluster.reasons import Effect, Reason
 from strandline_cluster.store import Operation
 from strandline_cluster.transitions import target_of
+from strandline_operator.controller.conditions import Problem
 from strandline_operator.controller.world import TopicSets
 
-ANNOTATION_ADOPTED_CONFIG: Final = "strandline.io/adopted-config"
-"""The comma-separated keys of `spec.config` that no manifest has declared. `strandline apply` preserves them."""
+_RETENTION_SETTINGS: Final = frozenset({"cleanup.policy", "retention.ms", "retention.bytes"})
 _MIN_ISR: Final = "min.insync.replicas"
 
 
@@ -65,6 +70,36 @@ def _adopted_config(
         omitted[_MIN_ISR] = str(min(int(omitted[_MIN_ISR]), replicas))
     declared = topic_config.usable(topic.config, defaults=inherited, tiering=tiering)
     return topic_config.usable(omitted, defaults=inherited | declared, tiering=tiering)
+
+
+def kept_retention(topic: Topic, config: Mapping[str, str], defaults: Mapping[str, str]) -> str:
+    """Describe the adopted settings that delete records earlier than `defaults` would, or return an empty string.
+
+    `config` is the topic's configuration in canonical spelling.
+    """
+    adopted = _RETENTION_SETTINGS.intersection(
+        topic.meta.annotations.get(ANNOTATION_ADOPTED_CONFIG, "").split(",")
+    )
+    if topic.manifest is not None:
+        adopted -= topic.manifest.config_keys
+    kept = []
+    for name in sorted(adopted & topic.config.keys() & config.keys()):
+        default = topic_config.effective(defaults)[name]
+        if any(config_losses({**config, name: default}, config)):
+            kept.append(f"{name}={config[name]} (default {default})")
+    if not kept:
+        return ""
+    return (
+        f"the topic has kept {', '.join(kept)} from before its adoption, which deletes records earlier than the default; "
+        "declare the value that you want in the manifest"
+    )
+
+
+def kept_retention_problems(topic: Topic, sets: TopicSets, defaults: Mapping[str, str]) -> list[Problem]:
+    """Report `kept_retention`. `Ready` mentions it if a manifest was applied, whose author cannot see the setting."""
+    message = kept_retention(topic, sets.head.config, defaults)
+    effect = Effect.NOTE if topic.manifest is None else Effect.WARNING
+    return [Problem(Reason.RETENTION_ADOPTED, message, effect)] if message else []
 
 
 def _add_entries(path: tuple[str, ...], entries: dict[str, str], *, exists: bool) -> list[Operation]:

@@ -66,6 +66,8 @@ _STABLE = {
     Reason.RESOURCE_CONFLICT,
     Reason.NOT_SUPPORTED,
     Reason.NOT_UNDELETED,
+    Reason.PREDECESSOR_DELETED,
+    Reason.RETENTION_ADOPTED,
     Reason.PAUSED,
     Reason.OUTSIDE_TENANT,
     Reason.TENANCY_SUSPENDED,
@@ -161,7 +163,11 @@ def decide(world: World, previous: DecisionCache | None = None) -> Decision:
         and not world.may_be_undeleted(sets)
         and not world.recovery.is_held
     ]
-    times += (at_ms for at_ms in (scaling.wake_at_ms, suspending.wake_at_ms) if at_ms is not None)
+    times += (
+        at_ms
+        for at_ms in (decision.wake_at_ms, scaling.wake_at_ms, suspending.wake_at_ms)
+        if at_ms is not None
+    )
     decision.wake_at_ms = min(times, default=None)
     for name in names:
         served = _served(world, world.inventory.sets_named(name))
@@ -185,6 +191,7 @@ def _select_topics(world: World, previous: DecisionCache) -> tuple[set[str], Dec
         cache.internal_factors, cache.tally = previous.internal_factors, previous.tally.copy()
         ids = _differences(before.tiers, world.tiers)
         ids |= _differences(before.tier_problems, world.tier_problems)
+        ids |= _differences(before.record_checks, world.record_checks)
         ids |= _differences(before.health.topics, world.health.topics)
         ids |= before.purged ^ world.purged if before.state is not world.state else set()
         names = {sets.topic_name for one in ids if (sets := world.inventory.by_id.get(one)) is not None}
@@ -236,7 +243,9 @@ def _reconcile_topic(world: World, topic: Topic, placer: Placer, decision: Decis
     outcome.problems += _rejections(world, outcome.actions)
     decision.actions += (replace(action, owner=key) for action in outcome.actions)
     decision.quiet &= not any(problem.reason in _TRANSIENT for problem in outcome.problems)
-    if topic.deleting:
+    if outcome.wake_at_ms is not None:
+        decision.wake_at_ms = min(outcome.wake_at_ms, decision.wake_at_ms or outcome.wake_at_ms)
+    elif topic.deleting:
         # A status write would only delay the deletion. Other finalizers may hold the object indefinitely.
         return topic.is_foreign and TOPIC_FINALIZER not in topic.meta.finalizers
     is_owner = world.owner(topic.topic_name) is topic and not restore.is_restoring(world)

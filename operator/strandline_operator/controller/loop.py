@@ -59,10 +59,12 @@ from strandline_operator.controller.restore import is_restored
 from strandline_operator.controller.tenant_watches import TenantWatches
 from strandline_operator.controller.tenants import confinements, tenant_statuses
 from strandline_operator.controller.topic_sizes import TopicProblems, TopicSizes
+from strandline_operator.controller.undelete import topics_to_replace
 from strandline_operator.controller.work_queue import Key, Result, WorkQueue
 from strandline_operator.controller.world import (
     DEFAULT_GRACE_PERIOD_MS,
     Inventory,
+    RecordCheck,
     TopicSets,
     World,
     group_sets,
@@ -191,6 +193,7 @@ class Controller:
         self._room: Mapping[int, int] = {}
         self._measurements = Measurements()
         self._health = Health()
+        self._record_checks: Mapping[UUID, RecordCheck] = {}
         self._inventory = Inventory()
         self._cache = DecisionCache()
         # The request for the plan that is being computed.
@@ -261,6 +264,16 @@ class Controller:
         """Set the brokers' problems, repairs and scrubs for statuses."""
         if health != self._health:
             self._health = health
+            self._enqueue()
+
+    def topics_to_replace(self) -> list[TopicSets]:
+        """Return the topics that block an undelete as of the last pass, for `report_record_checks`."""
+        return list(topics_to_replace(self._cache.world)) if self._cache.world is not None else []
+
+    def report_record_checks(self, checks: Mapping[UUID, RecordCheck]) -> None:
+        """Set whether the topics that block an undelete have had records."""
+        if checks != self._record_checks:
+            self._record_checks = checks
             self._enqueue()
 
     def report_user_differences(self, era: int, differences: tuple[str, ...] | None) -> None:
@@ -565,6 +578,7 @@ class Controller:
             room=self._room,
             measurements=self._measurements,
             health=self._health,
+            record_checks=self._record_checks,
             user_differences=self._user_differences.get(self._listed_era) if self._has_users else (),
             defer_topic_statuses=self._queue.is_delayed(_TOPIC_STATUSES),
             full_brokers=frozenset(() if self._queue.is_delayed(_EARLY_PURGE) else full),

@@ -18,6 +18,7 @@ from strandline_operator.controller.health_poller import HealthPoller
 from strandline_operator.controller.lease_monitor import Observation
 from strandline_operator.controller.loop import Controller
 from strandline_operator.controller.objects import run_objects
+from strandline_operator.controller.record_checks import RecordChecker
 from strandline_operator.controller.user_passwords import Connection, Passwords
 from strandline_operator.controller.users import UserController
 
@@ -77,6 +78,7 @@ def build_controllers(cluster: str, env: Environment) -> tuple[Controller, Tasks
     poller = tier_poller.TierPoller(controller, fetch, interval_s=env.poll_interval_s, rng=rng)
     tasks: Tasks = {"controller": controller.run, "tiers": poller.run, "users": users.run}
     tasks["health"] = HealthPoller(controller, fetch, env.monotonic).run
+    tasks["records"] = RecordChecker(controller, fetch, now_ms).run
     for kind, info in KINDS.items():
         if info.reconciler:
             module = importlib.import_module(f"{__package__}.{info.reconciler}")

@@ -73,7 +73,7 @@ def admission_problem(world: World, topic: Topic) -> Problem | None:
 
 def remove_superseded(topic: Topic) -> Iterator[Action]:
     """Delete a generated Topic that a tenant's Topic has replaced. It would otherwise recreate the topic later."""
-    if topic.is_generated and not topic.deleting and topic.deletion_policy != "Delete":
+    if topic.is_replaceable and not topic.deleting and topic.deletion_policy != "Delete":
         yield Delete(TOPIC, topic.name, topic.uid, (("/metadata/generation", topic.meta.generation),))
 
 

@@ -16,13 +16,14 @@ from strandline_cluster.model import GROUP, TOPIC, TOPIC_FINALIZER, Topic
 from strandline_operator.controller.actions import Action, Delete, Patch
 from strandline_operator.controller.adoption import current_replicas
 from strandline_operator.controller.hold import describe_change, held_problem
+from strandline_operator.controller.ownership import heir_of
 from strandline_operator.controller.topics import (
     Outcome,
     desired_config,
     prepare,
-    undelete_target,
     was_deleted,
 )
+from strandline_operator.controller.undelete import undelete_target
 from strandline_operator.controller.world import ANNOTATION_UNDELETE, TopicSets, World
 
 ANNOTATION_REWRITTEN: Final = f"{GROUP}/rewritten"
@@ -85,6 +86,7 @@ def _changes(world: World, topic: Topic, sets: TopicSets | None) -> Iterator[str
             sets is not None
             and topic.deletion_policy == "Delete"
             and TOPIC_FINALIZER in topic.meta.finalizers
+            and heir_of(world, topic) is None
         ):
             yield "the topic is deleted with its records, unless you set deletionPolicy to Retain"
     elif sets is None:

@@ -2,7 +2,7 @@
 
     (no Topic) ──apply──▶ finalizer set ──▶ slices created ──▶ served ◀──────────────┐
                                                                  │                   │ re-applied: adopted
-                        Topic deleted, policy Retain: finalizer released, slices stay┘
+             Topic deleted, policy Retain or an heir: finalizer released, slices stay┘
                         Topic deleted, policy Delete: slices `deleting`, finalizer released
                               │                       ▲
               grace period over, id recorded          └─ re-applied with strandline.io/undelete: `deleting` taken back
@@ -11,17 +11,14 @@
 Records are deleted only after an observed deletion. A Topic therefore gets its finalizer before its first PartitionSet, and
 keeps the finalizer until its deletion policy has been applied.
 
-The annotation `strandline.io/undelete` requests a deleted topic: "true" means the last one of that name, and a topic id
-means that topic. The annotation usually stays in the manifest afterwards.
+`ownership` has the rules for a topic that passes to another Topic, and `undelete` selects the deleted topic to bring back.
 """
 
 from __future__ import annotations
 
-import base64
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field, replace
-from typing import Final
 from uuid import UUID
 
 from strandline_cluster import cluster_settings, internal_topics, tenancy, topic_config, transitions
@@ -43,12 +40,20 @@ from strandline_cluster.placement import ANNOTATION_REPLICA_ASSIGNMENT, parse_as
 from strandline_cluster.reasons import Effect, Reason
 from strandline_cluster.tenancy import Tenant, Usage
 from strandline_cluster.validation.quantity import format_time, parse_duration_ms
+from strandline_operator.controller import ownership
 from strandline_operator.controller.actions import Action, Delete, Notice, Patch, Priority
-from strandline_operator.controller.adoption import adoption_patch, current_replicas
+from strandline_operator.controller.adoption import adoption_patch, current_replicas, kept_retention_problems
 from strandline_operator.controller.conditions import Problem, first_names, plural
 from strandline_operator.controller.restore_as_of import retention_problem
 from strandline_operator.controller.slices import Placer, patch_slice, place, replication_factor
 from strandline_operator.controller.tenants import admission_problem, remove_superseded
+from strandline_operator.controller.undelete import (
+    delete_replaced,
+    mark_replacement,
+    parse_topic_id,
+    undelete_problems,
+    undelete_target,
+)
 from strandline_operator.controller.world import (
     ANNOTATION_GRACE_PERIOD,
     ANNOTATION_UNDELETE,
@@ -58,14 +63,6 @@ from strandline_operator.controller.world import (
     is_paused,
 )
 
-# The values of `strandline.io/undelete` other than a topic id.
-_YES: Final = frozenset({"", "true", "yes", "y", "on", "1"})
-_NO: Final = frozenset({"false", "no", "n", "off", "0"})
-# The number of deleted topics that a message lists.
-_LISTED_MAX: Final = 10
-# Kafka's tools write ids in base64.
-_KAFKA_ID_LENGTH: Final = 22
-
 
 @dataclass(slots=True)
 class Outcome:
@@ -74,6 +71,8 @@ class Outcome:
     actions: list[Action] = field(default_factory=list)
     problems: list[Problem] = field(default_factory=list)
     factor: int | None = None
+    wake_at_ms: int | None = None
+    """The wall-clock time at which the decision changes by itself."""
 
 
 def decide_topic(world: World, topic: Topic, placer: Placer) -> Outcome:
@@ -87,14 +86,9 @@ def decide_topic(world: World, topic: Topic, placer: Placer) -> Outcome:
         return Outcome([*release_only(topic)] or [*remove_superseded(topic)], [problem])
     owner = world.owner(topic.topic_name)
     if topic.deleting:
-        outcome.actions += decide_deletion(world, topic, is_owner=owner is topic)
-        outcome.problems.append(Problem(Reason.DELETING, "being deleted"))
-        return outcome
+        return _decide_deletion(world, topic, is_owner=owner is topic)
     if owner is not None and owner is not topic:
-        if topic.is_placeholder and not owner.is_foreign:
-            outcome.actions += remove_superseded(topic)
-        outcome.problems.append(Problem(Reason.RESOURCE_CONFLICT, _conflict_message(topic, owner)))
-        return outcome
+        return _decide_conflict(world, topic, owner)
     if world.cluster is None:
         message = f"there is no Cluster {topic.cluster} in this namespace; create it, or delete this Topic"
         outcome.problems.append(Problem(Reason.CLUSTER_NOT_FOUND, message))
@@ -104,6 +98,9 @@ def decide_topic(world: World, topic: Topic, placer: Placer) -> Outcome:
         outcome.actions.append(preparation)
         outcome.problems.append(_creating())
         return outcome
+    if sets is not None and (replacement := [*delete_replaced(world, topic, sets)]):
+        return Outcome(replacement, [_creating()])
+    outcome.actions += ownership.remove_client_label(topic)
     if sets is not None and not topic.declares_replicas:
         topic = replace(topic, replicas=current_replicas(sets))
     config = desired_config(world, topic, sets, outcome.problems)
@@ -111,9 +108,21 @@ def decide_topic(world: World, topic: Topic, placer: Placer) -> Outcome:
         _create_or_undelete(world, topic, config, outcome, placer)
     else:
         _update(world, topic, sets, config, outcome, placer)
+        outcome.actions += mark_replacement(world, topic, sets)
         outcome.problems += undelete_problems(world, topic, sets)
+        outcome.problems += kept_retention_problems(topic, sets, world.topic_defaults)
         if not topic.declares_replicas:
             outcome.factor = None
+    return outcome
+
+
+def _decide_conflict(world: World, topic: Topic, owner: Topic) -> Outcome:
+    """Decide about a Topic whose topic is managed by another one."""
+    conflict = Problem(Reason.RESOURCE_CONFLICT, _conflict_message(topic, owner))
+    outcome = Outcome(problems=[ownership.pending_rename(topic, owner) or conflict])
+    if topic.is_placeholder and not owner.is_foreign:
+        outcome.actions += remove_superseded(topic)
+    outcome.actions += ownership.remove_taken_over(world, topic, owner)
     return outcome
 
 
@@ -124,6 +133,8 @@ def _conflict_message(topic: Topic, owner: Topic) -> str:
             f"the topic {topic.topic_name} is managed by a Topic in {place}; this Topic adopts it when that one is "
             "deleted with deletionPolicy Retain"
         )
+    if topic.is_from_client and owner.is_declared:
+        return f"the topic {topic.topic_name} is declared by the Topic {owner.name}, which replaces this one"
     if ANNOTATION_RESTORED_FROM in owner.meta.annotations:
         return (
             f"the topic {topic.topic_name} belongs to the Topic {owner.name}, which a restore created; delete that Topic "
@@ -131,7 +142,8 @@ def _conflict_message(topic: Topic, owner: Topic) -> str:
         )
     return (
         f"the topic {topic.topic_name} belongs to the older Topic {owner.name}; delete this Topic, which leaves "
-        f"the records alone, and make changes in {owner.name}"
+        f"the records alone, and make changes in {owner.name}. For a rename, delete {owner.name} instead, and this Topic "
+        "adopts the records"
     )
 
 
@@ -475,26 +487,40 @@ def _waiting_for_brokers(world: World) -> Problem:
     )
 
 
-def decide_deletion(world: World, topic: Topic, *, is_owner: bool) -> Iterator[Action]:
+def _decide_deletion(world: World, topic: Topic, *, is_owner: bool) -> Outcome:
     """Apply the deletion policy, then remove the finalizer. Each step follows from the stored state."""
+    outcome = Outcome(problems=[Problem(Reason.DELETING, "being deleted")])
     if TOPIC_FINALIZER not in topic.meta.finalizers:
-        return
+        return outcome
     sets = world.live_sets(topic.topic_name)
     if world.cluster is None:
         message = (
             f"its Cluster {topic.cluster} is gone; nothing was done to the records of {topic.topic_name}"
         )
-        yield _release(topic, Notice(TOPIC, topic.name, "Released", message))
+        outcome.actions.append(_release(topic, Notice(TOPIC, topic.name, "Released", message)))
     elif not is_owner or sets is None:
-        yield _release(topic, None)
-    elif topic.deletion_policy == "Delete":
-        yield from _mark_deleted(world, topic, sets)
-    else:
+        outcome.actions.append(_release(topic, None))
+    elif topic.deletion_policy != "Delete":
         message = (
             f"topic {topic.topic_name} stays, with its records (deletionPolicy Retain); re-apply the Topic to manage it "
             "again, or re-apply it with deletionPolicy Delete and delete it to purge it"
         )
-        yield _release(topic, Notice(TOPIC, topic.name, "Retained", message))
+        outcome.actions.append(_release(topic, Notice(TOPIC, topic.name, "Retained", message)))
+    elif (heir := ownership.heir_of(world, topic)) is not None:
+        message = f"topic {topic.topic_name} stays despite deletionPolicy Delete, because the Topic {heir.name} declares it"
+        outcome.actions.append(_release(topic, Notice(TOPIC, topic.name, "HandedOver", message)))
+    elif topic.is_foreign and topic.foreign_namespace not in world.listed_tenants:
+        pass  # The heir may be among the Topics that are not listed yet.
+    elif (deadline_ms := ownership.heir_deadline_ms(topic)) is None:
+        # An heir precedes the deletion here, and a watch delivers the changes of one namespace in order.
+        outcome.actions += _mark_deleted(world, topic, sets)
+    elif world.now_ms < deadline_ms:
+        return Outcome(problems=[ownership.waiting_for_heir(topic, deadline_ms)], wake_at_ms=deadline_ms)
+    else:
+        outcome.actions += (
+            replace(patch, unless_heir_of=topic) for patch in _mark_deleted(world, topic, sets)
+        )
+    return outcome
 
 
 def release_only(topic: Topic) -> Iterator[Action]:
@@ -503,7 +529,7 @@ def release_only(topic: Topic) -> Iterator[Action]:
         yield _release(topic, None)
 
 
-def _mark_deleted(world: World, topic: Topic, sets: TopicSets) -> Iterator[Action]:
+def _mark_deleted(world: World, topic: Topic, sets: TopicSets) -> Iterator[Patch]:
     try:
         grace_ms = parse_duration_ms(topic.deletion_grace_period)
     except ValueError:  # A store without a schema accepted the value.
@@ -550,89 +576,6 @@ def _release(topic: Topic, notice: Notice | None) -> Patch:
         priority=Priority.REMOVE,
         notices=(notice,) if notice else (),
     )
-
-
-def undelete_target(world: World, topic: Topic) -> TopicSets | None:
-    """Return the deleted topic that a Topic requests, if it exists."""
-    request = _undelete_request(topic)
-    if request is None:
-        return None
-    deleted = _deleted_for(world, topic)
-    if request in _YES:
-        return next(iter(deleted), None)
-    wanted = parse_topic_id(request)
-    return next((sets for sets in deleted if sets.topic_id == wanted), None)
-
-
-def _deleted_for(world: World, topic: Topic) -> tuple[TopicSets, ...]:
-    """Return the deleted topics that a Topic may undelete, the most recently deleted first."""
-    deleted = world.deleted_sets(topic.topic_name)
-    if not topic.is_foreign:
-        return deleted
-    tenant = world.tenancy.tenants.get(topic.meta.namespace)
-    return tuple(sets for sets in deleted if tenant is not None and tenant.may_own(sets.head.owner))
-
-
-def undelete_problems(world: World, topic: Topic, served: TopicSets | None) -> list[Problem]:
-    """Report why an undelete request is not fulfilled, and the alternatives. `served` is the topic with that name."""
-    request = _undelete_request(topic)
-    if request is None:
-        return []
-    deleted = _deleted_for(world, topic)
-    offer = describe_deleted(deleted)
-    if served is None:
-        if request in _YES:
-            return []  # There is no deleted topic, so a new one is created.
-        message = (
-            f'no deleted topic {topic.topic_name} has the id "{request}"; {offer}. Without {ANNOTATION_UNDELETE} a new, '
-            "empty topic is created"
-        )
-        return [Problem(Reason.NOT_UNDELETED, message, Effect.BLOCKED)]
-    if request in _YES:
-        # A topic whose id does not derive from this object was undeleted or adopted.
-        is_new = served.topic_id == derive_topic_id(topic.uid, topic.topic_name)
-        is_fulfilled = not (is_new and deleted)
-    else:
-        is_fulfilled = parse_topic_id(request) == served.topic_id
-    if is_fulfilled:
-        return []
-    message = (
-        f"the name belongs to the topic {served.topic_id}, created at {served.head.creation_timestamp}; {offer}. To "
-        f"restore one of them, delete this topic (deletionPolicy Delete), then apply it with that id in "
-        f"{ANNOTATION_UNDELETE}. The records of this topic are then purged after its grace period, so copy the ones that "
-        "you need first"
-    )
-    return [Problem(Reason.NOT_UNDELETED, message)]
-
-
-def _undelete_request(topic: Topic) -> str | None:
-    """Return the normalized undelete annotation, or None if it requests nothing."""
-    text = topic.meta.annotations.get(ANNOTATION_UNDELETE)
-    request = text.strip() if text is not None else "no"
-    folded = request.lower()
-    return None if folded in _NO else folded if folded in _YES else request
-
-
-def parse_topic_id(text: str) -> UUID | None:
-    """Parse a topic id as the status or Kafka's tools show it. Return None if it is invalid."""
-    try:
-        if len(text) == _KAFKA_ID_LENGTH:
-            return UUID(bytes=base64.urlsafe_b64decode(f"{text}=="))
-        return UUID(text)
-    except ValueError:
-        return None
-
-
-def describe_deleted(deleted: tuple[TopicSets, ...]) -> str:
-    """Return the ids of deleted topics of one name, with the times of their deletion and purge."""
-    if not deleted:
-        return "no deleted topic of this name is left"
-    listed = [
-        f"{sets.topic_id} (deleted {format_time(sets.deleted_at_ms)}, kept until {format_time(sets.purge_at_ms)})"
-        for sets in deleted[:_LISTED_MAX]
-    ]
-    more = f" and {len(deleted) - _LISTED_MAX} more" if len(deleted) > _LISTED_MAX else ""
-    return f"deleted topics of this name: {', '.join(listed)}{more}"
 
 
 def decide_purges(world: World, examined: Iterable[TopicSets], placer: Placer) -> tuple[list[Action], bool]:

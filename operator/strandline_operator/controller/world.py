@@ -121,13 +121,22 @@ class Shortage(NamedTuple):
     state: PartitionState
 
 
+class RecordCheck(NamedTuple):
+    """What the leaders of a topic have reported to `record_checks`."""
+
+    has_records: bool
+    """Whether any partition has ever had a record."""
+    started_at_ms: int
+    """The wall-clock time at which the reports were requested."""
+
+
 class Inventory:
     """An index of a Cluster's Topics and slices by Kafka name, with totals that are updated incrementally."""
 
     def __init__(self) -> None:
         self.changed: set[str] = set()
         self.topics_named: dict[str, tuple[Topic, ...]] = {}
-        """Topic objects by Kafka name, oldest first."""
+        """Topic objects by Kafka name, in the order of `Topic.precedence`."""
         self.by_id: dict[UUID, TopicSets] = {}
         """Every topic in the store."""
         self.deleted: dict[UUID, TopicSets] = {}
@@ -319,6 +328,8 @@ class World:
     measurements: Measurements = field(default_factory=Measurements)
     # Records that are unavailable until a user restores or discards them.
     tier_problems: TopicProblems = field(default_factory=dict)
+    # Whether the topics that block an undelete have had records, by topic id. A topic is missing while that is unknown.
+    record_checks: Mapping[UUID, RecordCheck] = field(default_factory=dict)
     # The brokers' reports of problems, repairs and scrubs.
     health: Health = field(default_factory=Health)
     # Topic statuses are computed later, because brokers and the store are busy with elections.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from uuid import UUID
 
@@ -16,6 +16,7 @@ from strandline_cluster.model import (
     LEASE,
     MALFORMED,
     PARTITION_SET,
+    TOPIC,
     Topic,
     topic_label,
 )
@@ -29,6 +30,7 @@ from strandline_cluster.store import (
 )
 from strandline_cluster.view import Change, ClusterView
 from strandline_operator.controller.actions import Action, Create, Delete, Notice, Patch, Priority, target_of
+from strandline_operator.controller.ownership import find_heir
 from strandline_operator.controller.work_queue import Key
 
 logger = logging.getLogger(__name__)
@@ -128,6 +130,7 @@ class Writer:
             wanted = [action for action in actions if action.priority is priority]
             group = await self._confirm(wanted)
             applied.clean &= len(group) == len(wanted)
+            group = await self._confirm_no_heirs(group, applied)
             yield_at = asyncio.get_running_loop().time() + TIME_SLICE_S
             async with asyncio.TaskGroup() as tasks:
                 for action in group:
@@ -200,6 +203,39 @@ class Writer:
             return not isinstance(action, Patch) or assigned.isdisjoint(action.unless_assigned)
 
         return list(filter(is_confirmed, actions))
+
+    async def _confirm_no_heirs(self, actions: list[Action], applied: Applied) -> list[Action]:
+        """Drop the deletions of topics whose heirs a lagging watch may hide. That delays only their own Topics."""
+        confirmed: list[Action] = []
+        listed: dict[str, Mapping[str, Sequence[Topic]] | None] = {}
+        for action in actions:
+            topic = action.unless_heir_of if isinstance(action, Patch) else None
+            if topic is None:
+                confirmed.append(action)
+                continue
+            if topic.foreign_namespace not in listed:
+                listed[topic.foreign_namespace] = await self._topics_by_name(topic.foreign_namespace)
+            topics = listed[topic.foreign_namespace]
+            if topics is not None and find_heir(topic, topics.get(topic.topic_name, ())) is None:
+                confirmed.append(action)
+            elif action.owner is not None:
+                applied.rejected.add(action.owner)
+        return confirmed
+
+    async def _topics_by_name(self, namespace: str) -> dict[str, list[Topic]] | None:
+        """List the Topics of a tenant's namespace or the Cluster's, by topic name. Return None if the list fails."""
+        store = self._tenant_store(namespace) if namespace else self._store
+        try:
+            objects, _ = await store.list(TOPIC)
+        except Unavailable as error:
+            logger.warning("a deletion waits, because the Topics cannot be listed: %s", error)
+            return None
+        topics: dict[str, list[Topic]] = {}
+        for obj in objects:
+            with contextlib.suppress(*MALFORMED):  # The informer has logged the object.
+                topic = Topic.from_object(obj)
+                topics.setdefault(topic.topic_name, []).append(topic)
+        return topics
 
     async def _topic_ids(self, names: Collection[str]) -> dict[str, set[UUID]]:
         """Return the ids of the stored topics by name, for at least these names. Deleted topics are left out."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import logging
 from datetime import timedelta
 from functools import partial
@@ -32,6 +33,7 @@ from strandline_cluster.model import (
     BrokerLease,
     TopicOwner,
 )
+from strandline_cluster.model.declaration import ANNOTATION_LAST_APPLIED
 from strandline_operator.controller.flush import request_flush
 from strandline_operator.controller.outsiders import reject_outsiders
 from strandline_operator.kopf_app.metrics import OperatorMetrics
@@ -415,6 +417,8 @@ async def test_admin_requests_use_the_topic_object_that_manages_the_topic(site):
         duplicate = new_topic_object(
             "test", "orders", "orders", partitions=1, replicas=1, config={}, finalizers=finalizers
         )
+        # The operator would remove a duplicate that no manifest declares.
+        duplicate["metadata"]["annotations"] = {ANNOTATION_LAST_APPLIED: json.dumps(duplicate)}
         await site.store.create(TOPIC, duplicate)
         if finalizers:
             await site.settle()

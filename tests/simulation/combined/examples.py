@@ -29,6 +29,7 @@ from tests.simulation.combined.old_volumes import OldVolumes
 from tests.simulation.combined.points import INTERVAL, Points
 from tests.simulation.combined.policies import Policies
 from tests.simulation.combined.records import Records
+from tests.simulation.combined.renames import Renames
 from tests.simulation.combined.restore import Restore
 from tests.simulation.combined.rollback_mutants import restore_store
 from tests.simulation.combined.share_mutants import SHARE_MUTANTS, start_workers
@@ -84,6 +85,7 @@ _GROUPS = fixed_schedule(
 _LOSSES = fixed_schedule(
     step(1.0, "start-members"),
     step(6.0, "delete-oldest", topic=TIERED, share=0.9),
+    step(6.5, "rename-topic", prune_first=[True, False], pause=1.0),
     step(7.0, "watch-losses", times=4),
     step(10.0, "stop", node=1, down=2.0),
     step(17.0, "delete-oldest", topic=TIERED, share=1.0),
@@ -129,7 +131,7 @@ EXAMPLES = {
         dataclasses.replace(_LOGS, machines=BROKERS + 1),
     ),
     "groups": Example((Groups, Unclean, Shares, Restore, Access, Tenants, Flush, Points), _GROUPS),
-    "losses": Example((Losses,), _LOSSES),
+    "losses": Example((Losses, Renames), _LOSSES),
     "damage": Example((BucketDamage, Volumes, Status), _DAMAGE),
     "rollbacks": Example((OldVolumes, OldStore), _ROLLBACKS),
     "load": Example((Balancing, Contention, ColdPages), _LOAD),

@@ -29,6 +29,7 @@ from tests.simulation.combined.old_volumes import OldVolumes
 from tests.simulation.combined.points import Points
 from tests.simulation.combined.policies import Policies
 from tests.simulation.combined.records import Records
+from tests.simulation.combined.renames import Renames
 from tests.simulation.combined.restore import Restore
 from tests.simulation.combined.shares import SHARE_SETTINGS, Shares
 from tests.simulation.combined.status import Status
@@ -63,6 +64,7 @@ FEATURES: tuple[type[Feature], ...] = (
     Tiering,
     BucketDamage,
     Deletion,
+    Renames,
     Moves,
     Policies,
     UploadPauses,

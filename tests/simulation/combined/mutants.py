@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from tests.simulation.cluster import WRONG_DECISION
-from tests.simulation.combined import status
+from tests.simulation.combined import renames, status
 from tests.simulation.combined.compaction import COMPACTED, compacted_config
 from tests.simulation.combined.deletion import DELETABLE, LOCAL_CONFIG
 from tests.simulation.combined.mode import fixed_schedule
@@ -27,7 +27,7 @@ from strandline_broker.server.link_watch import LinkWatch
 from strandline_broker.tiering import archiver, cluster_recorder, flush_progress
 from strandline_broker.tiering.offset_snapshots import OffsetSnapshots
 from strandline_broker.tiering.points.writer import PointWriter
-from strandline_operator.controller import decisions
+from strandline_operator.controller import decisions, ownership
 from strandline_tiered.protocol_rules import RULES
 
 
@@ -201,6 +201,13 @@ COMBINED_MUTANTS: dict[str, CombinedMutant] = {
         (step(1.0, "start-members"), step(20.0, "pause-member", member=0, lasts=1.0)),
         rule="two owners",
         topics=(TopicPlan(COMPACTED, 6, compacted_config()),),
+    ),
+    "heir-not-awaited": CombinedMutant(
+        "a pruned Topic deletes its topic before the Topic's new name is applied",
+        lambda: [(ownership, "HEIR_WAIT_MS", 0)],
+        (step(3.0, "rename-topic", prune_first=[True], pause=1.0),),
+        rule=renames.RULE,
+        topics=(QUIET_TOPIC,),
     ),
     "outcomes-ignored": CombinedMutant(
         "a broker reports only the problems that a component has detected",

@@ -190,3 +190,24 @@ def test_a_rejected_change_of_a_user_has_no_warning(sasl_data_dir):
     for verb in ("add", "remove"):
         result = invoke("users", verb, "alice", *through_api, stdin="new-password")
         assert (result.exit_code, "warning" in result.stderr) == (1, False), result.output
+
+
+@pytest.mark.parametrize("new_records", ["", "new\n"], ids=["empty", "written"])
+def test_an_undelete_replaces_only_a_new_topic_without_records(data_dir, new_records):
+    name = f"reused-{len(new_records)}"
+    strandline("produce", name, "--data-dir", data_dir, stdin=TEXT)
+    strandline("topics", "delete", name, "--data-dir", data_dir)
+    strandline("topics", "create", name, "-p", 1, "--data-dir", data_dir)
+    if new_records:
+        strandline("produce", name, "--data-dir", data_dir, stdin=new_records)
+    result = invoke("topics", "undelete", name, "--data-dir", data_dir)
+    assert ("has taken the name" in result.stderr, result.exit_code) == (
+        (True, 1) if new_records else (False, 0)
+    )
+    wait_for(lambda: invoke("consume", name, "--data-dir", data_dir).stdout == (new_records or TEXT))
+    assert ("strandline.io/undelete" in annotations_of(name, data_dir)) != bool(new_records)
+
+
+def annotations_of(name, data_dir):
+    topic = json.loads(strandline("get", "topic", name, "-o", "json", "--data-dir", data_dir))
+    return topic["metadata"].get("annotations", {})

@@ -162,6 +162,18 @@ def test_the_policy_protects_topics_from_deletion_by_clients(policy: str, by_kaf
     run(main())
 
 
+def test_the_deletion_of_a_declared_topic_is_not_taken_for_a_rename() -> None:
+    async def main() -> None:
+        async with broker() as fake:
+            await fake.store.create(TOPIC, new_object(TOPIC, "t", {"clusterRef": {"name": CLUSTER_NAME}}))
+            await fake.view.wait_until(lambda view: view.topic_by_name("t") is not None, 10)
+            assert (await delete(fake, "t"))[0].error_code is ErrorCode.NONE
+            (seen,) = fake.controller.finished
+            assert seen.is_deleted_by_client
+
+    run(main())
+
+
 def test_clients_may_delete_what_they_created() -> None:
     async def main() -> None:
         async with broker(cluster={"kafkaAdmin": "CreatedByKafka"}) as fake:

@@ -8,7 +8,7 @@ from tests.harness.commands import invoke
 from tests.harness.operator.stored_cluster import StoredCluster
 
 from strandline_cli.dev.folder_sync import FolderSync
-from strandline_cluster.model import CLUSTER, PARTITION_SET, TOPIC, USER, User
+from strandline_cluster.model import CLUSTER, PARTITION_SET, TOPIC, USER, Topic, User
 from strandline_operator.controller.user_plans import access_rules
 
 ROOT = Path(__file__).parents[4]
@@ -19,7 +19,7 @@ KEPT = {"cleanup.policy": "compact", "retention.ms": "-1"}
 
 def manifest(kind, name, /, **spec):
     if kind == TOPIC:
-        spec["clusterRef"] = {"name": "any"}
+        spec["clusterRef"] = {"name": "demo"}
     obj = {"apiVersion": "strandline.io/v1alpha1", "kind": kind, "metadata": {"name": name}, "spec": spec}
     return f"---\n{yaml.safe_dump(obj)}"
 
@@ -151,13 +151,39 @@ def test_a_minimal_manifest_keeps_what_no_manifest_declared(cluster, origin):
     cluster.add_topic("orders", labels, partitions=4, replicas=3, config=KEPT)
     if origin == "retained":
         cluster.delete_topic("orders")
-    for _ in range(2):
+    for warning_count in (1, 0):
         result = apply(cluster, manifest(TOPIC, "orders"))
-        assert (result.exit_code, result.stderr) == (0, "")
+        assert (result.exit_code, len(result.stderr.splitlines())) == (0, warning_count)
+        assert result.stderr.count("has kept cleanup.policy=compact") == warning_count
         cluster.settle()
         spec = cluster.get(TOPIC, "orders")["spec"]
         assert (spec["partitions"], spec["replicas"], spec["config"]) == (4, 3, KEPT)
     assert result.stdout == "topic/orders unchanged\n"
+
+
+@pytest.mark.parametrize("has_label", [False, True])
+def test_only_a_manifest_with_the_label_leaves_a_topic_to_the_clients(cluster, has_label):
+    cluster.add_topic("orders", {"strandline.io/created-by": "kafka-admin"})
+    text = manifest(TOPIC, "orders", partitions=2)
+    if has_label:
+        text = text.replace("metadata:", "metadata:\n  labels: {strandline.io/created-by: kafka-admin}")
+    assert apply(cluster, text).stdout == "topic/orders configured\n"
+    cluster.settle()
+    topic = Topic.from_object(cluster.get(TOPIC, "orders"))
+    assert (topic.is_declared, topic.created_by_kafka_admin) == (True, has_label)
+    assert apply(cluster, text).stdout == "topic/orders unchanged\n"
+
+
+def test_names_that_differ_from_kubernetes_get_a_warning(cluster):
+    def topic_of(cluster_name):
+        return manifest(TOPIC, "orders").replace("name: demo", f"name: {cluster_name}")
+
+    assert apply(cluster, topic_of("shopp")).stderr == "", "no manifest has named the Cluster"
+    assert "commands call it demo" in apply(cluster, manifest(CLUSTER, "shop")).stderr
+    assert apply(cluster, manifest(CLUSTER, "shop") + topic_of("shop")).stderr == ""
+    mistyped = apply(cluster, topic_of("shopp"))
+    assert mistyped.exit_code == 0
+    assert "is shopp, but the Cluster's manifest has the name shop;" in mistyped.stderr
 
 
 def test_a_setting_that_leaves_the_manifest_is_unset_with_a_warning(cluster):
