@@ -22,21 +22,32 @@ def config_losses(old: Mapping[str, str], new: Mapping[str, str]) -> Iterator[st
     def change(name: str, effect: str) -> str:
         return f"{name} changes from {before[name] or 'empty'} to {after[name]}, so {effect}"
 
-    policies = set(after["cleanup.policy"].split(","))
-    added = policies.difference(before["cleanup.policy"].split(","))
-    if "delete" in added:
-        yield change("cleanup.policy", "records beyond retention.ms or retention.bytes are deleted")
-    if "compact" in added:
-        yield change("cleanup.policy", "only the latest record of each key is kept")
-    for name in ("retention.ms", "retention.bytes") if "delete" in policies else ():
-        was, limit = int(before[name]), int(after[name])
-        if limit >= 0 and (was < 0 or limit < was):
-            yield change(name, "records beyond the new limit are deleted")
+    for name, effect in _retention_losses(before, after):
+        yield change(name, effect)
     if int(after["min.insync.replicas"]) < int(before["min.insync.replicas"]):
         yield change("min.insync.replicas", "acks=all requires fewer copies")
     unclean = "unclean.leader.election.enable"
     if (before[unclean], after[unclean]) == ("false", "true"):
         yield change(unclean, "an election may lose acknowledged records")
+
+
+def shortened_settings(old: Mapping[str, str], new: Mapping[str, str]) -> set[str]:
+    """Return the names of the settings whose change deletes records earlier. Arguments are as for `config_losses`."""
+    return {name for name, _ in _retention_losses(topic_config.effective(old), topic_config.effective(new))}
+
+
+def _retention_losses(before: Mapping[str, str], after: Mapping[str, str]) -> Iterator[tuple[str, str]]:
+    """Yield the name and the effect of each setting that deletes records earlier. Both configs have every key."""
+    policies = set(after["cleanup.policy"].split(","))
+    added = policies.difference(before["cleanup.policy"].split(","))
+    if "delete" in added:
+        yield "cleanup.policy", "records beyond retention.ms or retention.bytes are deleted"
+    if "compact" in added:
+        yield "cleanup.policy", "only the latest record of each key is kept"
+    for name in ("retention.ms", "retention.bytes") if "delete" in policies else ():
+        was, limit = int(before[name]), int(after[name])
+        if limit >= 0 and (was < 0 or limit < was):
+            yield name, "records beyond the new limit are deleted"
 
 
 def held_retention(

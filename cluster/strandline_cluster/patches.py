@@ -85,6 +85,23 @@ def patch_topic_epoch(old: PartitionSet, new: PartitionSet) -> Patch:
     return Patch(tests, operations)
 
 
+def patch_annotation(annotation: str, old: str, new: str, *, has_annotations: bool) -> Patch:
+    """Return the patch that changes one annotation if it still has the value `old`. An empty value means no annotation.
+
+    `has_annotations` is whether the object has `metadata.annotations`. Without a change, the patch only tests the value.
+    """
+    path = pointer("metadata", "annotations", annotation)
+    if old == new:
+        return Patch([(path, old or None)], [])
+    if not has_annotations:
+        path = pointer("metadata", "annotations")
+        return Patch([(path, None)], [{"op": "add", "path": path, "value": {annotation: new}}])
+    operation: Operation = (
+        {"op": "add", "path": path, "value": new} if new else {"op": "remove", "path": path}
+    )
+    return Patch([(path, old or None)], [operation])
+
+
 async def annotate_state(store: ClusterStore, cluster: str, annotation: str, value: str) -> None:
     """Set one annotation on a cluster's ClusterState without changing the others. Raises StoreError."""
     name = cluster_state_name(cluster)

@@ -297,6 +297,16 @@ class Reason(StrEnum):
         "Correct the retention, or accept it with the annotation that the message names.",
         Effect.NEEDS_ACTION,
     )
+    RETENTION_PENDING = (
+        "RetentionPending",
+        "Revert the change before its time, or approve it with the annotation that the message names.",
+        Effect.WARNING,
+    )
+    GRACE_PERIOD_IGNORED = (
+        "GracePeriodIgnored",
+        "Set spec.image to a newer version: until then a shorter retention applies at once.",
+        Effect.WARNING,
+    )
     RECOVERY_HELD = (
         "RecoveryHeld",
         "Sync Git or correct the objects that the message names, then accept what remains.",

@@ -1,6 +1,9 @@
-"""The approval that lets a shorter retention skip `Cluster.spec.retentionGracePeriod` (design 4.5). Pure.
+"""The annotations with which `Cluster.spec.retentionGracePeriod` delays a shorter retention (design 4.5). Pure.
 
-An *approval* is an annotation that names new values, separated by spaces:
+The operator records the period on the ClusterState (`RecordedPeriod`), and each delayed change on the topic's first slice
+(`PendingChange`). Both are annotations, because an older CRD would drop a new field.
+
+An *approval* lets a change skip the period. It names new values, separated by spaces:
 
     strandline.io/approve-retention: cleanup.policy=compact,delete retention.ms=86400000
 
@@ -12,12 +15,14 @@ together with the change or afterwards.
 from __future__ import annotations
 
 import contextlib
+import json
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
 from strandline_cluster import topic_config
+from strandline_cluster.cluster_settings import ClusterObjects
 from strandline_cluster.config_losses import RETENTION_SETTINGS
-from strandline_cluster.model import GROUP
+from strandline_cluster.model import GROUP, MALFORMED
 from strandline_cluster.validation.quantity import duration_in_words, parse_duration_ms, size
 
 ANNOTATION_APPROVE_RETENTION: Final = f"{GROUP}/approve-retention"
@@ -29,6 +34,62 @@ class Setting(NamedTuple):
 
     name: str
     value: str
+
+
+class PendingChange(NamedTuple):
+    """The values that a topic gets at the wall-clock time `until_ms`."""
+
+    settings: frozenset[Setting]
+    until_ms: int
+
+    @classmethod
+    def parse(cls, text: str) -> PendingChange | None:
+        """Read the annotation. Return None if it is empty or malformed, which starts the period again."""
+        if not text:
+            return None
+        try:
+            fields = json.loads(text)
+            return cls(parse_approval(fields["settings"]), int(fields["untilMs"]))
+        except MALFORMED:
+            return None
+
+    def to_annotation(self) -> str:
+        """Return the value of the annotation."""
+        return json.dumps({"settings": format_approval(self.settings), "untilMs": self.until_ms})
+
+
+class RecordedPeriod(NamedTuple):
+    """The period in effect. If `until_ms` is set, the shorter period `next_ms` replaces it at that wall-clock time."""
+
+    period_ms: int = 0
+    next_ms: int = 0
+    until_ms: int | None = None
+
+    @classmethod
+    def parse(cls, text: str) -> RecordedPeriod:
+        """Read the annotation. If it is empty or malformed, only the Cluster's spec applies."""
+        if not text:
+            return cls()
+        try:
+            fields = json.loads(text)
+            if "untilMs" not in fields:
+                return cls(int(fields["periodMs"]))
+            return cls(int(fields["periodMs"]), int(fields["nextMs"]), int(fields["untilMs"]))
+        except MALFORMED:
+            return cls()
+
+    def to_annotation(self) -> str:
+        """Return the value of the annotation, which is empty without a period."""
+        if self.until_ms is not None:
+            return json.dumps({"periodMs": self.period_ms, "nextMs": self.next_ms, "untilMs": self.until_ms})
+        return json.dumps({"periodMs": self.period_ms}) if self.period_ms else ""
+
+
+def grace_period_ms(objects: ClusterObjects) -> int:
+    """Return the Cluster's period, or the former one while a shorter period waits."""
+    declared_ms = objects.cluster.retention_grace_period_ms if objects.cluster is not None else 0
+    recorded = RecordedPeriod.parse(objects.state.retention_period if objects.state is not None else "")
+    return max(declared_ms, recorded.period_ms)
 
 
 def approval_for(*configs: Mapping[str, str], period: str | None = None) -> str:

@@ -27,6 +27,7 @@ spec:
     type: simple
     superUsers: [admin]
   kafkaAdmin: CreatedByKafka # Kafka clients cannot change the Topics that you keep in Git
+  retentionGracePeriod: 1h # a shorter retention waits this long, so that a revert can undo a typo
   tenants:
     - namespace: shop # CHANGE: one entry for each namespace with applications
       limits: {topics: 100, partitions: 1000}

@@ -98,6 +98,7 @@ class Site(in_process.Cluster):
         """How long the operator's lists take, by kind."""
         self.on_write = lambda: None
         self.node = None
+        self.notices = []
 
     def written(self, obj):
         self.on_write()
@@ -126,7 +127,7 @@ class Site(in_process.Cluster):
             store,
             "test",
             monotonic=clock.monotonic,
-            notify=lambda _: None,
+            notify=self.notices.append,
             rng=random.Random(0),
             placement_wait_s=0.05,
             check_interval_s=0.0,

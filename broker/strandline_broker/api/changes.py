@@ -28,6 +28,7 @@ from functools import partial
 from typing import NamedTuple, TypeVar
 
 from strandline_broker.api.context import BrokerApi
+from strandline_broker.api.retention_approval import approve_defaults
 from strandline_broker.api.topics import (
     NewTopic,
     check_change,
@@ -49,6 +50,7 @@ from strandline_cluster.cluster_settings import PartitionCapacity, config_defaul
 from strandline_cluster.json_patch import pointer
 from strandline_cluster.model import (
     ACCESS_RULES,
+    ALL_BROKERS,
     CLIENT_QUOTAS_MANAGER,
     CLUSTER_STATE,
     CREATED_BY_KAFKA_ADMIN,
@@ -348,7 +350,9 @@ async def write_topic(broker: BrokerApi, topic: TopicView, decide: DecideTopic) 
         if found is None:
             found = await _create_missing_object(broker, topic)
         # Test the generation, which covers the whole spec but tolerates concurrent status updates.
-        tests = [("/metadata/generation", found.meta.generation)]
+        tests: list[tuple[str, object]] = [("/metadata/generation", found.meta.generation)]
+        if any(operation["path"].startswith("/metadata/") for operation in operations):
+            tests.append(("/metadata/resourceVersion", found.resource_version))
         stored = await broker.store.patch_if(
             TOPIC, found.name, uid=found.uid, tests=tests, operations=operations
         )
@@ -660,8 +664,12 @@ async def write_configs(broker: BrokerApi, section: str, key: str, decide: Decid
         operation: Operation = (
             {"op": "add", "path": path, "value": new} if new else {"op": "remove", "path": path}
         )
-        tests = [(path, dict(old) or None)]
-        await broker.store.patch_if(CLUSTER_STATE, name, uid=state.uid, tests=tests, operations=[operation])
+        tests, operations = [(path, dict(old) or None)], [operation]
+        if (section, key) == (BROKER_SECTION, ALL_BROKERS):
+            approval = approve_defaults(broker.view, state, new)
+            tests += approval.tests
+            operations += approval.operations
+        await broker.store.patch_if(CLUSTER_STATE, name, uid=state.uid, tests=tests, operations=operations)
         return new
 
     try:

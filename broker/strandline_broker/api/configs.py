@@ -47,13 +47,14 @@ from strandline_broker.api.changes import (
     write_topic,
 )
 from strandline_broker.api.context import BrokerApi
+from strandline_broker.api.retention_approval import approve_on_topic, settings_to_approve
 from strandline_broker.api.topics import check_min_isr
 from strandline_broker.cluster import dead_letters
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_cluster import broker_config, group_config, tenancy, topic_config
 from strandline_cluster.acl import normal_host
 from strandline_cluster.cluster_settings import ConfigDefaults, config_defaults, has_tiering
-from strandline_cluster.config_losses import held_retention
+from strandline_cluster.config_losses import RETENTION_SETTINGS, held_retention
 from strandline_cluster.formats import FORMAT_6, FORMAT_7
 from strandline_cluster.group_config import DEAD_LETTER_COPY, DEAD_LETTER_TOPIC, GROUP_CONFIGS
 from strandline_cluster.json_patch import pointer
@@ -317,13 +318,16 @@ async def alter_topic(broker: BrokerApi, change: ConfigChange, *, validate_only:
         )
         changed = {name: new[name] for name in names if name in new}
         topics.check_tenant_limits(broker.view, topic.topic_name, config=changed)
+        stored, named = topic.slices[0], [step.name for step in change.steps]
+        expected = _expected_config(broker, topic, new)
+        approved = settings_to_approve(broker.view, stored, expected, changed=names, named=named)
         # The controller would hold this change, and apply it later although the client got an error.
-        stored, wanted = topic.slices[0], topic_config.effective(defaults.merged | changed)
-        config = {**stored.config, **{name: wanted[name] for name in names if name in wanted}}
+        wanted = topic_config.effective(defaults.merged | changed)
+        config = {**stored.config, **{name: wanted[name] for name in names if name in wanted}, **approved}
         if message := held_retention(broker.view.state, broker.view.cluster, found, stored, config):
             raise KafkaError(ErrorCode.POLICY_VIOLATION, message)
-        touched[:] = names
-        return _operations(found.config, new, names)
+        touched[:] = sorted({*names, *approved})
+        return [*_operations(found.config, new, names), *approve_on_topic(found, approved)]
 
     if validate_only:
         await check_topic(broker, topic, decide)
@@ -404,13 +408,17 @@ def _is_seen(
     newest = broker.view.topic_by_id(topic.topic_id)
     if newest is None:
         return False
+    expected = _expected_config(broker, newest, overrides)
+    return all(part.config.get(name) == expected.get(name) for part in newest.slices for name in touched)
+
+
+def _expected_config(broker: BrokerApi, topic: TopicView, overrides: Mapping[str, str]) -> dict[str, str]:
+    """Return the config that the operator derives from a Topic's valid `overrides`."""
     expected = config_defaults(broker.view).merged
     expected |= {name: TOPIC_CONFIGS[name].normalise(text) for name, text in overrides.items()}
     tenants = tenancy.recorded_tenants(broker.view.state)
-    tenant = tenancy.tenant_of_topic(tenants, newest.topic_name, newest.slices[0].owner)
-    if tenant is not None:
-        expected = tenancy.cap_retention(tenant, expected)
-    return all(part.config.get(name) == expected.get(name) for part in newest.slices for name in touched)
+    tenant = tenancy.tenant_of_topic(tenants, topic.topic_name, topic.slices[0].owner)
+    return expected if tenant is None else tenancy.cap_retention(tenant, expected)
 
 
 async def _alter_state(
@@ -572,6 +580,15 @@ def inherited_entries(defaults: ConfigDefaults, *, tiering: bool) -> dict[str, C
             first = synonyms[0] if synonyms else fallback
             entries[definition.name] = _entry(definition, definition.name, first, synonyms, read_only=False)
     return entries
+
+
+def with_former_retention(configs: Mapping[str, str], defaults: ConfigDefaults) -> dict[str, str]:
+    """Return a topic's stored config, plus Kafka's default for each retention default of the Cluster that it lacks.
+
+    Such a default is not in effect for the topic, and may wait for the grace period.
+    """
+    lacking = defaults.static.keys() & RETENTION_SETTINGS
+    return {**{name: TOPIC_CONFIGS[name].default for name in lacking}, **configs}
 
 
 def own_entries(configs: Mapping[str, str], defaults: ConfigDefaults) -> dict[str, ConfigEntry]:

@@ -67,6 +67,15 @@ groups:
           summary: "{{ $labels.kind }} {{ $labels.object_namespace }}/{{ $labels.name }} is stalled: {{ $labels.reason }}"
           description: "The operator cannot apply it until a user acts. Its condition Stalled has the cause and the next step."
           runbook_url: https://github.com/strandline/strandline/blob/main/docs/guides/troubleshooting.md#a-resource-is-not-ready
+      - alert: StrandlineRetentionPending
+        expr: max by (cluster_namespace, cluster_name, topic, change) (strandline_operator_retention_pending_timestamp_seconds)
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Cluster {{ $labels.cluster_namespace }}/{{ $labels.cluster_name }} will delete records earlier: {{ $labels.topic }} {{ $labels.change }}"
+          description: "The change takes effect at {{ $value | humanizeTimestamp }}. If it is a mistake, revert it before then."
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/guides/undo.md#a-shorter-retention
       - alert: StrandlineStoreIsOlder
         expr: >-
           max by (object_namespace, name)

@@ -10,11 +10,13 @@ from strandline_cluster.model.access_rules import MAX_RULES, AccessRules
 from strandline_cluster.model.cluster import Authorization, Cluster
 from strandline_cluster.model.cluster_state import (
     ALL_BROKERS,
+    ANNOTATION_APPROVED_DEFAULTS,
     ANNOTATION_AUTO_CREATE_TOPICS,
     ANNOTATION_BUCKET_CONFLICT,
     ANNOTATION_BUCKET_STAMP,
     ANNOTATION_FLUSH_STATE,
     ANNOTATION_RESTORE_POINT,
+    ANNOTATION_RETENTION_PERIOD,
     ANNOTATION_SUSPENSION,
     ANNOTATION_TENANTS,
     ANNOTATION_USERS_VERSION,
@@ -99,6 +101,7 @@ from strandline_cluster.model.objects import (
     new_secret,
 )
 from strandline_cluster.model.partition_set import (
+    ANNOTATION_PENDING_RETENTION,
     NO_LEADER,
     SLICE_SIZE,
     PartitionSet,
@@ -136,6 +139,7 @@ __all__ = [
     "ACCESS_RULES",
     "ALL_BROKERS",
     "ANNOTATION_ACCEPT",
+    "ANNOTATION_APPROVED_DEFAULTS",
     "ANNOTATION_AUTO_CREATE_TOPICS",
     "ANNOTATION_BROKER_ID",
     "ANNOTATION_BUCKET_CONFLICT",
@@ -151,11 +155,13 @@ __all__ = [
     "ANNOTATION_LISTENERS",
     "ANNOTATION_NODE",
     "ANNOTATION_OBEYS_RULES",
+    "ANNOTATION_PENDING_RETENTION",
     "ANNOTATION_RACK",
     "ANNOTATION_RECOVERY",
     "ANNOTATION_RECOVER_FROM",
     "ANNOTATION_RESTORED_FROM",
     "ANNOTATION_RESTORE_POINT",
+    "ANNOTATION_RETENTION_PERIOD",
     "ANNOTATION_RETIRED",
     "ANNOTATION_STAMP",
     "ANNOTATION_STATE",

@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from strandline_cluster.model.objects import DeclaredObject, Object, ObjectMeta
 from strandline_cluster.topic_config import config_strings
+from strandline_cluster.validation.quantity import parse_duration_ms
+
+# Replaces a malformed period, which only a store without a schema accepts. A period that is too long is the safe error.
+_FALLBACK_GRACE_PERIOD_MS: Final = 86_400_000
 
 
 class Authorization(NamedTuple):
@@ -53,6 +57,14 @@ class Cluster(DeclaredObject):
     def suspended(self) -> bool:
         """Whether the spec asks for all brokers to be stopped. `cluster.suspension` has the actual state."""
         return self.spec.get("suspended") is True
+
+    @property
+    def retention_grace_period_ms(self) -> int:
+        """How long a shorter retention waits according to the spec. `cluster.retention_grace` has the period in effect."""
+        try:
+            return parse_duration_ms(str(self.spec.get("retentionGracePeriod", "0s")))
+        except ValueError:
+            return _FALLBACK_GRACE_PERIOD_MS
 
     @property
     def allowed_namespaces(self) -> frozenset[str]:

@@ -35,6 +35,8 @@ ANNOTATION_USES_TRANSACTIONS: Final = f"{GROUP}/uses-transactions"
 ANNOTATION_USES_SHARE_GROUPS: Final = f"{GROUP}/uses-share-groups"
 ANNOTATION_BUCKET_CONFLICT: Final = f"{GROUP}/bucket-conflict"
 ANNOTATION_BUCKET_STAMP: Final = f"{GROUP}/bucket-stamp"
+ANNOTATION_RETENTION_PERIOD: Final = f"{GROUP}/retention-grace-period"
+ANNOTATION_APPROVED_DEFAULTS: Final = f"{GROUP}/approved-defaults"
 MAX_PURGED_IDS: Final = 10_000
 """Length of `ClusterState.purged_topic_ids`. A broker that misses the purge of a topic keeps its logs as strays."""
 
@@ -123,6 +125,9 @@ class ClusterState:
     bucket_stamp: BucketStamp = field(default_factory=BucketStamp)
     # See `strandline_cluster.bucket_conflict`.
     bucket_conflict: str = ""
+    # The `RecordedPeriod`, and the approval of the topic defaults that Kafka clients changed (`cluster.retention_grace`).
+    retention_period: str = ""
+    approved_defaults: str = ""
     generation: int = 0
     uid: str = ""
     resource_version: str = ""
@@ -174,6 +179,8 @@ class ClusterState:
             recovery=Recovery.parse(annotations.get(ANNOTATION_RECOVERY, "")),
             bucket_conflict=annotations.get(ANNOTATION_BUCKET_CONFLICT, ""),
             bucket_stamp=BucketStamp.parse(annotations.get(ANNOTATION_BUCKET_STAMP, "")),
+            retention_period=annotations.get(ANNOTATION_RETENTION_PERIOD, ""),
+            approved_defaults=annotations.get(ANNOTATION_APPROVED_DEFAULTS, ""),
             generation=metadata.get("generation", 0),
             uid=metadata.get("uid", ""),
             resource_version=metadata.get("resourceVersion", ""),
@@ -223,6 +230,10 @@ class ClusterState:
             annotations[ANNOTATION_BUCKET_CONFLICT] = self.bucket_conflict
         if self.bucket_stamp.number:
             annotations[ANNOTATION_BUCKET_STAMP] = str(self.bucket_stamp)
+        if self.retention_period:
+            annotations[ANNOTATION_RETENTION_PERIOD] = self.retention_period
+        if self.approved_defaults:
+            annotations[ANNOTATION_APPROVED_DEFAULTS] = self.approved_defaults
         return new_object(
             CLUSTER_STATE,
             self.name,

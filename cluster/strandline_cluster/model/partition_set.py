@@ -16,6 +16,7 @@ import orjson
 
 from strandline_cluster.model.names import partition_set_name, topic_label
 from strandline_cluster.model.objects import (
+    GROUP,
     LABEL_CLUSTER,
     LABEL_TOPIC,
     PARTITION_SET,
@@ -26,6 +27,7 @@ from strandline_cluster.model.objects import (
 # Measured: patching a PartitionSet of 100 partitions costs an API server 14 to 30 ms, one of 1,000 over 100 ms.
 SLICE_SIZE: Final = 100
 NO_LEADER: Final = -1
+ANNOTATION_PENDING_RETENTION: Final = f"{GROUP}/pending-retention"
 
 
 class ReplicaRef(NamedTuple):
@@ -192,6 +194,9 @@ class PartitionSet:
     creation_timestamp: str = ""
     # Only the operator writes the owner, with a test of its previous value. `topic_epoch` does not guard it.
     owner: TopicOwner | None = None
+    # The annotation with the topic's `retention_grace.PendingChange`. Only the operator writes it, on the first slice.
+    pending_retention: str = ""
+    has_annotations: bool = field(default=False, compare=False)
     _groups: tuple[tuple[PartitionState, int], ...] = field(default=(), init=False, compare=False, repr=False)
 
     @property
@@ -276,6 +281,8 @@ class PartitionSet:
             owner=TopicOwner.from_object(spec["owner"]) if "owner" in spec else None,
             partitions=partitions,
             creation_timestamp=metadata.get("creationTimestamp") or "",
+            pending_retention=(metadata.get("annotations") or {}).get(ANNOTATION_PENDING_RETENTION, ""),
+            has_annotations="annotations" in metadata,
         )
 
     def spec_object(self) -> dict[str, Any]:
@@ -305,6 +312,9 @@ class PartitionSet:
             uid=self.uid,
             resource_version=self.resource_version,
         )
+        if self.pending_retention:
+            annotations = obj["metadata"].setdefault("annotations", {})
+            annotations[ANNOTATION_PENDING_RETENTION] = self.pending_retention
         if self.uid:
             obj["metadata"]["creationTimestamp"] = self.creation_timestamp
         return obj

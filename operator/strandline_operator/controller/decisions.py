@@ -37,10 +37,12 @@ from strandline_operator.controller.conditions import Problem, flipped, internal
 from strandline_operator.controller.elections import Elections, decide_urgent, has_non_preferred_leader
 from strandline_operator.controller.flush import flush_status
 from strandline_operator.controller.internal_topics import STATUS_KEY, InternalOutcome, decide_internal
+from strandline_operator.controller.pending_retention import Delay, with_retention_writes
 from strandline_operator.controller.reassignments import Reassigner
 from strandline_operator.controller.rebalances import Goals
 from strandline_operator.controller.recovery import decide_recovery, is_recovering, recovery_statuses
 from strandline_operator.controller.restore_points import point_status
+from strandline_operator.controller.retention_period import decide_period
 from strandline_operator.controller.scaling import decide_scaling
 from strandline_operator.controller.slices import Placer
 from strandline_operator.controller.status import (
@@ -73,6 +75,7 @@ _STABLE = {
     Reason.TENANCY_SUSPENDED,
     Reason.RESTORING,
     Reason.RECOVERY_HELD,
+    Reason.RETENTION_PENDING,  # `_select_topics` checks the deadline and the disks.
 }
 
 
@@ -91,6 +94,9 @@ class DecisionCache:
     hidden_usage: dict[str, Usage] = field(default_factory=dict)
     # Topics that keep records beyond their tenant's retention limits.
     over_retention: set[str] = field(default_factory=set)
+    # The shorter retentions that wait for the grace period, and the topics whose approved retention is not stored yet.
+    delays: dict[str, Delay] = field(default_factory=dict)
+    approved: set[str] = field(default_factory=set)
     # During a hold, what its end would do to each topic that differs.
     held: dict[str, list[str]] = field(default_factory=dict)
     # Topics with a partition that is not led by its preferred replica.
@@ -156,6 +162,8 @@ def decide(world: World, previous: DecisionCache | None = None) -> Decision:
     purges, decision.purges_early = decide_purges(world, examined, placer)
     decision.actions += purges
     cache.pending |= {sets.topic_name for sets in examined if sets.topic_id in world.purged}
+    period = decide_period(world, cache.delays, uses_approval=bool(cache.approved))
+    decision.actions += period.actions
     times = [
         sets.purge_at_ms
         for sets in world.inventory.deleted.values()
@@ -163,18 +171,17 @@ def decide(world: World, previous: DecisionCache | None = None) -> Decision:
         and not world.may_be_undeleted(sets)
         and not world.recovery.is_held
     ]
-    times += (
-        at_ms
-        for at_ms in (decision.wake_at_ms, scaling.wake_at_ms, suspending.wake_at_ms)
-        if at_ms is not None
-    )
+    times += (delay.until_ms for delay in cache.delays.values())
+    wake_times = (decision.wake_at_ms, scaling.wake_at_ms, suspending.wake_at_ms, period.wake_at_ms)
+    times += (at_ms for at_ms in wake_times if at_ms is not None)
     decision.wake_at_ms = min(times, default=None)
     for name in names:
         served = _served(world, world.inventory.sets_named(name))
         cache.tally.put(name, [count(sets, world, decision.factors.get(sets.topic_id)) for sets in served])
         cache.tally.bucket.put(name, [world.tiers.get(sets.topic_id) for sets in served])
     held = _decide_hold(world, names, decision) if world.recovery.is_held else ()
-    _decide_cluster_status(world, decision, (*held, *internal.problems, *scaling.problems), internal)
+    problems = (*held, *internal.problems, *scaling.problems, *period.problems)
+    _decide_cluster_status(world, decision, problems, internal)
     decision.quiet &= not decision.actions and world.settled and not tenants.unlisted(world)
     return decision
 
@@ -198,6 +205,12 @@ def _select_topics(world: World, previous: DecisionCache) -> tuple[set[str], Dec
         names.update(world.inventory.changed, previous.pending, _differences(before.unopened, world.unopened))
         if _has_fallen(previous.usage, cache.usage) or _has_fallen(previous.hidden_usage, cache.hidden_usage):
             names |= previous.over_limit
+        cache.delays, cache.approved = previous.delays.copy(), previous.approved.copy()
+        names |= {
+            name
+            for name, delay in cache.delays.items()
+            if delay.until_ms <= world.now_ms or world.full_brokers
+        }
         cache.over_limit = previous.over_limit - names
         cache.over_retention = previous.over_retention.copy()
         cache.held = {name: changes for name, changes in previous.held.items() if name not in names}
@@ -220,6 +233,8 @@ def _decide_topics(world: World, names: set[str], placer: Placer, decision: Deci
             del cache.factors[cache.ids.pop(name)]
         cache.unwritten.pop(name, None)
         cache.over_retention.discard(name)
+        cache.delays.pop(name, None)
+        cache.approved.discard(name)
         earlier_actions = len(decision.actions)
         if owners := [*tenants.record_owners(world, name)]:
             decision.actions += owners
@@ -227,8 +242,9 @@ def _decide_topics(world: World, names: set[str], placer: Placer, decision: Deci
         for topic in world.inventory.topics_named.get(name, ()):
             if not _reconcile_topic(world, topic, placer, decision):
                 cache.pending.add(name)
-        # A write of this pass may be the one that applies the limit.
-        if len(decision.actions) == earlier_actions and tenants.exceeds_retention(world, name):
+        # A write of this pass, or the end of the grace period, may apply the limit.
+        is_changing = len(decision.actions) > earlier_actions or name in cache.delays
+        if not is_changing and tenants.exceeds_retention(world, name):
             cache.over_retention.add(name)
     if not world.defer_topic_statuses:
         for name in sorted(cache.unwritten):
@@ -239,6 +255,7 @@ def _reconcile_topic(world: World, topic: Topic, placer: Placer, decision: Decis
     """Add a Topic's actions and status to the decision. Return whether the Topic needs nothing until an input changes."""
     key, cache = Key(TOPIC, topic.meta.namespace, topic.name), decision.cache
     outcome = _decide_guarded(world, topic, placer)
+    _follow_retention(world, topic, outcome, cache)
     outcome.actions = [tenants.qualify(action, topic) for action in outcome.actions]
     outcome.problems += _rejections(world, outcome.actions)
     decision.actions += (replace(action, owner=key) for action in outcome.actions)
@@ -278,6 +295,16 @@ def _reconcile_topic(world: World, topic: Topic, placer: Placer, decision: Decis
     cache.unwritten.setdefault(topic.topic_name, []).append(write)
     # A flipped condition contains the current time, so it cannot be cached.
     return is_idle and not write.flips
+
+
+def _follow_retention(world: World, topic: Topic, outcome: Outcome, cache: DecisionCache) -> None:
+    """Add the writes of the retention grace period to a Topic's outcome, and cache what the Cluster's decision needs."""
+    retention = outcome.retention
+    outcome.actions = with_retention_writes(world, topic, retention, outcome.actions)
+    if retention is not None and retention.delay is not None:
+        cache.delays[topic.topic_name] = retention.delay
+    if retention is not None and retention.uses_approval:
+        cache.approved.add(topic.topic_name)
 
 
 def _decide_hold(world: World, names: set[str], decision: Decision) -> Sequence[Problem]:
@@ -325,12 +352,14 @@ def _shared_inputs(world: World) -> object:
     return (
         replace(cluster, status={}, meta=replace(cluster.meta, resource_version="")) if cluster else None,
         (state.broker_configs, state.leaving) if state else None,
+        (state.retention_period, state.approved_defaults) if state else None,
         world.live,
         (world.health.is_known, world.health.silent),
         world.awaited,
         world.settled,
         world.known_brokers,
         world.format_version,
+        bool(world.leases),
         (world.tenancy.tenants, world.tenancy.obstacle, world.listed_tenants),
         restore.is_restoring(world),
         world.recovery,

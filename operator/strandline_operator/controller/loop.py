@@ -53,6 +53,7 @@ from strandline_operator.controller.elections import (
 from strandline_operator.controller.health import Health
 from strandline_operator.controller.lease_monitor import LeaseMonitor, Observation
 from strandline_operator.controller.load_history import Measurements
+from strandline_operator.controller.pending_retention import Delay
 from strandline_operator.controller.probe_writer import write_probes
 from strandline_operator.controller.rebalances import make_plan
 from strandline_operator.controller.restore import is_restored
@@ -289,6 +290,10 @@ class Controller:
     def topic_objects(self) -> tuple[Topic, ...]:
         """Return the Topics of all namespaces."""
         return (*self.view.topic_objects(), *self._tenants.topics())
+
+    def retention_delays(self) -> Mapping[str, Delay]:
+        """Return the shorter retentions that wait for the grace period as of the last pass, by topic name."""
+        return self._cache.delays
 
     def holds(self, broker_id: int) -> bool:
         """Return whether a broker holds its Lease, in any phase."""

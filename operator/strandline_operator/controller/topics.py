@@ -44,6 +44,7 @@ from strandline_operator.controller import ownership
 from strandline_operator.controller.actions import Action, Delete, Notice, Patch, Priority
 from strandline_operator.controller.adoption import adoption_patch, current_replicas, kept_retention_problems
 from strandline_operator.controller.conditions import Problem, first_names, plural
+from strandline_operator.controller.pending_retention import RetentionDecision, decide_retention
 from strandline_operator.controller.restore_as_of import retention_problem
 from strandline_operator.controller.slices import Placer, patch_slice, place, replication_factor
 from strandline_operator.controller.tenants import admission_problem, remove_superseded
@@ -73,6 +74,8 @@ class Outcome:
     factor: int | None = None
     wake_at_ms: int | None = None
     """The wall-clock time at which the decision changes by itself."""
+    retention: RetentionDecision | None = None
+    """None if the settings of an existing topic were not evaluated."""
 
 
 def decide_topic(world: World, topic: Topic, placer: Placer) -> Outcome:
@@ -104,6 +107,10 @@ def decide_topic(world: World, topic: Topic, placer: Placer) -> Outcome:
     if sets is not None and not topic.declares_replicas:
         topic = replace(topic, replicas=current_replicas(sets))
     config = desired_config(world, topic, sets, outcome.problems)
+    if sets is not None and config is not None:
+        outcome.retention = decide_retention(world, topic, sets, config)
+        outcome.problems += outcome.retention.problems
+        config = outcome.retention.config
     if sets is None:
         _create_or_undelete(world, topic, config, outcome, placer)
     else:

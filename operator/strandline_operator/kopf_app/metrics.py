@@ -12,6 +12,7 @@ from prometheus_client.registry import Collector
 from strandline_cluster.model import CLUSTER, REBALANCE, TOPIC, USER, ObjectMeta
 from strandline_operator.controller.loop import Controller
 from strandline_operator.controller.users import UserController
+from strandline_operator.kopf_app.retention_metrics import RetentionCollector
 
 # Prometheus reserves `namespace` for the scraped pod, and `cluster` usually names the Kubernetes cluster.
 _CLUSTER_LABELS: Final = ("cluster_namespace", "cluster_name")
@@ -132,6 +133,7 @@ class OperatorMetrics:
         registry.register(self._tenants)
         self._conditions = _ConditionCollector(self._tenants.controllers)
         registry.register(self._conditions)
+        registry.register(RetentionCollector(self._tenants.controllers, _CLUSTER_LABELS))
         self._mirrors = _MirrorCollector()
         registry.register(self._mirrors)
         self.leader = Gauge(

@@ -101,6 +101,7 @@ NOT_IN_PODS: Final = frozenset(
         "drainedBrokers",
         "config",
         "kafkaAdmin",
+        "retentionGracePeriod",
         "deletionPolicy",
         "networkPolicy",
         "storage",

@@ -35,6 +35,7 @@ from strandline_broker.api.configs import (
     inherited_entries,
     own_entries,
     unsupported,
+    with_former_retention,
 )
 from strandline_broker.api.context import BrokerApi, Request
 from strandline_broker.api.handlers.metadata import is_enabled
@@ -44,6 +45,7 @@ from strandline_broker.wire.apis import ApiKey
 from strandline_cluster.cluster_settings import AUTO_CREATE_TOPICS, config_defaults, has_tiering
 from strandline_cluster.group_config import DROPPED_PREFIX, LOST_KEY, SHARE_LOST_KEY
 from strandline_cluster.model import ALL_BROKERS
+from strandline_cluster.retention_grace import grace_period_ms
 from strandline_cluster.topic_config import ConfigType
 
 KEY = ApiKey.DESCRIBE_CONFIGS
@@ -143,6 +145,7 @@ class _Describer:
         self._synonyms: bool = body.include_synonyms
         self._documentation: bool = getattr(body, "include_documentation", False)
         self._defaults = config_defaults(broker.view)
+        self._has_grace_period = grace_period_ms(broker.view) > 0
         self._inherited: dict[
             bool, dict[str, dict[str, Any]]
         ] = {}  # by whether the topic is uploaded by default
@@ -196,7 +199,9 @@ class _Describer:
         if tiering not in self._inherited:
             entries = inherited_entries(self._defaults, tiering=tiering)
             self._inherited[tiering] = {key: self._row(entry) for key, entry in entries.items()}
-        own = own_entries(topic.config, self._defaults)
+        is_delayable = self._has_grace_period and not topics.is_internal(name)
+        config = with_former_retention(topic.config, self._defaults) if is_delayable else topic.config
+        own = own_entries(config, self._defaults)
         return (self._inherited[tiering] | {key: self._row(entry) for key, entry in own.items()}).values()
 
     def _entries(self, resource_type: int, name: str) -> Iterable[ConfigEntry]:

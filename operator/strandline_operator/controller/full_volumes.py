@@ -1,0 +1,74 @@
+"""Finds the topic that fills a full volume. Only such a topic gets a shorter retention early (design 4.5). Pure.
+
+A topic's *local bytes* are those that must stay on a volume: all bytes of a topic that cannot be offloaded, and otherwise
+the bytes that await their upload. All partitions of a topic are assumed to be equally large.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+from uuid import UUID
+
+from strandline_cluster.cluster_settings import has_tiering
+from strandline_cluster.internal_topics import INTERNAL_TOPICS
+from strandline_cluster.model import PRODUCERS_REFUSED
+from strandline_cluster.topic_config import is_compacted
+
+if TYPE_CHECKING:
+    from strandline_operator.controller.world import TopicSets, World
+
+# If other tenants have more than this share of a volume's local bytes, their burst may be what filled it.
+_MAX_SHARE_OF_OTHER_TENANTS: Final = 0.1
+
+
+def find_volume_fillers(world: World) -> frozenset[UUID]:
+    """Return the topics that cannot be offloaded and have the most local bytes on a full volume."""
+    fillers = (_filler_of(world, broker_id) for broker_id in world.full_brokers if _is_full(world, broker_id))
+    return frozenset(sets.topic_id for sets in fillers if sets is not None)
+
+
+def _is_full(world: World, broker_id: int) -> bool:
+    """Return whether a broker rejects writes for lack of space. Throttled producers are no reason to delete records."""
+    lease = world.leases.get(broker_id)
+    return lease is not None and (lease.full or lease.storage.producers == PRODUCERS_REFUSED)
+
+
+def _filler_of(world: World, broker_id: int) -> TopicSets | None:
+    local_bytes: dict[UUID, int] = {}
+    for sets in world.sets:
+        if sets.topic_name in INTERNAL_TOPICS or sets.topic_id in world.purged:
+            continue
+        if (count := _local_bytes(world, sets, broker_id)) is None:
+            return None  # The unknown topic may be the cause.
+        local_bytes[sets.topic_id] = count
+    if not any(local_bytes.values()):
+        return None
+    topics = world.inventory.by_id
+    largest = topics[max(local_bytes, key=local_bytes.__getitem__)]
+    of_other_tenants = sum(
+        count for topic_id, count in local_bytes.items() if topics[topic_id].namespace != largest.namespace
+    )
+    is_shared = of_other_tenants > _MAX_SHARE_OF_OTHER_TENANTS * sum(local_bytes.values())
+    return None if is_shared or _can_be_offloaded(world, largest) else largest
+
+
+def _local_bytes(world: World, sets: TopicSets, broker_id: int) -> int | None:
+    """Return a topic's local bytes on one broker, or None if they are unknown."""
+    replicas = sum(
+        alike for slice_ in sets.slices for state, alike in slice_.groups if broker_id in state.replicas
+    )
+    if not replicas:
+        return 0
+    if (known := world.tiers.get(sets.topic_id)) is None:
+        return None
+    count = known.unprotected if _can_be_offloaded(world, sets) else known.size
+    return None if count is None else count * replicas // sets.partition_count
+
+
+def _can_be_offloaded(world: World, sets: TopicSets) -> bool:
+    """Return whether uploads free the topic's space. An outage of the bucket does not change that."""
+    config = sets.head.config
+    is_uploaded = (
+        has_tiering(world) and sets.head.tierable and config.get("remote.log.copy.disable") != "true"
+    )
+    return is_uploaded and not is_compacted(config)
