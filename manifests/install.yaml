@@ -1602,6 +1602,14 @@ spec:
                   type: string
                   enum: [All, CreatedByKafka, None]
                   default: All
+                retentionGracePeriod:
+                  description: >-
+                    How long a manifest's change of retention.ms, retention.bytes or cleanup.policy waits if it deletes
+                    records earlier, so that a revert can undo it. A duration such as 1h or 30m; no wait if unset. The
+                    annotation strandline.io/approve-retention and the requests of Kafka clients apply a change at once.
+                  type: string
+                  pattern: ^([0-9]{1,6}(ms|s|m|h|d))+$
+                  maxLength: 32
                 config:
                   description: >-
                     Default topic configuration, with Kafka's names (retention.ms, min.insync.replicas, ...). A Topic's
