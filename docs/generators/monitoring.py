@@ -47,8 +47,9 @@ def _operator_rows() -> Iterator[tuple[str, ...]]:
     cluster = SimpleNamespace(
         replicas=0, meta=SimpleNamespace(namespace="", name=""), status={"conditions": [{}]}
     )
-    view = SimpleNamespace(cluster=cluster, rebalances=tuple)
+    view = SimpleNamespace(cluster=cluster, rebalances=tuple, state=None)
     controller: Any = SimpleNamespace(view=view, live=dict, topic_objects=tuple, tenant_statuses=[tenant])
+    controller.retention_delays = lambda: {"topic": SimpleNamespace(description="", until_ms=0)}
     operator.track_brokers("namespace", "name", controller)
     mirror: Any = ("Mirror", cluster.meta, {"lag": 0, "lagSeconds": 0})
     operator.track_mirrors(lambda: [(("namespace", "name"), [mirror])])

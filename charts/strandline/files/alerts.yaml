@@ -75,7 +75,7 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.cluster_namespace }}/{{ $labels.cluster_name }} will delete records earlier: {{ $labels.topic }} {{ $labels.change }}"
           description: "The change takes effect at {{ $value | humanizeTimestamp }}. If it is a mistake, revert it before then."
-          runbook_url: https://github.com/strandline/strandline/blob/main/docs/guides/undo.md#a-shorter-retention
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/guides/topics.md#delay-a-shorter-retention
       - alert: StrandlineStoreIsOlder
         expr: >-
           max by (object_namespace, name)

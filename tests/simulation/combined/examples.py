@@ -31,6 +31,7 @@ from tests.simulation.combined.policies import Policies
 from tests.simulation.combined.records import Records
 from tests.simulation.combined.renames import Renames
 from tests.simulation.combined.restore import Restore
+from tests.simulation.combined.retention_grace import RetentionGrace
 from tests.simulation.combined.rollback_mutants import restore_store
 from tests.simulation.combined.share_mutants import SHARE_MUTANTS, start_workers
 from tests.simulation.combined.shares import GROUP, Shares
@@ -124,8 +125,10 @@ _ROLLBACKS = fixed_schedule(
     step(7.0, "restore-volume", node=2, age=1.0, how="kill", others_down=0),
     restore_store(12.0, "recreate", again_in="Writing"),
 )
+_TYPO = fixed_schedule(step(2.0, "mistype-retention", lasts=3.0), topics=(QUIET_TOPIC,))
 
 EXAMPLES = {
+    "typo": Example((RetentionGrace,), _TYPO),
     "logs": Example(
         (Compaction, Tiering, Deletion, Moves, Policies, UploadPauses, Suspension, Records),
         dataclasses.replace(_LOGS, machines=BROKERS + 1),

@@ -31,6 +31,7 @@ from tests.simulation.combined.policies import Policies
 from tests.simulation.combined.records import Records
 from tests.simulation.combined.renames import Renames
 from tests.simulation.combined.restore import Restore
+from tests.simulation.combined.retention_grace import RetentionGrace
 from tests.simulation.combined.shares import SHARE_SETTINGS, Shares
 from tests.simulation.combined.status import Status
 from tests.simulation.combined.suspension import Suspension
@@ -68,6 +69,7 @@ FEATURES: tuple[type[Feature], ...] = (
     Moves,
     Policies,
     UploadPauses,
+    RetentionGrace,
     Groups,
     Losses,
     Unclean,

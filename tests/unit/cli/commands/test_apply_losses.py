@@ -224,6 +224,9 @@ def test_the_examples_apply_to_a_new_cluster_without_a_complaint(cluster):
     [
         ({"config": {"cleanup.policy": ""}}, "grows without limit"),
         ({"config": {"retention.ms": "6M"}}, "means minutes"),
+        ({"config": {"retention.ms": "6m"}}, "means minutes, not months; for months, write 180d"),
+        ({"config": {"retention.ms": "604800"}}, "which is about 10 minutes; for seconds, write 7d"),
+        ({"config": {"retention.ms": "7200"}}, "for seconds, write 2h"),
         ({"replicas": 4}, "has 3 brokers, so the Topic will not be ready"),
     ],
 )
@@ -233,7 +236,7 @@ def test_a_valid_but_surprising_topic_gets_a_warning(cluster, spec, warning):
 
 
 def test_a_topic_may_use_the_brokers_that_the_same_apply_adds(cluster):
-    text = manifest(TOPIC, "orders", replicas=4, config={"retention.ms": "6m"}) + manifest(
+    text = manifest(TOPIC, "orders", replicas=4, config={"retention.ms": "6h"}) + manifest(
         CLUSTER, "demo", replicas=4
     )
     assert apply(cluster, text).stderr == ""

@@ -10,7 +10,7 @@ import pytest
 from tests.harness import virtual_run
 
 from strandline_cli.store.passwords import FolderPasswords
-from strandline_cluster.formats import FORMAT_7
+from strandline_cluster.formats import FORMAT_8
 from strandline_cluster.model import (
     ACCESS_RULES,
     ANNOTATION_ACCEPT,
@@ -143,7 +143,7 @@ def play(tmp_path):
             BrokerLease,
             state=BrokerPhase.RUNNING,
             cluster="demo",
-            format_version=FORMAT_7,
+            format_version=FORMAT_8,
             lease_duration_ms=10**9,
         )
         for broker_id in range(2):
@@ -345,5 +345,24 @@ def test_a_tenant_that_the_old_cluster_lacks_can_revoke_access_during_the_hold(p
         await delete(bench.apps, USER, "apps.web")
         assert await bench.hold()
         assert not await bench.allowed()
+
+    play(scenario)
+
+
+def test_a_hold_does_not_skip_the_grace_period_of_a_shorter_retention(play):
+    async def scenario(bench):
+        await put(bench.store, CLUSTER, "demo", SPEC | {"retentionGracePeriod": "1h"})
+        await bench.topic("audit")
+        await conditions(bench.store, TOPIC, "audit")
+        await bench.topic("audit", "365")
+        assert "RetentionPending" in await conditions(bench.store, TOPIC, "audit")
+        async with bench.restore():
+            await put(bench.store, CLUSTER, "demo", SPEC)
+        assert "retention.ms changes from -1 to 365" in await bench.hold()
+        assert not bench.slice("audit").pending_retention
+        await bench.accept()
+        assert not await bench.hold()
+        assert "RetentionPending" in await conditions(bench.store, TOPIC, "audit")
+        assert bench.slice("audit").config["retention.ms"] == "-1"
 
     play(scenario)

@@ -168,6 +168,7 @@ def test_these_fields_do_not_affect_pods(field: str) -> None:
         "drainedBrokers": [1],
         "config": {"retention.ms": "1"},
         "kafkaAdmin": "None",
+        "retentionGracePeriod": "1h",
         "deletionPolicy": "Delete",
         "networkPolicy": {"clients": []},
         "storage": {"size": "99Gi"},
