@@ -2576,7 +2576,7 @@ spec:
                   type: integer
                   format: int32
                 underReplicated:
-                  description: Number of partitions with at least one replica out of sync.
+                  description: Number of partitions with at least one replica out of sync or missing.
                   type: integer
                   format: int32
                 underMinIsr:

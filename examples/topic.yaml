@@ -1,4 +1,4 @@
-# A small Topic: everything else has a default. Without `replicas` it would be on one broker alone, as in Kafka.
+# A small Topic: everything else has a default, such as one partition with three replicas.
 # A name that Kubernetes does not allow, such as user_events, goes into spec: topicName: user_events.
 apiVersion: strandline.io/v1alpha1
 kind: Topic
@@ -7,4 +7,3 @@ metadata:
 spec:
   clusterRef:
     name: demo
-  replicas: 3

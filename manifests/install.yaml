@@ -2737,7 +2737,7 @@ spec:
                   type: integer
                   format: int32
                 underReplicated:
-                  description: Number of partitions with at least one replica out of sync.
+                  description: Number of partitions with at least one replica out of sync or missing.
                   type: integer
                   format: int32
                 underMinIsr:
@@ -4053,10 +4053,10 @@ spec:
               required: [clusterRef]
               x-kubernetes-validations:
                 - rule: >-
-                    !has(self.config) || !('min.insync.replicas' in self.config)
+                    !has(self.replicas) || !has(self.config) || !('min.insync.replicas' in self.config)
                     || !string(self.config['min.insync.replicas']).matches('^ *[0-9]{1,5}([.]0*)? *$')
                     || double(string(self.config['min.insync.replicas']).trim())
-                    <= double(has(self.replicas) ? self.replicas : 1)
+                    <= double(self.replicas)
                   fieldPath: .config
                   reason: FieldValueInvalid
                   message: >-
@@ -4132,7 +4132,9 @@ spec:
                         partitions cannot be decreased, because the records of the removed ones would be lost; create a
                         new Topic with fewer partitions and copy the records
                 replicas:
-                  description: Replication factor. If unset, a new topic gets 1 and an existing topic is not changed.
+                  description: >-
+                    Replication factor. If unset, a new topic gets the cluster's default_replication_factor (3, at most
+                    the number of brokers), and an existing topic is not changed.
                   type: integer
                   format: int32
                   minimum: 1
@@ -4715,7 +4717,7 @@ spec:
                   type: integer
                   format: int32
                 underReplicated:
-                  description: Number of partitions with at least one replica out of sync.
+                  description: Number of partitions with at least one replica out of sync or missing.
                   type: integer
                   format: int32
                 underMinIsr:

@@ -169,7 +169,8 @@ CLUSTER_SETTINGS: Mapping[str, ConfigKey] = {
             DEFAULT_MAX_BROKER_PARTITIONS,
             1,
             1_000_000,
-            "Maximum average number of replicas per broker.",
+            "Maximum average number of replicas per broker. A partition with the built-in default replication factor "
+            "counts as one replica.",
         ),
         ConfigKey(
             AUTO_CREATE_TOPICS,
@@ -271,7 +272,9 @@ def has_tiering(objects: ClusterObjects) -> bool:
 
 
 def count_replicas(part: PartitionSet) -> int:
-    """Return the number of replicas that a slice will have once its reassignments are complete."""
+    """Return the replicas that a slice counts toward `broker.max.partitions` once its reassignments are complete."""
+    if part.default_factor is not None:
+        return len(part.partitions) * part.default_factor.counted_replicas
     # Assumes that all partitions of the slice have the same replication factor as the first.
     return len(part.partitions) * len(target_of(part.partitions[0])) if part.partitions else 0
 

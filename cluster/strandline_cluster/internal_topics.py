@@ -31,6 +31,7 @@ from strandline_cluster.cluster_settings import (
     TRANSACTIONS_REPLICATION_FACTOR,
     TRANSACTIONS_SEGMENT_BYTES,
     setting,
+    setting_or_default,
 )
 from strandline_cluster.topic_config import TOPIC_CONFIGS
 
@@ -45,6 +46,11 @@ SNAPSHOT_TOPICS = frozenset((CONSUMER_OFFSETS, SHARE_GROUP_STATE))
 _MIN_ISR = "min.insync.replicas"
 # From this replication factor on, `min.insync.replicas` is 2 unless the Cluster sets it.
 _MIN_FACTOR_FOR_TWO_IN_SYNC = 3
+_FACTOR_SETTINGS = {
+    CONSUMER_OFFSETS: OFFSETS_REPLICATION_FACTOR,
+    TRANSACTION_STATE: TRANSACTIONS_REPLICATION_FACTOR,
+    SHARE_GROUP_STATE: SHARE_STATE_REPLICATION_FACTOR,
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,6 +61,16 @@ class InternalTopic:
     partitions: int
     replication_factor: int
     config: dict[str, str]
+
+    @property
+    def required_brokers(self) -> int:
+        """The fewest replicas with which the topic may start."""
+        return min(int(self.config.get(_MIN_ISR, "1")), self.replication_factor)
+
+
+def configured_factor(cluster_config: Mapping[str, str], name: str) -> int:
+    """Return the replication factor of an internal topic, before it is capped at the number of brokers."""
+    return setting_or_default(cluster_config, _FACTOR_SETTINGS[name])
 
 
 def consumer_offsets(cluster_config: Mapping[str, str], *, brokers: int) -> InternalTopic:

@@ -121,6 +121,11 @@ class Reason(StrEnum):
         "Reassign the partitions again, or change spec.replicas.",
         Effect.NOTE,
     )
+    TOO_FEW_REPLICAS = (
+        "TooFewReplicas",
+        "Raise spec.replicas to at least min.insync.replicas, or add brokers.",
+        Effect.WARNING,
+    )
     REBALANCING = "Rebalancing", "No action is needed.", Effect.CHANGING
     HOT_PARTITION = (
         "HotPartition",

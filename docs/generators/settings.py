@@ -12,6 +12,7 @@ from docs.generators.markdown import ROOT, code, one_of, page, table
 from strandline_broker.config.broker import BrokerConfig, spec_of
 from strandline_cli.dev.processes import DEV_DEFAULTS, NO_DISK_PRESSURE, RESERVED_SETTINGS
 from strandline_cluster.cluster_settings import AUTO_CREATE_TOPICS, CLUSTER_SETTINGS
+from strandline_cluster.default_replicas import BUILT_IN_FACTOR
 from strandline_cluster.topic_config import LONG_MAX, TABLE, ConfigType, TopicConfig, Unit
 from strandline_operator.kubernetes.chosen_settings import CLUSTER_FIELDS, OPERATOR_SETTINGS
 
@@ -107,6 +108,8 @@ def _broker_table(settings: Iterable[Field[Any]]) -> str:
 
 
 def _broker_default(field: Field[Any]) -> str:
+    if field.name == "default_replication_factor":
+        return code(BUILT_IN_FACTOR)
     if field.name in _DEV_VALUES:
         return f"{code(field.default)}; {code(_DEV_VALUES[field.name])} with `strandline dev`"
     if field.name == "auto_create_topics_enable":

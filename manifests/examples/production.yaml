@@ -44,7 +44,7 @@ spec:
     region: us-east-1 # CHANGE; outside AWS, also set endpointUrl
     credentialsSecret: {name: bucket-credentials}
   brokerConfig:
-    default_replication_factor: 3 # for topics that Kafka clients create; give each Topic object `replicas: 3`
+    default_replication_factor: 3 # the default too; setting it also rejects a scale-down below three brokers
     tiering_restore_point_interval_ms: 300000 # a restore loses the records after the last restore point
   # If the namespace is lost, this manifest restores the cluster from the bucket.
   bootstrap:

@@ -34,6 +34,7 @@ from strandline_broker.api.topics import (
     check_change,
     check_defaults,
     check_owner,
+    current_factor,
     find_topic,
     is_internal,
     new_topic_object,
@@ -47,6 +48,7 @@ from strandline_broker.security.quotas import MAX_QUOTAS
 from strandline_cluster import transitions
 from strandline_cluster.acl import AclRule
 from strandline_cluster.cluster_settings import PartitionCapacity, config_defaults
+from strandline_cluster.default_replicas import may_omit_replicas
 from strandline_cluster.json_patch import pointer
 from strandline_cluster.model import (
     ACCESS_RULES,
@@ -62,6 +64,7 @@ from strandline_cluster.model import (
     TOPIC_FINALIZER,
     AccessRules,
     ClusterState,
+    Object,
     PartitionSet,
     PartitionState,
     Topic,
@@ -208,14 +211,14 @@ async def _create_object(broker: BrokerApi, plan: NewTopic, deadline: float) -> 
             object_name,
             plan.name,
             partitions=plan.partitions,
-            replicas=plan.replicas,
+            replicas=plan.replicas if plan.default is None else None,
             config=plan.config,
             assignment=plan.assignment,
         )
         pause_s = 0.01
         while True:
             try:
-                return Topic.from_object(await broker.store.create(TOPIC, wanted))
+                return Topic.from_object(await _store_new_topic(broker, wanted, plan.replicas))
             except AlreadyExists:
                 existing = await _get(broker, object_name)
             if existing is None:
@@ -232,6 +235,40 @@ async def _create_object(broker: BrokerApi, plan: NewTopic, deadline: float) -> 
     raise KafkaError(
         ErrorCode.TOPIC_ALREADY_EXISTS, f"No name is free for the Topic object of '{plan.name}'."
     )
+
+
+async def _store_new_topic(broker: BrokerApi, wanted: Object, replicas: int) -> Object:
+    """Create a Topic object. It gets `replicas` if it has none and the CRD demands them. Raises StoreError."""
+    try:
+        return await broker.store.create(TOPIC, wanted)
+    except Invalid as error:
+        if "replicas" in wanted["spec"] or not _demands_replicas(error):
+            raise
+    return await broker.store.create(TOPIC, {**wanted, "spec": {**wanted["spec"], "replicas": replicas}})
+
+
+async def _patch_topic(
+    broker: BrokerApi, found: Topic, topic: TopicView, operations: list[Operation]
+) -> Object:
+    """Patch a Topic object. It gets `replicas` if it has none and the CRD demands them. Raises StoreError."""
+    # Test the generation, which covers the whole spec but tolerates concurrent status updates.
+    tests: list[tuple[str, object]] = [("/metadata/generation", found.meta.generation)]
+    if any(operation["path"].startswith("/metadata/") for operation in operations):
+        tests.append(("/metadata/resourceVersion", found.resource_version))
+    try:
+        return await broker.store.patch_if(
+            TOPIC, found.name, uid=found.uid, tests=tests, operations=operations
+        )
+    except Invalid as error:
+        if found.declares_replicas or not _demands_replicas(error):
+            raise
+    operations = [{"op": "add", "path": "/spec/replicas", "value": current_factor(topic)}, *operations]
+    return await broker.store.patch_if(TOPIC, found.name, uid=found.uid, tests=tests, operations=operations)
+
+
+def _demands_replicas(error: Invalid) -> bool:
+    """Return whether the CRD of an earlier version took a missing `spec.replicas` for 1. Helm does not upgrade CRDs."""
+    return "min.insync.replicas is above spec.replicas" in str(error)
 
 
 async def _get(broker: BrokerApi, object_name: str) -> Topic | None:
@@ -349,13 +386,7 @@ async def write_topic(broker: BrokerApi, topic: TopicView, decide: DecideTopic) 
         _check_not_lost(found)
         if found is None:
             found = await _create_missing_object(broker, topic)
-        # Test the generation, which covers the whole spec but tolerates concurrent status updates.
-        tests: list[tuple[str, object]] = [("/metadata/generation", found.meta.generation)]
-        if any(operation["path"].startswith("/metadata/") for operation in operations):
-            tests.append(("/metadata/resourceVersion", found.resource_version))
-        stored = await broker.store.patch_if(
-            TOPIC, found.name, uid=found.uid, tests=tests, operations=operations
-        )
+        stored = await _patch_topic(broker, found, topic, operations)
         return Written(Topic.from_object(stored), changed=True)
 
     try:
@@ -533,14 +564,16 @@ def _object_of(broker: BrokerApi, topic: TopicView, object_name: str) -> dict[st
     inherited = config_defaults(broker.view).merged
     states = [state for _, state in topic.partitions()]
     overridden = max(state.overrides_factor for state in states)
+    replicas = overridden or max(len(transitions.target_of(state)) for state in states)
+    # Omit inherited values, so that they keep following the cluster's defaults.
+    config = {name: text for name, text in topic.config.items() if inherited.get(name) != text}
     return new_topic_object(
         broker.view.cluster_name,
         object_name,
         topic.topic_name,
         partitions=topic.partition_count,
-        replicas=overridden or max(len(transitions.target_of(state)) for state in states),
-        # Omit inherited values, so that they keep following the cluster's defaults.
-        config={name: text for name, text in topic.config.items() if inherited.get(name) != text},
+        replicas=None if may_omit_replicas(topic.slices[0].default_factor, config) else replicas,
+        config=config,
         finalizers=(TOPIC_FINALIZER,),
     )
 

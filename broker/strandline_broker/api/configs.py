@@ -312,7 +312,7 @@ async def alter_topic(broker: BrokerApi, change: ConfigChange, *, validate_only:
 
     def decide(found: Topic) -> list[Operation]:
         new = apply(found.config)
-        check_min_isr(new, found.replicas)
+        check_min_isr(new, topics.nominal_factor(found, topic))
         names = sorted(
             name for name in found.config.keys() | new.keys() if found.config.get(name) != new.get(name)
         )

@@ -269,8 +269,8 @@ class BrokerSettings(Protocol):
         ...
 
     @property
-    def default_replication_factor(self) -> int:
-        """Default replication factor of a new topic."""
+    def default_replication_factor(self) -> int | None:
+        """Default replication factor of a new topic, or None for the built-in one."""
         ...
 
     @property

@@ -22,7 +22,7 @@ from __future__ import annotations
 import hashlib
 import re
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from strandline_broker.api.brokers import is_live
@@ -32,6 +32,7 @@ from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.limits import LimitReached
 from strandline_cluster import tenancy, topic_config
 from strandline_cluster.cluster_settings import PartitionCapacity, config_defaults, has_tiering
+from strandline_cluster.default_replicas import default_factor, min_insync_replicas
 from strandline_cluster.internal_topics import INTERNAL_TOPICS
 from strandline_cluster.json_patch import pointer
 from strandline_cluster.mirroring import mirror_rejection
@@ -42,6 +43,7 @@ from strandline_cluster.model import (
     MALFORMED,
     TOPIC,
     TOPIC_FINALIZER,
+    DefaultFactor,
     Object,
     Topic,
     new_object,
@@ -264,16 +266,18 @@ def new_topic_object(
     topic_name: str,
     *,
     partitions: int,
-    replicas: int,
+    replicas: int | None,
     config: Mapping[str, str],
     assignment: Mapping[int, Sequence[int]] | None = None,
     finalizers: tuple[str, ...] = (),
 ) -> Object:
-    """Return a new Topic object on behalf of a Kafka client."""
+    """Return a new Topic object on behalf of a Kafka client. `replicas` is None for the default."""
     spec: dict[str, Any] = {"clusterRef": {"name": cluster}}
     if object_name != topic_name:
         spec["topicName"] = topic_name
-    spec |= {"partitions": partitions, "replicas": replicas}
+    spec["partitions"] = partitions
+    if replicas is not None:
+        spec["replicas"] = replicas
     if config:
         spec["config"] = dict(config)
     labels = {LABEL_CREATED_BY: CREATED_BY_KAFKA_ADMIN, LABEL_CLUSTER: cluster}
@@ -322,13 +326,23 @@ def _is_accepted(topic: Topic) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class NewTopic:
-    """A validated topic to create. `assignment` holds each partition's brokers if the client chose them."""
+    """A validated topic to create. `assignment` holds each partition's brokers if the client chose them.
+
+    `default` is set if the client chose no replication factor. `replicas` is then the number that the running brokers
+    allow, and the operator decides the actual one.
+    """
 
     name: str
     partitions: int
     replicas: int
     config: Mapping[str, str] = field(default_factory=dict)
     assignment: Mapping[int, Sequence[int]] = field(default_factory=dict)
+    default: DefaultFactor | None = None
+
+    @property
+    def counted_replicas(self) -> int:
+        """The replicas that each partition counts toward `broker.max.partitions`."""
+        return self.default.counted_replicas if self.default is not None else self.replicas
 
 
 def plan_topic(
@@ -382,18 +396,35 @@ def plan_topic(
         raise KafkaError(
             ErrorCode.INVALID_PARTITIONS, "Number of partitions was set to an invalid non-positive value."
         )
-    # Cap the default replication factor, so that a default for a larger cluster does not prevent topic creation.
-    brokers = view.cluster.replicas if view.cluster is not None else len(live)
-    plan = NewTopic(
-        name,
-        settings.num_partitions if partitions == _DEFAULT else partitions,
-        min(settings.default_replication_factor, brokers) if replicas == _DEFAULT else replicas,
-        config,
-        assignments or {},
-    )
+    partitions = settings.num_partitions if partitions == _DEFAULT else partitions
+    plan = NewTopic(name, partitions, replicas, config, assignments or {})
+    if replicas == _DEFAULT:
+        plan = _with_default_factor(view, settings, plan, len(live))
     _check_size(plan, len(live))
     check_tenant_limits(view, name, partitions=plan.partitions, config=config, planned=planned)
     return plan
+
+
+def _with_default_factor(view: ClusterCache, settings: BrokerSettings, plan: NewTopic, live: int) -> NewTopic:
+    """Give a topic as much of the default as `live` brokers allow, but no less than its `min.insync.replicas`."""
+    brokers = view.cluster.replicas if view.cluster is not None else live
+    default = default_factor(view.cluster, settings.default_replication_factor).capped(brokers)
+    minimum = min_insync_replicas({**config_defaults(view).merged, **plan.config})
+    return replace(plan, replicas=min(default.replicas, max(live, minimum)), default=default)
+
+
+def current_factor(topic: TopicView) -> int:
+    """Return the number of replicas that a topic's first partition has after its reassignment."""
+    return len(target_of(topic.slices[0].partitions[0]))
+
+
+def nominal_factor(found: Topic, topic: TopicView) -> int:
+    """Return the replication factor that a topic has when enough brokers are available. `found` is its Topic object."""
+    if found.declares_replicas:
+        return found.replicas
+    if (default := topic.slices[0].default_factor) is not None:
+        return default.replicas
+    return max(state.overrides_factor or len(target_of(state)) for _, state in topic.partitions())
 
 
 def remaining_capacity(view: ClusterCache) -> PartitionCapacity:

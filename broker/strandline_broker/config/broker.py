@@ -55,7 +55,7 @@ STANDARD_AUTHORIZER = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
 _BETWEEN_USERS = re.compile(r"(?<!\\);|,\s*(?=User:)")
 
 _REQUIRED = ("broker_id", "data_dir", "store")
-_TYPES: dict[str, type] = {"int": int, "bool": bool, "str": str, "str | None": str}
+_TYPES: dict[str, type] = {"int": int, "int | None": int, "bool": bool, "str": str, "str | None": str}
 _TOPIC_KEYS = {
     synonym.replace(".", "_"): config.name
     for config in TOPIC_CONFIGS.values()
@@ -434,9 +434,10 @@ class BrokerConfig(TieringConfig):
         minimum=1,
         maximum=10_000,
     )
-    default_replication_factor: int = key(
-        1,
-        "Default replication factor of a new topic, capped at the number of brokers.",
+    default_replication_factor: int | None = key(
+        None,
+        "Replicas of a new topic whose Topic or client names no number, capped at the number of brokers. Once "
+        "set, even to 3, it makes such topics block a scale-down below that number.",
         kafka="default.replication.factor",
         minimum=1,
         maximum=32767,

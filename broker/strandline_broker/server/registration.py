@@ -166,6 +166,7 @@ class Registration:
                 transaction_version=EPOCH_PER_TRANSACTION,
                 format_version=FORMAT_VERSION,
                 certificate=certificate,
+                default_replication_factor=config.default_replication_factor or 0,
                 cluster=config.cluster_name,
                 lease_duration_ms=config.lease_duration_ms,
             ),

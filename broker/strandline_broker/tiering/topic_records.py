@@ -251,13 +251,15 @@ def topics_to_record(
             continue
         first = head.partitions[0]
         if first.leader == broker_id and first.leader_incarnation == incarnation:
+            # A restored topic never grows, so it gets the replicas that the topic lacks only for now.
+            target = head.default_factor.replicas if head.default_factor is not None else 1
             found[topic_id] = TopicManifest(
                 topic=head.topic_name,
                 topic_id=topic_id,
                 name=TopicManifestName(first.leader_epoch, 0),
                 topic_epoch=head.topic_epoch,
                 partitions=sum(len(part.partitions) for part in by_index.values()),
-                replicas=max(len(target_of(first)), 1),
+                replicas=max(len(target_of(first)), target),
                 config=dict(head.config),
                 deleted_at_ms=_deleted_at_ms(head),
                 owner=head.owner.namespace if head.owner is not None else "",
@@ -283,7 +285,8 @@ def _recorded_facts(part: object) -> object:
         return count
     first = part.partitions[0]
     leader = first.leader, first.leader_epoch, first.leader_incarnation
-    return count, leader, target_of(first), part.config, part.deleting, part.deleting_since, part.owner
+    replicas = target_of(first), part.default_factor
+    return count, leader, replicas, part.config, part.deleting, part.deleting_since, part.owner
 
 
 def _deleted_at_ms(head: PartitionSet) -> int | None:

@@ -41,11 +41,9 @@ logger = logging.getLogger(__name__)
 DEFAULT_BROKERS = 3
 _EXIT_PIPE_FD = 3
 _ORPHAN_POLL_S = 0.05
-# Broker defaults for a single machine. New topics get three replicas if there are enough brokers. A group's first
-# rebalance is not delayed, as in Kafka's sample configuration. Inter-broker traffic uses only the loopback interface, so
-# encryption would waste CPU time.
+# Broker defaults for a single machine. A group's first rebalance is not delayed, as in Kafka's sample configuration.
+# Inter-broker traffic uses only the loopback interface, so encryption would waste CPU time.
 DEV_DEFAULTS = {
-    "STRANDLINE_DEFAULT_REPLICATION_FACTOR": "3",
     "STRANDLINE_GROUP_INITIAL_REBALANCE_DELAY_MS": "0",
     "STRANDLINE_INTER_BROKER_ENCRYPTION": "false",
 }

@@ -119,21 +119,18 @@ async def create_topic(
     partitions: int,
     settings: Mapping[str, str],
     *,
-    replicas: int = -1,
     validate_only: bool = False,
-) -> int:
-    """Create a topic, and return its replication factor. -1 selects the cluster's default."""
+) -> None:
+    """Create a topic with the cluster's default replication factor."""
     topic = {
         "name": name,
         "num_partitions": partitions,
-        "replication_factor": replicas,
+        "replication_factor": -1,
         "configs": [{"name": key, "value": value} for key, value in settings.items()],
     }
     body = {"topics": [topic], "timeout": ADMIN_TIMEOUT_MS, "validate_only": validate_only}
     for result in (await cluster.send(ApiKey.CREATE_TOPICS, body, None, ADMIN_TIMEOUT_S)).topics:
         check(cluster.side, result)
-        replicas = result.replication_factor
-    return replicas
 
 
 async def fetch_offsets(

@@ -49,8 +49,6 @@ class TopicCopy:
     """The source's log start offsets when the copy was planned. The copy stalls if records after them are deleted."""
     allow_incomplete: bool = False
     """Whether the copy continues although compaction may have removed a tombstone before it was copied."""
-    replicas: int = -1
-    """The replication factor of the new topic, or -1 for the cluster's default."""
 
 
 @dataclass(frozen=True)

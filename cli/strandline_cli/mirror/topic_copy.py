@@ -49,7 +49,6 @@ _UPLOADS: Final = "remote.storage.enable"
 _MAX_RETENTION_MS: Final = (1 << 63) - 1
 # A source with a shorter retention may have been restored from a time after the mistake.
 _SHORT_RETENTION_MS: Final = 3_600_000
-_DURABLE_REPLICAS: Final = 3
 _PERMISSIONS: Final = (
     "Read and DescribeConfigs on the source; Create, Read, Write, Delete, DescribeConfigs and AlterConfigs on the new "
     "topic; and Read on the group <new topic>.mirror"
@@ -80,8 +79,6 @@ class CopyPlan(NamedTuple):
     """No record at or after `ends` was written before this time. None if an earlier run chose other ends."""
     settings: Mapping[str, str]
     warnings: list[str]
-    replicas: int = -1
-    """The replication factor, or -1 for the cluster's default."""
 
 
 class TopicCopier:
@@ -134,7 +131,6 @@ class TopicCopier:
             plan.settings,
             plan.starts,
             request.allow_incomplete,
-            plan.replicas,
         )
         spec = MirrorSpec(selected, copy=copy)
         copier = Copier(
@@ -320,7 +316,6 @@ class TopicCopier:
         warnings = [*await self._access_warnings(), *self._expiry_warnings(settings, now_ms - oldest_ms)]
         plan = CopyPlan(ends, starts, bool(stored), cut_ms if is_same_cut else None, {}, warnings)
         plan = await self._with_retention(plan, settings, oldest_ms)
-        plan = await self._with_replicas(plan, settings)
         # Records that the source keeps out of the bucket must not get there through a copy.
         if theirs.get(_UPLOADS) == rules.Setting("false", is_explicit=True):
             return plan._replace(settings={**plan.settings, _UPLOADS: "false"})
@@ -385,29 +380,6 @@ class TopicCopier:
             )
             plan = plan._replace(warnings=[*plan.warnings, warning])
         return plan._replace(settings=raised)
-
-    async def _with_replicas(self, plan: CopyPlan, settings: Mapping[str, str]) -> CopyPlan:
-        """Raise a low default replication factor, because a source in another cluster may be removed after the copy."""
-        name = self._request.name
-        if self._is_one_cluster or name in self._target.topics:
-            return plan
-        validate = partial(
-            calls.create_topic, self._target, name, len(plan.ends), settings, validate_only=True
-        )
-        default_replicas = await validate()
-        for replicas in range(_DURABLE_REPLICAS, max(default_replicas, 1), -1):
-            try:
-                await validate(replicas=replicas)
-            except RequestError as error:
-                if error.code not in (ErrorCode.INVALID_REPLICATION_FACTOR, ErrorCode.POLICY_VIOLATION):
-                    raise
-                if replicas == _DURABLE_REPLICAS:
-                    plan = plan._replace(
-                        warnings=[*plan.warnings, f"{name} gets fewer than {replicas} replicas: {error}"]
-                    )
-            else:
-                return plan._replace(replicas=replicas)
-        return plan
 
     async def _validate(self, plan: CopyPlan, settings: Mapping[str, str]) -> None:
         if self._request.name not in self._target.topics:

@@ -273,11 +273,8 @@ class Topics:
             )
             return Problem(Reason.TOPIC_NOT_FOUND, message)
         settings = {**topic.settings, MIRROR_SOURCE: topic.origin}
-        replicas = self._mirror.spec.copy.replicas if self._mirror.spec.copy else -1
         try:
-            await calls.create_topic(
-                self._mirror.target, topic.name, self.partition_count(topic), settings, replicas=replicas
-            )
+            await calls.create_topic(self._mirror.target, topic.name, self.partition_count(topic), settings)
             logger.info("%s: created in the target", topic.name)
         except RequestError as error:
             if error.code != ErrorCode.TOPIC_ALREADY_EXISTS:

@@ -474,8 +474,6 @@ class ApplyPlanner:
         elif existing is not None:
             defaults, tiering = self._world.topic_defaults, has_tiering(self._world)
             wanted = apply_patch(wanted, adoption_patch(topic, existing, defaults, tiering=tiering))
-        else:
-            wanted["spec"].setdefault("replicas", 1)
         change = _change(old, wanted)
         if change.outcome is Applied.UNCHANGED:
             return change

@@ -7,6 +7,8 @@ from collections.abc import Iterable
 from strandline_cluster.model import BrokerIdentity, Cluster, Topic
 from strandline_operator.controller import planner
 from strandline_operator.controller.adoption import current_replicas
+from strandline_operator.controller.conditions import first_names
+from strandline_operator.controller.default_replicas import scale_down_floors
 from strandline_operator.controller.world import TopicSets, World
 
 _MAX_NAMES = 10
@@ -28,6 +30,7 @@ def scale_down_problem(world: World, new: Cluster, pending: Iterable[Topic] = ()
     remaining = _remaining(new)
     if not remaining:
         return "no broker would remain to hold partitions"
+    pending = tuple(pending)
     served = [sets for sets in world.sets if not sets.deleting]
     declared = {
         topic.topic_name: topic.replicas for topic in (*world.topics, *pending) if topic.declares_replicas
@@ -39,26 +42,39 @@ def scale_down_problem(world: World, new: Cluster, pending: Iterable[Topic] = ()
     }
     brokers = tuple(BrokerIdentity(broker_id, 0, "") for broker_id in sorted(remaining))
     objective = planner.Objective(
-        brokers, brokers_with_replicas(served) - remaining, new.cordoned & remaining, spread=False
+        brokers,
+        brokers_with_replicas(served) - remaining,
+        new.cordoned & remaining,
+        spread=False,
+        floors=scale_down_floors(world, pending),
     )
     slices = (slice_ for sets in served for slice_ in sets.slices)
     return "; ".join(planner.plan(slices, objective, factors=lowered).rejections)
 
 
 def scale_down_warning(world: World, new: Cluster) -> str:
-    """Return which deleted topics lose replicas by a change of the Cluster; an empty string if none does."""
+    """Return which topics lose replicas by a change of the Cluster; an empty string if none does."""
     if world.cluster is None or not empties_more(world.cluster, new):
         return ""
     count = len(_remaining(new))
-    deleted = (sets for sets in world.sets if sets.deleting and sets.topic_id not in world.purged)
-    names = sorted({sets.topic_name for sets in deleted if current_replicas(sets) > count})
-    if not names:
-        return ""
-    more = f" and {len(names) - _MAX_NAMES} more" if len(names) > _MAX_NAMES else ""
-    return (
-        f"the replication factor of deleted topics falls to {count}: {', '.join(names[:_MAX_NAMES])}{more}. If you "
-        "undelete one, raise its spec.replicas when there are more brokers"
-    )
+    floors = scale_down_floors(world)
+    reduced = [
+        sets for sets in world.sets if sets.topic_id not in world.purged and current_replicas(sets) > count
+    ]
+    following = {sets.topic_name for sets in reduced if not sets.deleting and sets.topic_id in floors}
+    deleted = {sets.topic_name for sets in reduced if sets.deleting}
+    sentences = []
+    if following:
+        sentences.append(
+            f"the replication factor of topics without spec.replicas falls to {count} until there are more brokers: "
+            f"{first_names(sorted(following), _MAX_NAMES)}"
+        )
+    if deleted:
+        sentences.append(
+            f"the replication factor of deleted topics falls to {count}: {first_names(sorted(deleted), _MAX_NAMES)}. "
+            "If you undelete one, raise its spec.replicas when there are more brokers"
+        )
+    return "; ".join(sentences)
 
 
 def brokers_with_replicas(topics: Iterable[TopicSets]) -> frozenset[int]:

@@ -101,9 +101,11 @@ from strandline_cluster.model.objects import (
     new_secret,
 )
 from strandline_cluster.model.partition_set import (
+    ANNOTATION_DEFAULT_REPLICAS,
     ANNOTATION_PENDING_RETENTION,
     NO_LEADER,
     SLICE_SIZE,
+    DefaultFactor,
     PartitionSet,
     PartitionState,
     ReplicaRef,
@@ -145,6 +147,7 @@ __all__ = [
     "ANNOTATION_BUCKET_CONFLICT",
     "ANNOTATION_BUCKET_STAMP",
     "ANNOTATION_CERTIFICATE",
+    "ANNOTATION_DEFAULT_REPLICAS",
     "ANNOTATION_FLUSH_REPORT",
     "ANNOTATION_FLUSH_STATE",
     "ANNOTATION_FORMAT_VERSION",
@@ -215,6 +218,7 @@ __all__ = [
     "Cluster",
     "ClusterState",
     "DeclaredObject",
+    "DefaultFactor",
     "Donor",
     "Endpoint",
     "Evidence",

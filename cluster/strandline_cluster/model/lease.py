@@ -13,7 +13,7 @@ from enum import StrEnum
 from ipaddress import ip_address
 from typing import Any, Final, NamedTuple
 
-from strandline_cluster.formats import FORMAT_2, FORMAT_5, FORMAT_7, released_format
+from strandline_cluster.formats import FORMAT_2, FORMAT_5, FORMAT_7, FORMAT_8, released_format
 from strandline_cluster.model.names import lease_name
 from strandline_cluster.model.objects import GROUP, LABEL_CLUSTER, LEASE, Object, new_object
 from strandline_cluster.model.recovery import FrozenView
@@ -41,6 +41,7 @@ ANNOTATION_FORMAT_VERSION: Final = f"{GROUP}/format-version"
 ANNOTATION_STAMP: Final = f"{GROUP}/stamp"
 ANNOTATION_VOLUME_ID: Final = f"{GROUP}/volume-id"
 ANNOTATION_FROZEN_VIEW: Final = f"{GROUP}/frozen-view"
+ANNOTATION_DEFAULT_FACTOR: Final = f"{GROUP}/default-replication-factor"
 
 
 class BrokerPhase(StrEnum):
@@ -127,6 +128,8 @@ class BrokerLease:
     volume_id: str = ""
     # Set while the broker does not follow the store, because the store may be older than its view.
     frozen: FrozenView | None = None
+    # The broker's setting of this name, or 0 if it is unset. The operator applies it to Topics without `replicas`.
+    default_replication_factor: int = 0
     cluster: str = ""
     lease_duration_ms: int = 10_000
     # Kubernetes MicroTime values. Readers only check whether they change, and never compare them with a clock.
@@ -169,6 +172,7 @@ class BrokerLease:
         format_version = _announced_format_version(annotations, spec.get("leaseTransitions", 0))
         up_to_date = not incarnation or annotations.get(ANNOTATION_INCARNATION, incarnation) == incarnation
         frozen = annotations.get(ANNOTATION_FROZEN_VIEW) if format_version >= FORMAT_7 else None
+        default_factor = annotations.get(ANNOTATION_DEFAULT_FACTOR) if format_version >= FORMAT_8 else None
         return cls(
             broker_id=int(annotations[ANNOTATION_BROKER_ID]),
             incarnation=incarnation,
@@ -194,6 +198,7 @@ class BrokerLease:
             stamp=int(annotations.get(ANNOTATION_STAMP) or 0) if format_version >= FORMAT_7 else 0,
             volume_id=annotations.get(ANNOTATION_VOLUME_ID, "") if format_version >= FORMAT_7 else "",
             frozen=FrozenView.parse(frozen) if frozen else None,
+            default_replication_factor=int(default_factor or 0),
             cluster=(metadata.get("labels") or {}).get(LABEL_CLUSTER, ""),
             lease_duration_ms=1000 * spec.get("leaseDurationSeconds", 10),
             acquire_time=spec.get("acquireTime") or "",
@@ -229,6 +234,7 @@ class BrokerLease:
             ANNOTATION_STAMP: str(self.stamp),
             ANNOTATION_VOLUME_ID: self.volume_id,
             ANNOTATION_FROZEN_VIEW: self.frozen.to_annotation() if self.frozen is not None else "",
+            ANNOTATION_DEFAULT_FACTOR: str(self.default_replication_factor or ""),
         }
 
     def spec_object(self) -> dict[str, Any]:

@@ -5,6 +5,7 @@ Each partition's leader writes its ISR. `transitions` computes the changes, and 
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache
@@ -28,6 +29,9 @@ from strandline_cluster.model.objects import (
 SLICE_SIZE: Final = 100
 NO_LEADER: Final = -1
 ANNOTATION_PENDING_RETENTION: Final = f"{GROUP}/pending-retention"
+# An annotation, because earlier CRDs and brokers drop the fields of a spec that they do not know.
+ANNOTATION_DEFAULT_REPLICAS: Final = f"{GROUP}/default-replicas"
+_BUILT_IN_SUFFIX: Final = ",built-in"
 
 
 class ReplicaRef(NamedTuple):
@@ -168,6 +172,38 @@ class TopicOwner(NamedTuple):
         return {key: value for key, value in fields.items() if value}
 
 
+class DefaultFactor(NamedTuple):
+    """The replication factor of a topic whose creator named none. It is a target, so the topic may have fewer replicas.
+
+    `is_built_in` means that `default_replication_factor` was unset. Such a factor must not make any request fail, so it
+    follows a scale-down and counts as one replica toward `broker.max.partitions`.
+    """
+
+    replicas: int
+    is_built_in: bool
+
+    @property
+    def counted_replicas(self) -> int:
+        """The replicas that each partition counts toward `broker.max.partitions`."""
+        return 1 if self.is_built_in else self.replicas
+
+    def capped(self, brokers: int) -> DefaultFactor:
+        """Return the factor for a cluster with this number of brokers."""
+        return self._replace(replicas=max(1, min(self.replicas, brokers)))
+
+    @classmethod
+    def from_annotation(cls, text: str) -> DefaultFactor | None:
+        """Read `3` or `3,built-in`. Any other text means that the topic has no target."""
+        number = text.removesuffix(_BUILT_IN_SUFFIX)
+        if not re.fullmatch(r"[1-9][0-9]{0,4}", number):
+            return None
+        return cls(int(number), is_built_in=number != text)
+
+    def to_annotation(self) -> str:
+        """Return the value of the annotation."""
+        return f"{self.replicas}{_BUILT_IN_SUFFIX if self.is_built_in else ''}"
+
+
 @dataclass(frozen=True, slots=True)
 class PartitionSet:
     """A slice of at most `SLICE_SIZE` partitions. Element i is partition `slice_index * SLICE_SIZE + i`.
@@ -197,6 +233,8 @@ class PartitionSet:
     # The annotation with the topic's `retention_grace.PendingChange`. Only the operator writes it, on the first slice.
     pending_retention: str = ""
     has_annotations: bool = field(default=False, compare=False)
+    # The target number of replicas, if the topic was created with the default. The operator writes it with the slice.
+    default_factor: DefaultFactor | None = None
     _groups: tuple[tuple[PartitionState, int], ...] = field(default=(), init=False, compare=False, repr=False)
 
     @property
@@ -230,6 +268,13 @@ class PartitionSet:
     def first_partition(self) -> int:
         """Number of the partition at position 0."""
         return self.slice_index * SLICE_SIZE
+
+    @property
+    def annotations(self) -> dict[str, str]:
+        """The annotations that store fields of this class."""
+        if self.default_factor is None:
+            return {}
+        return {ANNOTATION_DEFAULT_REPLICAS: self.default_factor.to_annotation()}
 
     @property
     def min_insync_replicas(self) -> int:
@@ -266,6 +311,7 @@ class PartitionSet:
         metadata, spec = obj["metadata"], obj["spec"]
         if partitions is None:
             partitions = tuple(map(_shared_state, map(orjson.dumps, spec["partitions"])))
+        default_replicas = (metadata.get("annotations") or {}).get(ANNOTATION_DEFAULT_REPLICAS)
         return cls(
             name=metadata["name"],
             uid=metadata.get("uid", ""),
@@ -279,6 +325,7 @@ class PartitionSet:
             deleting_since=spec.get("deletingSince"),
             topic_epoch=spec["topicEpoch"],
             owner=TopicOwner.from_object(spec["owner"]) if "owner" in spec else None,
+            default_factor=DefaultFactor.from_annotation(default_replicas) if default_replicas else None,
             partitions=partitions,
             creation_timestamp=metadata.get("creationTimestamp") or "",
             pending_retention=(metadata.get("annotations") or {}).get(ANNOTATION_PENDING_RETENTION, ""),
@@ -309,6 +356,7 @@ class PartitionSet:
             self.name,
             self.spec_object(),
             labels={LABEL_CLUSTER: self.cluster, LABEL_TOPIC: topic_label(self.topic_name)},
+            annotations=self.annotations,
             uid=self.uid,
             resource_version=self.resource_version,
         )
@@ -329,6 +377,7 @@ def new_partition_set(
     config: dict[str, str],
     partitions: tuple[PartitionState, ...],
     owner: TopicOwner | None = None,
+    default_factor: DefaultFactor | None = None,
 ) -> PartitionSet:
     """Return a PartitionSet that is not stored yet, under its canonical name.
 
@@ -349,4 +398,5 @@ def new_partition_set(
         topic_epoch=0,
         partitions=partitions,
         owner=owner,
+        default_factor=default_factor,
     )

@@ -30,7 +30,8 @@ class Topic(DeclaredObject):
     """A Topic object.
 
     `topic_name` is the name that Kafka clients use; `config` holds only what the user set, as the user wrote it.
-    Without `declares_replicas` an existing topic keeps its replication factor, and `replicas` is the one in the status.
+    Without `declares_replicas`, a new topic gets the default replication factor and an existing topic keeps its own.
+    `replicas` is then the number in the status, or 1.
 
     `cluster` is `<namespace>/<name>` if the Cluster is in another namespace, so that a Cluster of the same name beside the
     Topic never mistakes the Topic for its own.

@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from strandline_cluster import topic_config
 from strandline_cluster.config_losses import config_losses
+from strandline_cluster.default_replicas import may_omit_replicas
 from strandline_cluster.json_patch import pointer
 from strandline_cluster.model import Topic
 from strandline_cluster.model.declaration import ANNOTATION_ADOPTED_CONFIG
@@ -42,12 +43,15 @@ def adoption_patch(
     topic: Topic, sets: TopicSets, defaults: Mapping[str, str], *, tiering: bool
 ) -> list[Operation]:
     """Return the operations that add the omitted values to a Topic. `defaults` are the cluster's defaults for topics."""
-    added = {} if topic.declares_replicas else {"replicas": current_replicas(sets)}
+    replicas = topic.replicas if topic.declares_replicas else current_replicas(sets)
+    config = _adopted_config(topic, sets, defaults, replicas, tiering=tiering)
+    added = {}
+    if not topic.declares_replicas and not may_omit_replicas(sets.head.default_factor, config):
+        added["replicas"] = replicas
     # One partition is the schema's default, and a topic can never shrink to it.
     if topic.partitions == 1 < sets.partition_count:
         added["partitions"] = sets.partition_count
     operations: list[Operation] = [_add(("spec", field), value) for field, value in added.items()]
-    config = _adopted_config(topic, sets, defaults, added.get("replicas", topic.replicas), tiering=tiering)
     if config:
         operations += _add_entries(("spec", "config"), config, exists=bool(topic.config))
         note = {ANNOTATION_ADOPTED_CONFIG: ",".join(sorted(config))}

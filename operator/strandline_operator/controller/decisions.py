@@ -70,6 +70,7 @@ _STABLE = {
     Reason.NOT_UNDELETED,
     Reason.PREDECESSOR_DELETED,
     Reason.RETENTION_ADOPTED,
+    Reason.TOO_FEW_REPLICAS,
     Reason.PAUSED,
     Reason.OUTSIDE_TENANT,
     Reason.TENANCY_SUSPENDED,

@@ -11,6 +11,7 @@ Kafka checks leader imbalance every five minutes and then moves all leaderships 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
+from dataclasses import replace
 
 from strandline_cluster import transitions
 from strandline_cluster.internal_topics import CONSUMER_OFFSETS, INTERNAL_TOPICS, SHARE_GROUP_STATE
@@ -25,6 +26,7 @@ from strandline_cluster.model import (
 from strandline_cluster.patches import patch_partitions
 from strandline_cluster.recovery import is_accepted
 from strandline_operator.controller.actions import Notice, Patch, Priority
+from strandline_operator.controller.default_replicas import reduction_notices
 from strandline_operator.controller.lost_replicas import has_lost_all, loss_incident
 from strandline_operator.controller.reassignments import Reassigner
 from strandline_operator.controller.work_queue import Key
@@ -68,7 +70,9 @@ class Elections:
                 if new is not state:
                     changed[number] = new
             if changed:
-                yield _patch(slice_, changed, elections)
+                patch = _patch(slice_, changed, elections)
+                reduced = reduction_notices(self._world, sets, changed.values())
+                yield replace(patch, notices=(*patch.notices, *reduced))
 
     def is_idle(self, sets: TopicSets) -> bool:
         """Return whether a topic needs nothing until an input changes. Preferred leaders are not considered."""

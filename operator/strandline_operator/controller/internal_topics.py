@@ -5,7 +5,8 @@ reports their first use in the ClusterState, because most clusters never need th
 
 No Topic may have these names, so decisions about Topics never touch them, but elections do. The partition count never
 changes, because it determines where each group and transactional id is stored. The replication factor only grows, with the
-number of brokers, up to the configured factor. `min.insync.replicas` follows it.
+number of brokers, up to the configured factor. `min.insync.replicas` follows it. While a broker is down or cordoned, a
+topic starts with fewer replicas, but never with fewer than its `min.insync.replicas`.
 
 The Cluster's status records the partition counts. If PartitionSets disappear from the store, brokers still have their
 records, so the controller reports the loss instead of creating an empty topic.
@@ -30,6 +31,7 @@ from strandline_cluster.reasons import Reason
 from strandline_cluster.topic_config import InvalidTopicConfig
 from strandline_operator.controller.actions import Action
 from strandline_operator.controller.conditions import Problem
+from strandline_operator.controller.default_replicas import missing_brokers
 from strandline_operator.controller.slices import Placer, create_slice, patch_slice
 from strandline_operator.controller.world import TopicSets, World
 
@@ -83,17 +85,31 @@ def _decide_one(world: World, wanted: InternalTopic, placer: Placer, outcome: In
         outcome.partition_counts[wanted.name] = stored
         outcome.actions += _reconfigure(sets, wanted)
         outcome.factors |= _factors(world, sets, wanted)
-    elif world.settled and len(world.usable) >= wanted.replication_factor:
+    elif world.settled and len(world.usable) >= wanted.required_brokers:
         outcome.actions += _create(world, wanted, present, placer)
+    elif _open_brokers(world) < wanted.required_brokers:  # The status already names brokers that are down.
+        subject = f"{_users_of(wanted.name)} wait, because {wanted.name}"
+        outcome.problems.append(missing_brokers(world, subject, wanted.required_brokers))
 
 
 def _factors(world: World, sets: TopicSets, wanted: InternalTopic) -> Mapping[UUID, int]:
-    """Return the higher replication factor to move to, if enough brokers are available."""
-    factor = wanted.replication_factor
-    if not world.settled or len(world.usable) < factor:
+    """Return the higher replication factor to move to, as far as brokers are available."""
+    factor = _available_factor(world, wanted)
+    # While brokers are still starting, one step for all of them spreads the leaders better than a step for each.
+    if not world.settled or (factor < wanted.replication_factor and not world.gathered):
         return {}
     factors = [len(transitions.target_of(state)) for slice_ in sets.slices for state, _ in slice_.groups]
     return {sets.topic_id: factor} if min(factors) < factor >= max(factors) else {}
+
+
+def _open_brokers(world: World) -> int:
+    """Return the number of brokers that accept new replicas when they run."""
+    assert world.cluster is not None
+    return len(set(range(world.cluster.replicas)) - world.closed)
+
+
+def _available_factor(world: World, wanted: InternalTopic) -> int:
+    return min(wanted.replication_factor, len(world.usable))
 
 
 def _reconfigure(sets: TopicSets, wanted: InternalTopic) -> Iterator[Action]:
@@ -117,17 +133,18 @@ def _create(
         if slice_index == 0 and actions:
             break
         size = min(SLICE_SIZE, wanted.partitions - slice_index * SLICE_SIZE)
-        states = placer.place(size, wanted.replication_factor)
+        states = placer.place(size, _available_factor(world, wanted))
         actions.append(create_slice(world, wanted.name, topic_id, slice_index, wanted.config, states))
     return tuple(actions)
 
 
+def _users_of(name: str) -> str:
+    return {TRANSACTION_STATE: "transactions", SHARE_GROUP_STATE: "share groups"}.get(name, "consumer groups")
+
+
 def _lost(name: str, recorded: int, stored: int) -> Problem:
-    users = {TRANSACTION_STATE: "transactions", SHARE_GROUP_STATE: "share groups"}.get(
-        name, "consumer groups"
-    )
     return Problem(
         Reason.PARTITIONS_LOST,
         f"{recorded - stored} of {recorded} partitions of {name} are no longer in the store; brokers keep their records. "
-        f"Restore the PartitionSet objects from a backup; until then {users} cannot be served",
+        f"Restore the PartitionSet objects from a backup; until then {_users_of(name)} cannot be served",
     )

@@ -127,6 +127,8 @@ class Objective:
 
     With `has_new_brokers`, replicas are evened out before the load is, because a new broker would otherwise get its share
     of the load in a few replicas. `max_moves` is a limit below `MOVES_MAX`.
+
+    The topics in `floors` give up replicas that no remaining broker can take, down to the number given for their id.
     """
 
     brokers: tuple[BrokerIdentity, ...]
@@ -135,6 +137,7 @@ class Objective:
     spread: bool = True
     has_new_brokers: bool = False
     max_moves: int | None = None
+    floors: Mapping[UUID, int] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
@@ -341,11 +344,18 @@ class _Draft:
                 if targets:
                     target = self._best(partition, targets, staying)
                     self._move(partition, source, target, f"broker {source} is emptied")
-                elif partition.topic in INTERNAL_TOPICS and staying:
+                elif self._may_shrink(partition, len(staying)):
                     self._put(partition, tuple(b for b in partition.after if b != source))
                     self._record_move(partition, f"broker {source} is emptied")
                 else:
                     self._unplaceable.setdefault(partition.topic, partition)
+
+    def _may_shrink(self, partition: _Partition, replicas: int) -> bool:
+        """Return whether a partition may be left with this number of replicas."""
+        if partition.topic in INTERNAL_TOPICS:
+            return replicas >= 1
+        floor = self._objective.floors.get(partition.topic_id)
+        return floor is not None and replicas >= floor and not partition.overrides_factor
 
     def rejections(self) -> Iterator[str]:
         """Yield why brokers cannot be emptied: too few brokers remain for a topic, or they lack space."""

@@ -1,8 +1,9 @@
 """Starts reassignments and reports their progress. Pure.
 
-A partition moves because a Kafka client set its `target`, or because its replica count differs from `spec.replicas`. At
-most `reassignment.max.partitions` partitions of a Cluster are copied at once. Dropping replicas copies nothing and does not
-wait. If a client has chosen a partition's replica count, that count stays until `spec.replicas` changes.
+A partition moves because a Kafka client set its `target`, because its replica count differs from `spec.replicas`, or to
+reach the default replication factor (`default_replicas`). At most `reassignment.max.partitions` partitions of a Cluster are
+copied at once. Dropping replicas copies nothing and does not wait. If a client has chosen a partition's replica count, that
+count stays until `spec.replicas` changes.
 
 Plans identify partitions by topic name, which a hidden topic does not own. Hidden partitions therefore move without a plan,
 and only to leave a broker that is being emptied.
@@ -19,6 +20,7 @@ from strandline_cluster.cluster_settings import REASSIGNMENT_MAX_PARTITIONS, set
 from strandline_cluster.model import NO_LEADER, PartitionState
 from strandline_cluster.reasons import Effect, Reason
 from strandline_operator.controller.conditions import Problem
+from strandline_operator.controller.default_replicas import grown_factor
 from strandline_operator.controller.slices import Placer
 from strandline_operator.controller.world import TopicSets, World
 
@@ -55,7 +57,14 @@ class Reassigner:
         factor = self._factors.get(sets.topic_id)
         if transitions.is_reassigning(state) or _has_stale_override(state, factor):
             return False
-        return transitions.required_factor(state, factor) in (None, len(state.replicas))
+        return self._required_factor(sets, state) in (None, len(state.replicas))
+
+    def _required_factor(self, sets: TopicSets, state: PartitionState) -> int | None:
+        """Return the number of replicas that a partition should have now, or None if it may keep its own."""
+        factor = self._factors.get(sets.topic_id)
+        if factor is None:
+            return grown_factor(self._world, sets, state)
+        return transitions.required_factor(state, factor)
 
     def advance(self, sets: TopicSets, number: int, state: PartitionState) -> PartitionState:
         """Return the state with its reassignment started or redirected, or the same object if that must wait."""
@@ -69,7 +78,7 @@ class Reassigner:
         if _has_stale_override(state, self._factors.get(sets.topic_id)):
             return transitions.override_factor(state, 0)
         goal = transitions.target_of(state)
-        factor = transitions.required_factor(state, self._factors.get(sets.topic_id)) or len(goal)
+        factor = self._required_factor(sets, state) or len(goal)
         if factor == len(goal):
             return self._start(state, goal) if state.target else state
         if state.leader == NO_LEADER or (factor > len(goal) and self._free_slots <= 0):

@@ -32,7 +32,7 @@ from strandline_cluster.model import (
 from strandline_cluster.model.rebalance import CAUSE_OVERLOAD, LABEL_CAUSE
 from strandline_cluster.reasons import Effect, Listing, Reason
 from strandline_cluster.validation.quantity import format_time, parse_time_ms, size
-from strandline_operator.controller import balancing, planner
+from strandline_operator.controller import balancing, default_replicas, planner
 from strandline_operator.controller.actions import Action, Create, Delete, Patch, Priority, StatusWrite
 from strandline_operator.controller.conditions import Problem, conditions, internal_error, plural
 from strandline_operator.controller.reassignments import blocker, can_begin, is_copied, max_moving
@@ -397,6 +397,9 @@ def make_plan(
     """Return the write of a Rebalance's plan, and whether planning failed. It takes seconds for very many partitions."""
     objective = _objective(world, rebalance)
     served = (slice_ for sets in world.sets if not sets.deleting for slice_ in sets.slices)
+    if objective.spread:
+        # Partitions below their target are about to grow, so moving them too would copy them twice.
+        factors = {**default_replicas.reachable_targets(world), **factors}
     try:
         # Uploaded segments can be deleted from a volume, so they must not cause the rejection of a drain.
         sizes = world.sizes if rebalance.leaving else balancing.measured_sizes(world)
@@ -443,6 +446,7 @@ def _objective(world: World, rebalance: Rebalance) -> planner.Objective:
         spread=not rebalance.leaving,
         has_new_brokers=has_new_brokers(world),
         max_moves=balancing.MAX_MOVES if rebalance.is_for_overload else None,
+        floors=default_replicas.scale_down_floors(world),
     )
 
 

@@ -11,6 +11,7 @@ from strandline_cluster.cluster_settings import PartitionCapacity
 from strandline_cluster.model import (
     PARTITION_SET,
     SLICE_SIZE,
+    DefaultFactor,
     PartitionSet,
     PartitionState,
     Topic,
@@ -20,6 +21,7 @@ from strandline_cluster.model import (
 from strandline_cluster.patches import patch_topic_epoch
 from strandline_cluster.tenancy import Tenant, Usage
 from strandline_operator.controller.actions import Action, Create, Notice, Patch
+from strandline_operator.controller.default_replicas import Sizing
 from strandline_operator.controller.world import World
 
 
@@ -123,7 +125,7 @@ def place(
     topic_id: UUID,
     present: Mapping[int, PartitionSet],
     config: dict[str, str],
-    factor: int,
+    sizing: Sizing,
     placer: Placer,
     chosen: Mapping[int, tuple[int, ...]],
 ) -> Iterator[Action]:
@@ -150,10 +152,12 @@ def place(
         first = slice_index * SLICE_SIZE + (len(existing.partitions) if existing is not None else 0)
         numbers = range(first, slice_index * SLICE_SIZE + size)
         near = {b for state in existing.partitions for b in state.replicas} if existing is not None else ()
-        states = placer.place_chosen(numbers, factor, chosen, near)
+        states = placer.place_chosen(numbers, sizing.factor, chosen, near)
         if existing is None:
             actions.append(
-                create_slice(world, topic.topic_name, topic_id, slice_index, config, states, owner)
+                create_slice(
+                    world, topic.topic_name, topic_id, slice_index, config, states, owner, sizing.default
+                )
             )
         else:
             actions.append(patch_slice(existing, transitions.add_partitions(existing, states)))
@@ -168,6 +172,7 @@ def create_slice(
     config: dict[str, str],
     states: Sequence[PartitionState],
     owner: TopicOwner | None = None,
+    default_factor: DefaultFactor | None = None,
 ) -> Create:
     """Return the creation of one slice.
 
@@ -182,6 +187,7 @@ def create_slice(
         config=config,
         partitions=tuple(states),
         owner=owner,
+        default_factor=default_factor,
     )
     return Create(PARTITION_SET, new.to_object(), needs_fresh_list=slice_index == 0)
 

@@ -30,7 +30,6 @@ from strandline_cluster.reasons import POSITIVE, Effect, Reason
 from strandline_cluster.transitions import Live, effective_min_isr, is_reassigning, required_factor
 from strandline_operator.controller import health, restore, suspension
 from strandline_operator.controller.actions import Notice, Patch, Priority
-from strandline_operator.controller.adoption import current_replicas
 from strandline_operator.controller.conditions import (
     Finding,
     Problem,
@@ -39,6 +38,7 @@ from strandline_operator.controller.conditions import (
     name_brokers,
     plural,
 )
+from strandline_operator.controller.default_replicas import expected_replicas, nominal_replicas
 from strandline_operator.controller.lost_replicas import has_lost_all, loss_incident
 from strandline_operator.controller.pressure_cause import explain_pressure
 from strandline_operator.controller.reassignments import factor_overrides, progress
@@ -88,10 +88,12 @@ class Counts:
 
     `replaced` are offline partitions whose in-sync replicas are all alive but have lost their logs. For internal topics,
     `incidents` has the names of such losses instead. `unopened` partitions have a live leader that cannot open their log.
+    `below_target` partitions are under-replicated because they have fewer replicas than their default replication factor.
     """
 
     partitions: int = 0
     reassigning: int = 0
+    below_target: int = 0
     under_replicated: list[str] = field(default_factory=list)
     under_min_isr: list[str] = field(default_factory=list)
     offline: list[str] = field(default_factory=list)
@@ -103,6 +105,7 @@ class Counts:
         """Add the other counts to these."""
         self.partitions += other.partitions
         self.reassigning += other.reassigning
+        self.below_target += other.below_target
         for name in ("under_replicated", "under_min_isr", "offline", "replaced", "incidents", "unopened"):
             getattr(self, name).extend(getattr(other, name))
 
@@ -156,24 +159,27 @@ def count(sets: TopicSets, world: World, factor: int | None = None) -> Counts:
     live = world.live_by_id
     unopened = world.unopened.get(sets.topic_name, frozenset())
     counts = Counts(sets.partition_count)
+    expected = expected_replicas(world, sets)
     for slice_ in sets.slices:
         counts.reassigning += sum(
             alike
             for state, alike in slice_.groups
             if is_reassigning(state) or required_factor(state, factor) not in (None, len(state.replicas))
         )
-        if not unopened and all(_is_healthy(state, live) for state, _ in slice_.groups):
+        if not unopened and all(_is_healthy(state, live, expected) for state, _ in slice_.groups):
             continue  # This is the usual case.
         minimum = slice_.min_insync_replicas
         for number, state in enumerate(slice_.partitions, slice_.first_partition):
-            in_sync = _count_in_sync(state, live)
-            if state.leader in live and in_sync >= len(state.replicas) and number not in unopened:
+            if _is_healthy(state, live, expected) and number not in unopened:
                 continue
+            in_sync = _count_in_sync(state, live)
             name = f"{sets.topic_name}-{number}"
             if number in unopened and state.leader in live:
                 counts.unopened.append(name)
-            if in_sync < len(state.replicas) - len(state.adding):
+            assigned = len(state.replicas) - len(state.adding)
+            if in_sync < max(assigned, _target(state, expected)):
                 counts.under_replicated.append(name)
+                counts.below_target += assigned < _target(state, expected)
             if in_sync < effective_min_isr(minimum, state):
                 counts.under_min_isr.append(name)
             if state.leader == NO_LEADER or state.leader not in live:
@@ -185,8 +191,14 @@ def count(sets: TopicSets, world: World, factor: int | None = None) -> Counts:
     return counts
 
 
-def _is_healthy(state: PartitionState, live: Live) -> bool:
-    return state.leader in live and _count_in_sync(state, live) >= len(state.replicas)
+def _is_healthy(state: PartitionState, live: Live, expected: int) -> bool:
+    wanted = max(len(state.replicas), _target(state, expected))
+    return state.leader in live and _count_in_sync(state, live) >= wanted
+
+
+def _target(state: PartitionState, expected: int) -> int:
+    """Return `expected`, which is the topic's target, or 0 if a Kafka client chose the partition's number of replicas."""
+    return 0 if state.overrides_factor else expected
 
 
 def _count_in_sync(state: PartitionState, live: Live) -> int:
@@ -224,6 +236,8 @@ def partition_problems(counts: Counts) -> list[Problem]:
         problems.append(Problem(Reason.PARTITIONS_UNDER_MIN_ISR, describe(counts.under_min_isr, what)))
     if counts.under_replicated:
         message = describe(counts.under_replicated, "have replicas that are not in sync")
+        if counts.below_target:
+            message += f"; the default replication factor is not reached yet in {counts.below_target} of them"
         problems.append(Problem(Reason.PARTITIONS_UNDER_REPLICATED, message))
     return problems
 
@@ -244,7 +258,7 @@ def topic_status(
         found += health.entry_problems(status.get("problems", ()))
         if counts.reassigning:
             found.append(progress(world, sets, factor))
-        found += factor_overrides(sets, topic.replicas if topic.declares_replicas else current_replicas(sets))
+        found += factor_overrides(sets, nominal_replicas(world, topic, sets))
         status |= {"topicId": str(sets.topic_id), "partitions": counts.partitions}
         status |= {"replicas": replication_factor(sets.head), **counts.status_fields()}
         status |= topic_columns(world.tiers, sets.topic_id, topic.status, tiering=_has_tiering(world))

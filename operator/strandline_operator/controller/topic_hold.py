@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from strandline_cluster import tenancy
 from strandline_cluster.config_losses import config_losses
+from strandline_cluster.default_replicas import may_omit_replicas
 from strandline_cluster.model import GROUP, TOPIC, TOPIC_FINALIZER, Topic
 from strandline_operator.controller.actions import Action, Delete, Patch
 from strandline_operator.controller.adoption import current_replicas
@@ -128,11 +129,12 @@ def _rewrite(world: World, topic: Topic, sets: TopicSets | None) -> Action:
     }
     if sets is not None:
         values["/spec/partitions"] = max(topic.partitions, sets.partition_count)
-        values["/spec/replicas"] = current_replicas(sets)
         values["/spec/config"] = {
             name: value
             for name, value in sets.head.config.items()
             if name in topic.config or value != world.topic_defaults.get(name)
         }
+        if topic.declares_replicas or not may_omit_replicas(sets.head.default_factor, values["/spec/config"]):
+            values["/spec/replicas"] = current_replicas(sets)
     operations = tuple({"op": "add", "path": path, "value": value} for path, value in values.items())
     return Patch(TOPIC, topic.name, topic.uid, unchanged, operations)

@@ -40,7 +40,7 @@ from strandline_cluster.placement import ANNOTATION_REPLICA_ASSIGNMENT, parse_as
 from strandline_cluster.reasons import Effect, Reason
 from strandline_cluster.tenancy import Tenant, Usage
 from strandline_cluster.validation.quantity import format_time, parse_duration_ms
-from strandline_operator.controller import ownership
+from strandline_operator.controller import default_replicas, ownership
 from strandline_operator.controller.actions import Action, Delete, Notice, Patch, Priority
 from strandline_operator.controller.adoption import adoption_patch, current_replicas, kept_retention_problems
 from strandline_operator.controller.conditions import Problem, first_names, plural
@@ -118,6 +118,8 @@ def decide_topic(world: World, topic: Topic, placer: Placer) -> Outcome:
         outcome.actions += mark_replacement(world, topic, sets)
         outcome.problems += undelete_problems(world, topic, sets)
         outcome.problems += kept_retention_problems(topic, sets, world.topic_defaults)
+        outcome.problems += default_replicas.minimum_problems(topic, sets)
+        outcome.actions += default_replicas.forget_target(topic, sets)
         if not topic.declares_replicas:
             outcome.factor = None
     return outcome
@@ -220,28 +222,29 @@ def _update(
     if grow and not world.settled:
         outcome.problems.append(_waiting_for_brokers(world))
         grow = False
-    if _needs_brokers(sets, topic.replicas):
+    has_target = default_replicas.target_of_topic(world, sets) is not None
+    if not has_target and _needs_brokers(sets, topic.replicas):
         if not world.settled:
             outcome.problems.append(_waiting_for_brokers(world))
         elif _enough_brokers(world, topic.replicas, outcome.problems) and _has_room_for_replicas(
             placer, sets, topic.replicas, outcome.problems
         ):
             outcome.factor = topic.replicas
-    else:
+    elif not has_target:
         outcome.factor = topic.replicas
     factor = outcome.factor if outcome.factor is not None else replication_factor(sets.head)
+    where = _chosen_replicas(topic, outcome.problems) if grow else None
+    sizing = default_replicas.size_new_partitions(world, topic, sets, factor, where or {})
     if grow:
         # Growth that has started is finished regardless of the cluster's limit.
         more = Usage(0, wanted - sets.partition_count)
-        grow = _has_room(
-            placer, _tenant_of(world, topic), more, factor if complete else None, outcome.problems
-        )
-    if grow and _enough_brokers(world, factor, outcome.problems):
+        counted = sizing.counted_replicas if complete else None
+        grow = _has_room(placer, _tenant_of(world, topic), more, counted, outcome.problems)
+    if grow and _can_place(world, sizing, outcome.problems):
         present = {slice_.slice_index: slice_ for slice_ in sets.slices}
         chosen = config if config is not None else dict(sets.head.config)
-        where = _chosen_replicas(topic, outcome.problems)
         if where is not None:
-            outcome.actions += place(world, topic, sets.topic_id, present, chosen, factor, placer, where)
+            outcome.actions += place(world, topic, sets.topic_id, present, chosen, sizing, placer, where)
             outcome.problems.append(_creating())
     elif config is not None:
         outcome.actions += _reconfigure(topic, sets, config)
@@ -337,19 +340,20 @@ def _create_or_undelete(
     if not world.settled:
         outcome.problems.append(_waiting_for_brokers(world))
         return
-    if not _enough_brokers(world, topic.replicas, outcome.problems):
+    where = _chosen_replicas(topic, outcome.problems)
+    sizing = default_replicas.size_new_topic(world, topic, config, where or {})
+    if not _can_place(world, sizing, outcome.problems):
         return
     topic_id = derive_topic_id(topic.uid, topic.topic_name)
     if (problem := _creation_problem(world, topic, topic_id)) is not None:
         outcome.problems.append(problem)
         return
-    where = _chosen_replicas(topic, outcome.problems)
     more = Usage(1, topic.partitions)
     if where is None or not _has_room(
-        placer, _tenant_of(world, topic), more, topic.replicas, outcome.problems
+        placer, _tenant_of(world, topic), more, sizing.counted_replicas, outcome.problems
     ):
         return
-    outcome.actions += place(world, topic, topic_id, {}, config, topic.replicas, placer, where)
+    outcome.actions += place(world, topic, topic_id, {}, config, sizing, placer, where)
     outcome.problems.append(_creating())
 
 
@@ -388,13 +392,12 @@ def _effective_config(
         return None
     # A cluster-wide default above the factor is allowed, because the effective value never exceeds the replica count.
     needed = int(own.get("min.insync.replicas", "1"))
-    if needed > topic.replicas:
-        problems.append(
-            Problem(
-                Reason.INVALID_CONFIG,
-                f"spec.config: min.insync.replicas is {needed}, and spec.replicas {topic.replicas}; lower it to that",
-            )
-        )
+    if needed > (replicas := default_replicas.nominal_replicas(world, topic, sets)):
+        advice = f"spec.replicas {replicas}; lower it to that"
+        if not topic.declares_replicas:
+            advice = f"the replication factor {replicas}; lower it to that, or set spec.replicas"
+        message = f"spec.config: min.insync.replicas is {needed}, and {advice}"
+        problems.append(Problem(Reason.INVALID_CONFIG, message))
         return None
     if (tenant := _tenant_of(world, topic)) is None:
         return {**defaults, **own}
@@ -431,6 +434,14 @@ def _chosen_replicas(topic: Topic, problems: list[Problem]) -> dict[int, tuple[i
     except ValueError as error:
         problems.append(Problem(Reason.INVALID_CONFIG, str(error)))
         return None
+
+
+def _can_place(world: World, sizing: default_replicas.Sizing, problems: list[Problem]) -> bool:
+    """Return whether enough brokers accept the replicas of new partitions. If not, add the reason to `problems`."""
+    if sizing.default is None or not world.usable or sizing.factor <= len(world.usable):
+        return _enough_brokers(world, sizing.factor, problems)
+    problems.append(default_replicas.missing_brokers(world, "new partitions", sizing.factor))
+    return False
 
 
 def _enough_brokers(world: World, factor: int, problems: list[Problem]) -> bool:
@@ -544,7 +555,7 @@ def _mark_deleted(world: World, topic: Topic, sets: TopicSets) -> Iterator[Patch
     annotation = {
         "op": "add",
         "path": "/metadata/annotations",
-        "value": {ANNOTATION_GRACE_PERIOD: topic.deletion_grace_period},
+        "value": {**sets.head.annotations, ANNOTATION_GRACE_PERIOD: topic.deletion_grace_period},
     }
     until = format_time(world.now_ms + grace_ms)
     message = (

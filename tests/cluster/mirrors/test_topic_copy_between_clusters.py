@@ -87,15 +87,14 @@ def test_a_copy_that_inherits_a_mistaken_retention_says_so(tmp_path, capsys):
             await copy(both)
             warnings = capsys.readouterr().err
             assert "a retention of only 30 seconds" in warnings
-            assert "fewer than 3 replicas" in warnings
 
     run(scenario())
 
 
-def test_the_copy_is_replicated_although_the_default_is_one_replica(tmp_path):
+def test_the_copy_gets_the_default_replication_factor(tmp_path):
     async def scenario():
         async with (
-            trio(tmp_path, default_replication_factor="1") as three,
+            trio(tmp_path) as three,
             site(tmp_path, "source", three.made.machines.network) as source,
         ):
             await configure(three.made, 3)

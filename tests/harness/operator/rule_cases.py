@@ -39,6 +39,10 @@ def _tenants(*entries: Object) -> Change:
     return lambda cluster: cluster["spec"].update(tenants=list(entries))
 
 
+def _one_replica_with_minimum(minimum: str | int) -> Change:
+    return lambda topic: topic["spec"].update(replicas=1, config={"min.insync.replicas": minimum})
+
+
 def _manifest(kind: str, name: str, spec: Object) -> Object:
     return {"apiVersion": "strandline.io/v1alpha1", "kind": kind, "metadata": {"name": name}, "spec": spec}
 
@@ -232,9 +236,10 @@ CASES = [
     Case("more partitions", TOPIC, lambda t: t["spec"].update(partitions=4), None, True),
     Case("no minimum", TOPIC, _config(min_insync_replicas="0"), "min.insync.replicas"),
     Case("minimum in words", TOPIC, _config(min_insync_replicas="two"), "write a whole number"),
-    Case("minimum too high", TOPIC, _config(min_insync_replicas="2"), "is above spec.replicas"),
-    Case("minimum as high", TOPIC, _config(min_insync_replicas="1")),
-    Case("minimum as a number too high", TOPIC, _config(min_insync_replicas=2), "is above spec.replicas"),
+    Case("minimum too high", TOPIC, _one_replica_with_minimum("2"), "is above spec.replicas"),
+    Case("minimum with the default factor", TOPIC, _config(min_insync_replicas="2")),
+    Case("minimum as high", TOPIC, _one_replica_with_minimum("1")),
+    Case("minimum as a number too high", TOPIC, _one_replica_with_minimum(2), "is above spec.replicas"),
     Case("settings as people type them", TOPIC, _config(retention_ms=" 7D ", segment_bytes="64MiB", flush_ms=5)),
     Case("settings as Helm types them", TOPIC, _config(retention_ms="6.048e+08", segment_ms="604800000.0")),
     Case("misspelt setting", TOPIC, _config(retention_sm="5"), "retention.sm (did you mean retention."),

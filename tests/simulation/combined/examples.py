@@ -16,6 +16,7 @@ from tests.simulation.combined.cold_pages import ColdPages
 from tests.simulation.combined.compaction import COMPACTED, Compaction, compacted_config
 from tests.simulation.combined.contention import Contention
 from tests.simulation.combined.dead_letters import DeadLetters
+from tests.simulation.combined.default_replicas import DefaultReplicas
 from tests.simulation.combined.deletion import Deletion
 from tests.simulation.combined.feature import Feature
 from tests.simulation.combined.flush import Flush
@@ -110,6 +111,11 @@ _LOAD = fixed_schedule(
     step(3.0, "evict-pages", times=12, seed=1),
     step(9.0, "suspend", lasts=0.5, delays=[0.0, 1.0, 0.0]),
 )
+_DEFAULT_REPLICAS = fixed_schedule(
+    step(2.0, "stop", node=1, down=5.0),
+    step(2.5, "apply-bare-topic", wait=2.0, delay=1.0),
+    step(6.0, "elect-preferred"),
+)
 _ROLLBACKS = fixed_schedule(
     step(1.5, "restore-recent-volume", node=0, age=0.7),
     step(
@@ -134,6 +140,7 @@ EXAMPLES = {
         dataclasses.replace(_LOGS, machines=BROKERS + 1),
     ),
     "groups": Example((Groups, Unclean, Shares, Restore, Access, Tenants, Flush, Points), _GROUPS),
+    "default replicas": Example((DefaultReplicas,), _DEFAULT_REPLICAS),
     "losses": Example((Losses, Renames), _LOSSES),
     "damage": Example((BucketDamage, Volumes, Status), _DAMAGE),
     "rollbacks": Example((OldVolumes, OldStore), _ROLLBACKS),

@@ -187,9 +187,7 @@ async def _prepare_factor(broker: BrokerApi, topic: TopicView, items: ReplicaTar
     found = await current_topic(broker, topic)
     # Older brokers drop `overridesFactor` when they change the ISR.
     if broker.view.format_version >= FORMAT_5:
-        if found.declares_replicas:
-            return found.replicas
-        return max(state.overrides_factor or _count(state) for _, state in topic.partitions())
+        return topics.nominal_factor(found, topic)
     counts = {resized[n][1] if n in resized else _count(state) for n, state in topic.partitions()}
     if len(counts) > 1 or not _meets_min_isr(found, min(counts)):
         raise KafkaError(

@@ -84,7 +84,9 @@ async def _grow(
     topic = topics.check_partition_count(broker.view, item.name, item.count, assignments)
     first = topic.partition(0)
     assert first is not None, "a topic has partitions"
-    reserve_partitions(capacity, item.count - topic.partition_count, len(first.replicas))
+    default = topic.slices[0].default_factor
+    counted = default.counted_replicas if default is not None else len(first.replicas)
+    reserve_partitions(capacity, item.count - topic.partition_count, counted)
 
     def decide(found: Topic) -> list[Operation]:
         return topics.operations(found, topic, item.count, assignments)

@@ -4,6 +4,8 @@ Differences from Kafka: the response is sent when the partitions have leaders, o
 replication factor must not exceed the number of live brokers. POLICY_VIOLATION is returned under
 `Cluster.spec.kafkaAdmin: None`, and for exceeding the cluster's partition limit. A manual assignment is stored as an
 annotation of the Topic, and must not name brokers that are being removed, cordoned or drained (INVALID_REPLICA_ASSIGNMENT).
+- The default replication factor is 3. While brokers are missing, such a topic starts with fewer replicas, but with at least
+  `min.insync.replicas`, and grows later.
 - `min.insync.replicas` must not exceed the replication factor, because no write with `acks=all` could succeed.
 - Times and sizes may have units, such as `retention.ms=7d`, as they may in a Topic.
 - Values are returned in their canonical form, such as `false` for `FALSE`, because that is what brokers apply.
@@ -30,7 +32,7 @@ from strandline_broker.api.changes import create_topic, find_capacity
 from strandline_broker.api.client_quotas import FIRST_STRICT_VERSION
 from strandline_broker.api.configs import topic_entries
 from strandline_broker.api.context import BrokerApi, Request
-from strandline_broker.api.topics import NewTopic, plan_topic, reserve_partitions
+from strandline_broker.api.topics import NewTopic, current_factor, plan_topic, reserve_partitions
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.wire.apis import ApiKey
 from strandline_cluster.cluster_settings import PartitionCapacity, config_defaults, has_tiering
@@ -93,14 +95,17 @@ async def _create(
         async with gate:
             await asyncio.sleep(0)  # yield to other connections between topics
             plan = _plan(broker, request, item, planned)
-            reserve_partitions(capacity, plan.partitions, plan.replicas)
+            reserve_partitions(capacity, plan.partitions, plan.counted_replicas)
             planned.append(plan)
-        topic_id = None
+        topic_id, replicas = None, plan.replicas
         if not request.body.validate_only:
             broker.quotas.record_mutation(
                 request.connection, plan.partitions, strict=request.version >= FIRST_STRICT_VERSION[KEY]
             )
-            topic_id = (await create_topic(broker, plan, deadline, gate)).topic_id
+            topic = await create_topic(broker, plan, deadline, gate)
+            topic_id = topic.topic_id
+            if plan.default is not None:
+                replicas = current_factor(topic)
     except KafkaError as error:
         return _error_row(item.name, error)
     created = {"name": plan.name, "topic_id": topic_id, "error_code": ErrorCode.NONE, "error_message": None}
@@ -109,7 +114,7 @@ async def _create(
     return {
         **created,
         "num_partitions": plan.partitions,
-        "replication_factor": plan.replicas,
+        "replication_factor": replicas,
         "configs": [
             {
                 "name": entry.name,

@@ -43,11 +43,13 @@ from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.limits import LimitReached
 from strandline_broker.wire.apis import ApiKey
 from strandline_cluster.cluster_settings import AUTO_CREATE_TOPICS, config_defaults, has_tiering
+from strandline_cluster.default_replicas import BUILT_IN_FACTOR, default_factor
 from strandline_cluster.group_config import DROPPED_PREFIX, LOST_KEY, SHARE_LOST_KEY
 from strandline_cluster.model import ALL_BROKERS
 from strandline_cluster.retention_grace import grace_period_ms
 from strandline_cluster.topic_config import ConfigType
 
+_DEFAULT_FACTOR = "default.replication.factor"
 KEY = ApiKey.DESCRIBE_CONFIGS
 
 
@@ -229,6 +231,9 @@ class _Describer:
         static = dict(config.kafka_configs())
         _, kind, text, default = static[AUTO_CREATE_TOPICS]
         static[AUTO_CREATE_TOPICS] = (str(is_enabled(self._broker)).lower(), kind, text, default)
+        _, kind, text, _ = static[_DEFAULT_FACTOR]
+        factor = default_factor(self._broker.view.cluster, config.default_replication_factor)
+        static[_DEFAULT_FACTOR] = (str(factor.replicas), kind, text, str(BUILT_IN_FACTOR))
         return broker_entries(static, self._defaults, own, for_all)
 
     def _row(self, entry: ConfigEntry) -> dict[str, Any]:

@@ -145,7 +145,7 @@ class AutoCreation:
             return code
         try:
             plan = plan_topic(self._broker.view, self._broker.config, name)
-            reserve_partitions(self._remaining_capacity(), plan.partitions, plan.replicas)
+            reserve_partitions(self._remaining_capacity(), plan.partitions, plan.counted_replicas)
         except KafkaError as rejection:
             if rejection.code in (ErrorCode.INVALID_TOPIC_EXCEPTION, ErrorCode.INVALID_REPLICATION_FACTOR):
                 return rejection.code
@@ -162,7 +162,7 @@ class AutoCreation:
             capacity = remaining_capacity(view)
             for _, plan in self._in_flight.values():
                 if view.topic_by_name(plan.name) is None:
-                    capacity.count(plan.partitions, plan.replicas)
+                    capacity.count(plan.partitions, plan.counted_replicas)
             self._capacity = view.version, capacity
         return self._capacity[1]
 

@@ -294,7 +294,7 @@ def test_asking_for_all_topics_creates_none() -> None:
 
 def test_why_a_topic_cannot_be_auto_created() -> None:
     async def main() -> None:
-        async with broker(default_replication_factor=2) as fake:
+        async with broker(cluster={"config": {"min.insync.replicas": "2"}}) as fake:
             await add_topic(fake, partition_set("a.b", [led(0)]))
             answer = ask(
                 MetadataHandler(fake), ["t", "a_b", "__consumer_offsets"], 13, allow_auto_topic_creation=True

@@ -22,7 +22,7 @@ def test_assignments_win_over_the_environment_and_that_over_the_file(tmp_path: P
     config = load(file, [*NEEDED, "num.partitions=4"], environment)
     assert (config.num_partitions, config.rack, config.fetch_max_bytes) == (4, "b", 2048)
     assert config.auto_create_topics_enable is False
-    assert config.default_replication_factor == 1
+    assert config.default_replication_factor is None
 
 
 def test_kafka_names_are_understood() -> None:

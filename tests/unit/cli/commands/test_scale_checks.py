@@ -32,12 +32,12 @@ def test_a_rejected_command_changes_nothing(cluster, command, reason):
 
 
 def test_internal_topics_do_not_prevent_a_scale_down(cluster):
-    cluster.add_topic("orders", partitions=3)
+    cluster.add_topic("orders", partitions=3, replicas=1)
     assert invoke("scale", 1, "--data-dir", cluster.path).exit_code == 0
 
 
 def test_cordoned_brokers_take_no_replicas(cluster):
-    cluster.add_topic("orders", partitions=3)
+    cluster.add_topic("orders", partitions=3, replicas=1)
     assert invoke("cordon", 0, 1, "--data-dir", cluster.path).exit_code == 0
     assert "take no new ones" in invoke("scale", 2, "--data-dir", cluster.path).stderr
     assert cluster.spec["replicas"] == 3
@@ -57,10 +57,17 @@ def test_a_change_that_the_controller_rejects_is_reverted(cluster, monkeypatch):
             REBALANCE, "demo-1", uid=uid, tests=[], operations=[status], subresource="status"
         )
 
-    cluster.add_topic("orders", partitions=3)
+    cluster.add_topic("orders", partitions=3, replicas=1)
     monkeypatch.setattr(scaling._Session, "_pause", reject)
     monkeypatch.setattr(DataDir, "in_use", lambda _: True)
     before = cluster.spec
     result = invoke("drain", 2, "--data-dir", cluster.path)
     assert (result.exit_code, result.stderr) == (1, "Error: volumes are full; the change was reverted\n")
     assert cluster.spec == before
+
+
+def test_a_topic_with_the_built_in_factor_follows_a_scale_down_with_a_warning(cluster):
+    cluster.add_topic("orders")
+    result = invoke("scale", 2, "--data-dir", cluster.path)
+    assert (result.exit_code, cluster.spec["replicas"]) == (0, 2)
+    assert "falls to 2 until there are more brokers: orders" in result.stderr

@@ -174,18 +174,20 @@ def test_the_reference_shows_the_values_that_brokers_get(tmp_path: Path, monkeyp
         monkeypatch.delenv(name)
     (config,) = configs(options_of(tmp_path, 1))
     changed = [field.name for field in fields(config) if getattr(config, field.name) != field.default]
-    assert "default_replication_factor" in changed
+    assert "group_initial_rebalance_delay_ms" in changed
     pages = broker_page() + tiering_page()
     for name in changed:
         default, set_by = re.search(rf"^\| `{name}` \| (.*?) \| (.*?) \| ", pages, re.MULTILINE).groups()
         assert "dev" in set_by or f"{code(getattr(config, name))} with `strandline dev`" in default, name
 
 
-def test_new_topics_get_three_replicas_by_default(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_new_topics_get_the_built_in_factor_unless_it_is_set(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     key = "STRANDLINE_DEFAULT_REPLICATION_FACTOR"
     monkeypatch.delenv(key, raising=False)
-    # Brokers make it fewer where there are fewer of them, so that it stays right when the cluster grows.
-    assert {c.default_replication_factor for c in configs(options_of(tmp_path, 5))} == {3}
+    # An explicit value would block scale-downs.
+    assert {c.default_replication_factor for c in configs(options_of(tmp_path, 5))} == {None}
     one = options_of(tmp_path, 3, assignments=("default.replication.factor=1",))
     assert configs(one)[0].default_replication_factor == 1
     monkeypatch.setenv(key, "2")

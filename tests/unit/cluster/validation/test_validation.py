@@ -109,7 +109,10 @@ def test_a_null_with_a_default_becomes_the_default() -> None:
         (lambda t: t.update(kind="Topics"), 'kind: "Topics" is unknown (did you mean "Topic"?)'),
         (lambda t: t.update(kind="PartitionSet"), "kind: PartitionSet is internal to the operator"),
         (lambda t: t.update(apiVersion="strandline.io/v1"), '"strandline.io/v1" is not served; use strandline.io/v1alpha1'),
-        (lambda t: t["spec"].update(config={"min.insync.replicas": "2"}), "min.insync.replicas is above spec.replicas"),
+        (
+            lambda t: t["spec"].update(replicas=1, config={"min.insync.replicas": "2"}),
+            "min.insync.replicas is above spec.replicas",
+        ),
         (lambda t: t["spec"].update(config={"min.insync.replicas": "two"}), "write a whole number"),
         (lambda t: t["spec"].update(config={"min.insync.replicas": "0"}), "Value must be at least 1"),
     ],
@@ -143,6 +146,7 @@ def test_one_topic_change_is_rejected(change: Change, expected: str) -> None:
             config={"retention.ms": 604800000, "segment.ms": 6.048e08, "flush.ms": "7d"}
         ),
         lambda t: t["spec"].update(replicas=3, config={"min.insync.replicas": "2"}),
+        lambda t: t["spec"].update(config={"min.insync.replicas": "2"}),
         lambda t: t["spec"].update(config={"remote.storage.enable": "true"}),
         lambda t: t["spec"].update(config={"remote.storage.enable": "false", "cleanup.policy": "compact"}),
         lambda t: t["spec"].update(config={"remote.storage.enable": "true", "cleanup.policy": "compact"}),

@@ -108,6 +108,6 @@ def test_a_pending_undelete_outlasts_the_grace_period():
 def test_a_new_topic_inherits_nothing_from_a_deleted_one():
     async def scenario(trace):
         await kubectl_create(trace)
-        assert await settled(trace) == (1, {1}, {})
+        assert await settled(trace) == (1, {3}, {})
 
     after_deletion("Delete", scenario)

@@ -184,7 +184,7 @@ def test_a_lease_that_does_not_change_for_its_duration_ends_a_leadership() -> No
         async with bench(replicas=2) as b:
             await b.lease(0, "a")
             await b.lease(1, "a")
-            await b.topic("orders", partitions=2)
+            await b.topic("orders", partitions=2, replicas=1)
             await b.until(bool)
             await b.quiet()
             b.now += 9.0
