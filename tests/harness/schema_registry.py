@@ -14,13 +14,58 @@ from typing import Any
 from urllib.parse import parse_qs, unquote
 
 
-class FakeRegistry:
-    def __init__(self, *, authorization: str | None = None, tls: ssl.SSLContext | None = None) -> None:
-        self.authorization = authorization
+class RegistryContents:
+    """The schemas of a registry, and its responses."""
+
+    def __init__(self) -> None:
         self.schemas: list[dict[str, Any]] = []
         self.subjects: dict[str, list[int]] = {}
         self.proto_texts: dict[str, str] = {}
         """`.proto` text by the Base64 descriptor that Confluent's Python serializer sends."""
+
+    def register(self, subject: str, schema: Any, kind: str = "AVRO", **more: Any) -> int:
+        """Add a version unless the subject has it, and return its id."""
+        text = schema if isinstance(schema, str) else json.dumps(schema)
+        stored = {
+            "schema": self.proto_texts.get(text, text),
+            **({} if kind == "AVRO" else {"schemaType": kind}),
+        }
+        stored |= {name: value for name, value in more.items() if value}
+        if stored not in self.schemas:
+            self.schemas.append(stored)
+        schema_id, versions = self.schemas.index(stored) + 1, self.subjects.setdefault(subject, [])
+        if schema_id not in versions:
+            versions.append(schema_id)
+        return schema_id
+
+    def respond(self, target: str, sent: Any) -> tuple[int, Any]:
+        path, _, query = target.partition("?")
+        if "format=serialized" in query:
+            return 500, {"error_code": 500, "message": "Internal server error"}
+        if (match := re.fullmatch(r"/schemas/ids/(\d+)", path)) and 0 < int(match[1]) <= len(self.schemas):
+            return 200, self.schemas[int(match[1]) - 1]
+        if match := re.fullmatch(r"/subjects/([^/]+)(?:/versions(?:/(\w+))?)?", path):
+            subject = unquote(match[1])
+            if sent is not None:
+                kind, references = sent.get("schemaType", "AVRO"), sent.get("references")
+                schema_id = self.register(subject, sent["schema"], kind, references=references)
+                return 200, self._describe_version(subject, self.subjects[subject].index(schema_id) + 1)
+            count = len(self.subjects.get(subject, ()))
+            if match[2] is None:
+                return (200, list(range(1, count + 1))) if count else (404, {"error_code": 40401})
+            if 0 < (version := count if match[2] == "latest" else int(match[2])) <= count:
+                return 200, self._describe_version(subject, version)
+        return 404, {"error_code": 40401, "message": "Not found"}
+
+    def _describe_version(self, subject: str, version: int) -> dict[str, Any]:
+        schema_id = self.subjects[subject][version - 1]
+        return {"subject": subject, "version": version, "id": schema_id, **self.schemas[schema_id - 1]}
+
+
+class FakeRegistry(RegistryContents):
+    def __init__(self, *, authorization: str | None = None, tls: ssl.SSLContext | None = None) -> None:
+        super().__init__()
+        self.authorization = authorization
         self.requests: list[tuple[str, str]] = []
         self.redirect: str | None = None
         registry = self
@@ -60,42 +105,6 @@ class FakeRegistry:
     def __exit__(self, *_: object) -> None:
         self._server.shutdown()
         self._server.server_close()
-
-    def register(self, subject: str, schema: Any, kind: str = "AVRO", **more: Any) -> int:
-        """Add a version unless the subject has it, and return its id."""
-        text = schema if isinstance(schema, str) else json.dumps(schema)
-        stored = {
-            "schema": self.proto_texts.get(text, text),
-            **({} if kind == "AVRO" else {"schemaType": kind}),
-        }
-        stored |= {name: value for name, value in more.items() if value}
-        if stored not in self.schemas:
-            self.schemas.append(stored)
-        schema_id, versions = self.schemas.index(stored) + 1, self.subjects.setdefault(subject, [])
-        if schema_id not in versions:
-            versions.append(schema_id)
-        return schema_id
-
-    def respond(self, target: str, sent: Any) -> tuple[int, Any]:
-        path, _, query = target.partition("?")
-        if "format=serialized" in query:
-            return 500, {"error_code": 500, "message": "Internal server error"}
-        if (match := re.fullmatch(r"/schemas/ids/(\d+)", path)) and 0 < int(match[1]) <= len(self.schemas):
-            return 200, self.schemas[int(match[1]) - 1]
-        if match := re.fullmatch(r"/subjects/([^/]+)(?:/versions(?:/(\w+))?)?", path):
-            subject = unquote(match[1])
-            if sent is not None:
-                kind, references = sent.get("schemaType", "AVRO"), sent.get("references")
-                schema_id = self.register(subject, sent["schema"], kind, references=references)
-                return 200, self._version(subject, self.subjects[subject].index(schema_id) + 1)
-            count = len(self.subjects.get(subject, ()))
-            if 0 < (version := count if match[2] == "latest" else int(match[2])) <= count:
-                return 200, self._version(subject, version)
-        return 404, {"error_code": 40401, "message": "Not found"}
-
-    def _version(self, subject: str, version: int) -> dict[str, Any]:
-        schema_id = self.subjects[subject][version - 1]
-        return {"subject": subject, "version": version, "id": schema_id, **self.schemas[schema_id - 1]}
 
 
 class ContextRegistry(FakeRegistry):

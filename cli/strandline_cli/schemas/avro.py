@@ -81,6 +81,20 @@ LOGICAL_READERS.update(dict.fromkeys(("int-time-millis", "long-time-micros"), _r
 LOGICAL_READERS.update({name: _or_stored_value(read) for name, read in LOGICAL_READERS.items()})
 
 
+def read_value(data: bytes, wrapper: Any, *, names_records: bool) -> Any:
+    """Read all of `data` with a schema from `Parser.parse`. `names_records` is needed for `to_json`."""
+    stream = io.BytesIO(data)
+    try:
+        record: Any = fastavro.schemaless_reader(
+            stream, wrapper, None, return_record_name=names_records, return_record_name_override=names_records
+        )
+    except (EOFError, IndexError):
+        raise SchemaError("the data is truncated, or was written with another schema") from None
+    if extra := len(data) - stream.tell():
+        raise SchemaError(f"{extra} {'byte follows' if extra == 1 else 'bytes follow'} the end of the data")
+    return record["value"]
+
+
 class Avro:
     """See `Format`."""
 
@@ -88,50 +102,40 @@ class Avro:
         parser = Parser()
         for _, text in schema.references:
             parser.parse(text)
-        self._wrapper = parser.parse(schema.text)
-        self._named = parser.named
-        self._root: Any = self._resolve(self._wrapper["fields"][0]["type"])
+        self.wrapper = parser.parse(schema.text)
+        self.named = parser.named
+        self.root: Any = self.resolve(self.wrapper["fields"][0]["type"])
 
     def decode(self, data: bytes) -> tuple[bytes, str]:
         """See `Format.decode`."""
-        if self._is_raw:
-            value = _read_decimal(data, self._root) if "logicalType" in self._root else data
-            return exact_json.dumps(_to_json(value)), ""
-        stream = io.BytesIO(data)
-        try:
-            record: Any = fastavro.schemaless_reader(
-                stream, self._wrapper, None, return_record_name=True, return_record_name_override=True
-            )
-        except (EOFError, IndexError):
-            raise SchemaError("the data is truncated, or was written with another schema") from None
-        if extra := len(data) - stream.tell():
-            raise SchemaError(
-                f"{extra} {'byte follows' if extra == 1 else 'bytes follow'} the end of the data"
-            )
-        name = self._root.get("name", "") if isinstance(self._root, dict) else ""
-        return exact_json.dumps(_to_json(record["value"])), shown_name(name)
+        if self.is_raw:
+            value = _read_decimal(data, self.root) if "logicalType" in self.root else data
+            return exact_json.dumps(to_json(value)), ""
+        value = read_value(data, self.wrapper, names_records=True)
+        name = self.root.get("name", "") if isinstance(self.root, dict) else ""
+        return exact_json.dumps(to_json(value)), shown_name(name)
 
     def encode(self, text: bytes, message: str) -> bytes:
         """See `Format.encode`."""
-        value = self._convert(exact_json.loads(text, unique_names=True), self._root, "", is_default=False)
-        if self._is_raw:
+        value = self._convert(exact_json.loads(text, unique_names=True), self.root, "", is_default=False)
+        if self.is_raw:
             return bytes(value)
         stream = io.BytesIO()
-        fastavro.schemaless_writer(stream, self._wrapper, {"value": value})
+        fastavro.schemaless_writer(stream, self.wrapper, {"value": value})
         return stream.getvalue()
 
     @property
-    def _is_raw(self) -> bool:
+    def is_raw(self) -> bool:
         """Whether the schema is `bytes`, with any logical type, for which Confluent's serializers write no length."""
-        return isinstance(self._root, dict) and self._root["type"] == "bytes"
+        return isinstance(self.root, dict) and self.root["type"] == "bytes"
 
-    def _resolve(self, schema: Any) -> Any:
+    def resolve(self, schema: Any) -> Any:
         """Return a union as a list, and any other type as its definition."""
-        return self._named.get(schema, {"type": schema}) if isinstance(schema, str) else schema
+        return self.named.get(schema, {"type": schema}) if isinstance(schema, str) else schema
 
     def _convert(self, value: Any, schema: Any, path: str, *, is_default: bool) -> Any:
         """Return JSON as the value that fastavro writes. `is_default` marks a default, whose bytes are Latin-1."""
-        schema = self._resolve(schema)
+        schema = self.resolve(schema)
         if isinstance(schema, list):
             return self._convert_union(value, schema, path, is_default=is_default)
         kind = schema["type"]
@@ -168,7 +172,7 @@ class Avro:
 
     def _convert_union(self, value: Any, union: list[Any], path: str, *, is_default: bool) -> tuple[str, Any]:
         branches = {
-            shown_name(branch.get("name", branch["type"])): branch for branch in map(self._resolve, union)
+            shown_name(branch.get("name", branch["type"])): branch for branch in map(self.resolve, union)
         }
         attempts = [(name, value) for name in branches if (name == "null") == (value is None)]
         if not is_default:
@@ -268,15 +272,15 @@ def _describe(schema: Any) -> str:
     return shown_name(schema.get("name") or logical or kind)
 
 
-def _to_json(value: Any) -> Any:
+def to_json(value: Any) -> Any:
     """Return a value that fastavro has read in the types that `exact_json` writes."""
     match value:
         case dict():
-            return {name: _to_json(item) for name, item in value.items()}
+            return {name: to_json(item) for name, item in value.items()}
         case list():
-            return [_to_json(item) for item in value]
+            return [to_json(item) for item in value]
         case tuple():
-            return {shown_name(value[0]): _to_json(value[1])}
+            return {shown_name(value[0]): to_json(value[1])}
         case bytes():
             return base64.b64encode(value).decode()
         case Decimal():

@@ -10,6 +10,8 @@ import fastavro
 
 DEFAULT: Final = "uncheckedDefault"
 """The attribute of a parsed field that has its default. A default is checked only when a record needs it."""
+COLUMN_TYPE: Final = "columnType"
+"""The attribute for a logical type that only Arrow columns interpret. As JSON, its values are bytes."""
 _SYMBOLS: Final = "uncheckedSymbols"
 _PRIMITIVES: Final = ("null", "boolean", "int", "long", "float", "double", "bytes", "string")
 _TIMESTAMPS: Final = [
@@ -105,6 +107,8 @@ def _logical_type(schema: dict[str, Any]) -> dict[str, Any]:
     is_binary_uuid = kind == "fixed" and logical == "uuid" and schema["size"] == 16
     if is_binary_uuid or logical in _LOGICAL_TYPES.get(kind, ()):
         return {"logicalType": logical}
+    if (kind, logical, schema.get("size")) in (("fixed", "duration", 12), ("bytes", "big-decimal", None)):
+        return {COLUMN_TYPE: logical}
     if logical != "decimal" or kind not in ("bytes", "fixed"):
         return {}
     precision, scale = schema.get("precision"), schema.get("scale", 0)

@@ -23,7 +23,7 @@ _MAX_SCHEMAS: Final = 100
 _MAX_FAILURES: Final = 10_000
 _RETRY_S: Final = 30.0
 """How long a failed lookup is remembered, so that not every record repeats it."""
-_HEADER_BYTES: Final = 5
+HEADER_BYTES: Final = 5
 
 
 class _Lookup(NamedTuple):
@@ -43,9 +43,9 @@ class Decoded(NamedTuple):
 
 def schema_id_of(data: bytes) -> int | None:
     """Return the schema id that the data may begin with. Registries assign only positive ids."""
-    if len(data) < _HEADER_BYTES or data[0] != 0:
+    if len(data) < HEADER_BYTES or data[0] != 0:
         return None
-    found = int.from_bytes(data[1:_HEADER_BYTES], signed=True)
+    found = int.from_bytes(data[1:HEADER_BYTES], signed=True)
     return found if found > 0 else None
 
 
@@ -55,7 +55,7 @@ class Codec:
     def __init__(self, registry: Registry) -> None:
         self.registry = registry
         self._lock = threading.Lock()
-        self._worker = _Worker()
+        self._worker = Worker()
         self._schemas: dict[_Lookup, Schema] = {}
         # The reason and the time of the next attempt. None stands for the whole registry.
         self._failures: dict[_Lookup | None, tuple[str, float]] = {}
@@ -77,7 +77,7 @@ class Codec:
             schema = self._schemas.get(lookup) or self._look_up(lookup)
             handle = self._worker.load(schema)
             try:
-                text, name = self._worker.call(RECORD_CPU_S, "decode", handle, data[_HEADER_BYTES:])
+                text, name = self._worker.call(RECORD_CPU_S, "decode", handle, data[HEADER_BYTES:])
             except SchemaError as error:
                 raise type(error)(f"schema {schema_id} cannot decode it: {error}") from None
         return Decoded(text, {"id": schema_id, "type": schema.type, **({"name": name} if name else {})})
@@ -120,7 +120,7 @@ def _check_size(data: bytes) -> None:
         raise SchemaError(f"it is larger than {MAX_RECORD_BYTES >> 20} MiB, the limit for data with a schema")
 
 
-class _Worker:
+class Worker:
     """The worker process, which starts at the first call and again after it has exceeded a limit."""
 
     def __init__(self) -> None:
@@ -169,6 +169,10 @@ class _Worker:
             raise LimitError(
                 f"it needs too much memory or is nested too deeply (exit status {status})"
             ) from None
+        except BaseException:
+            # After an interrupt, the next request would get the response to this one.
+            self.stop()
+            raise
         if reason is not None:
             raise SchemaError(reason)
         return result

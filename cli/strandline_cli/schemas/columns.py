@@ -5,20 +5,27 @@ This module needs pyarrow, so other commands must not import it.
 
 from __future__ import annotations
 
+import functools
+from collections.abc import Callable
 from typing import Final, Literal, Self
 
 import pyarrow as pa
 
-from strandline_cli.schemas.column_model import DecodedColumn, Sample
+from strandline_cli.schemas.codec import MAX_RECORD_BYTES, schema_id_of
+from strandline_cli.schemas.columnar.client import ColumnWorker
+from strandline_cli.schemas.columnar.model import DecodedColumn, Group, Sample
+from strandline_cli.schemas.columnar.plain import BYTES, PLAIN_TYPES, decode_plain
+from strandline_cli.schemas.columnar.shapes import Shape, arrow_type
 from strandline_cli.schemas.model import SchemaError
-from strandline_cli.schemas.plain_columns import BYTES, PLAIN_TYPES, decode_plain
 from strandline_cli.schemas.registry import Registry
 
 __all__ = ["FORMATS", "SAMPLE_RECORDS", "ColumnDecoder", "DecodedColumn", "Sample"]
 
-FORMATS: Final = (*PLAIN_TYPES, "json")
+JSON: Final = "json"
+FORMATS: Final = (*PLAIN_TYPES, JSON)
 SAMPLE_RECORDS: Final = 10_000
 """How many records determine a type that neither the caller nor the registry gives."""
+SAMPLE_BYTES: Final = 32 << 20
 
 
 class ColumnDecoder:
@@ -45,11 +52,28 @@ class ColumnDecoder:
         `schema` is the type of JSON. `sample` is called at most once, in this thread, and only if it is needed.
         The registry's client runs an event loop, so the calling thread must not have a running one.
         """
-        self._format_name = format_name or BYTES
-        if self._format_name not in PLAIN_TYPES or registry is not None or schema is not None:
-            raise SchemaError(f"the {part}s of {topic} can be read as {', '.join(PLAIN_TYPES)}")
-        self.type: pa.DataType = PLAIN_TYPES[self._format_name]
+        if format_name not in (None, *FORMATS):
+            raise SchemaError(f"{part}s can be read as {', '.join(FORMATS)}, but not as {format_name!r}")
+        self._worker = ColumnWorker()
+        self._plain_format = format_name or BYTES
+        self._decode_typed: Callable[[pa.Array], DecodedColumn] | None = None
+        """Decodes JSON or the records of a registry. It is None for a plain format."""
+        self.type: pa.DataType = PLAIN_TYPES.get(self._plain_format)
         """The type of every array of values that `decode` returns."""
+        if format_name in PLAIN_TYPES:
+            if schema is not None:
+                raise SchemaError(f"`schema` is only for JSON, but the {part}s are read as {format_name}")
+            return
+        read_sample = functools.cache(lambda: _first_records(sample))
+        try:
+            json_shape = None if schema is None else _shape_of(schema)
+            if registry is not None:
+                self._open_registry(registry, topic, part, read_sample(), json_shape)
+            if self._decode_typed is None and (format_name == JSON or json_shape is not None):
+                self._open_json(json_shape or self._infer_json(read_sample()))
+        except BaseException:
+            self.close()
+            raise
 
     def __enter__(self) -> Self:
         return self
@@ -59,7 +83,81 @@ class ColumnDecoder:
 
     def decode(self, column: pa.Array) -> DecodedColumn:
         """Decode a binary array. Bad data is an error in its row, but an unavailable registry raises SchemaError."""
-        return decode_plain(column.cast(pa.binary()), self._format_name)
+        column = _to_binary(column)
+        if self._decode_typed is None:
+            return decode_plain(column, self._plain_format)
+        if column.null_count == len(column):
+            return DecodedColumn.without_errors(pa.nulls(len(column), self.type))
+        return self._decode_typed(column)
 
     def close(self) -> None:
         """Stop the worker process, if it is running."""
+        self._worker.stop()
+
+    def _open_registry(
+        self, registry: Registry, topic: str, part: str, sample: pa.Array, json_shape: Shape | None
+    ) -> None:
+        """Decode with the registry, if it has a schema for the column."""
+        from strandline_cli.schemas.columnar.catalog import Catalog
+        from strandline_cli.schemas.columnar.registered import RegisteredColumns
+
+        catalog = Catalog(registry, f"{topic}-{part}")
+        groups, rejected = catalog.group(sample)
+        if catalog.versions or groups:
+            registered = RegisteredColumns(catalog, self._worker, groups, json_shape)
+            self.type, self._decode_typed = arrow_type(registered.shape), registered.decode
+            return
+        # Keys are often numbers, which may begin like a schema id. For values, the registry is probably the wrong one.
+        has_ids = [schema_id_of(data) is not None for data in sample.to_pylist()]
+        if part == "value" and has_ids and sum(has_ids) > len(has_ids) / 2:
+            raise SchemaError(
+                f"{registry.url} has no schema for the values of {topic} ({rejected.reasons[has_ids.index(True)]}); "
+                "check the URL, or read the values as bytes"
+            )
+
+    def _infer_json(self, sample: pa.Array) -> Shape:
+        try:
+            return self._worker.infer_json(sample, [])
+        except SchemaError as error:
+            raise SchemaError(f"the type of the JSON cannot be inferred ({error}); pass a schema") from None
+
+    def _open_json(self, shape: Shape) -> None:
+        self.type = arrow_type(shape)
+        self._decode_typed = functools.partial(_decode_json, self._worker, shape)
+
+
+def _decode_json(worker: ColumnWorker, shape: Shape, column: pa.Array) -> DecodedColumn:
+    if not column.null_count:
+        return worker.decode_json(column, shape, shape)
+    import pyarrow.compute as pc
+
+    group = Group(pc.indices_nonzero(column.is_valid()), worker.decode_json(column.drop_null(), shape, shape))
+    return DecodedColumn.interleave(len(column), [group])
+
+
+def _shape_of(schema: pa.Schema | pa.DataType) -> Shape:
+    from strandline_cli.schemas.columnar.json_values import shape_of
+
+    if not isinstance(schema, pa.Schema | pa.DataType):
+        raise SchemaError(
+            f"`schema` must be a pyarrow.Schema or pyarrow.DataType, not {type(schema).__name__}"
+        )
+    return shape_of(pa.struct(schema) if isinstance(schema, pa.Schema) else schema)
+
+
+def _to_binary(column: pa.Array) -> pa.Array:
+    return column if column.type == pa.binary() else column.cast(pa.binary())
+
+
+def _first_records(sample: Sample) -> pa.Array:
+    """Return the first keys or values that are not tombstones, within the limits of a sample."""
+    records: list[bytes] = []
+    size = 0
+    for column in sample():
+        for data in _to_binary(column).drop_null()[: SAMPLE_RECORDS - len(records)].to_pylist():
+            if len(data) <= MAX_RECORD_BYTES and size < SAMPLE_BYTES:
+                records.append(data)
+                size += len(data)
+        if len(records) >= SAMPLE_RECORDS or size >= SAMPLE_BYTES:
+            break
+    return pa.array(records, pa.binary())

@@ -7,6 +7,7 @@ from typing import Final, NamedTuple, Protocol
 AVRO: Final = "AVRO"
 PROTOBUF: Final = "PROTOBUF"
 JSON: Final = "JSON"
+_MAX_REASON_CHARACTERS: Final = 300
 
 
 class SchemaError(Exception):
@@ -15,6 +16,13 @@ class SchemaError(Exception):
 
 class LimitError(SchemaError):
     """The worker process was stopped, because it exceeded a limit."""
+
+
+def reason_of(error: Exception) -> str:
+    """Return a library's exception as one short line of valid UTF-8."""
+    text = "it is nested too deeply" if isinstance(error, RecursionError) else str(error)
+    words = " ".join(text[: 2 * _MAX_REASON_CHARACTERS].split()) or type(error).__name__
+    return words[:_MAX_REASON_CHARACTERS].rstrip(".").encode(errors="backslashreplace").decode()
 
 
 class Schema(NamedTuple):

@@ -27,6 +27,8 @@ class Protobuf:
         files = compile_files(schema, scratch)
         root = files[-1]
         self._names = dict(_messages(root.message_type, root.package))
+        self.message_names = list(self._names.values())
+        """The full names of the messages, in the order of the text."""
         # Other clients take the indexes from a descriptor, in which the entry type of each map is a nested message.
         compiled = _messages(root.message_type, root.package, counts_maps=True)
         self._readable = dict(compiled) | self._names
@@ -36,24 +38,33 @@ class Protobuf:
 
     def decode(self, data: bytes) -> tuple[bytes, str]:
         """See `Format.decode`."""
+        name, serialized = self.split(data)
+        message = self.message_class(name).FromString(serialized)
+        found = self.to_json(message)
+        # Almost any bytes parse as unknown fields, so a damaged record would otherwise look like one with defaults.
+        size = message.ByteSize()
+        message.DiscardUnknownFields()
+        if unknown_bytes := size - message.ByteSize():
+            found["@unknownFieldBytes"] = unknown_bytes
+        return exact_json.dumps(found), name
+
+    def split(self, data: bytes) -> tuple[str, bytes]:
+        """Return the full name of the message that the indexes select, and the data after them."""
         stream = io.BytesIO(data)
         path = tuple(_read_index(stream) for _ in range(_read_index(stream))) or (0,)
         if (name := self._readable.get(path)) is None:
             raise SchemaError(f"the schema has no message with the indexes {list(path)}")
-        message = self._new_message(name)
-        message.ParseFromString(stream.read())
+        return name, stream.read()
+
+    def to_json(self, message: Any) -> Any:
+        """Return a message as a value for `exact_json.dumps`."""
         found = json_format.MessageToDict(
             message,
             always_print_fields_with_no_presence=True,
             preserving_proto_field_name=True,
             descriptor_pool=self._pool,
         )
-        # Almost any bytes parse as unknown fields, so a damaged record would otherwise look like one with defaults.
-        size = message.ByteSize()
-        message.DiscardUnknownFields()
-        if unknown_bytes := size - message.ByteSize():
-            found["@unknownFieldBytes"] = unknown_bytes
-        return exact_json.dumps(_in_schema_order(found, message.DESCRIPTOR)), name
+        return _in_schema_order(found, message.DESCRIPTOR)
 
     def encode(self, text: bytes, message: str) -> bytes:
         """See `Format.encode`."""
@@ -65,14 +76,15 @@ class Protobuf:
         path = paths[0] if message else (0,)
         if path not in self._names:
             raise SchemaError("the schema has no message")
-        parsed = self._new_message(self._names[path])
+        parsed = self.message_class(self._names[path])()
         value = checked_message(exact_json.loads(text, unique_names=True), parsed.DESCRIPTOR, "")
         json_format.ParseDict(value, parsed, descriptor_pool=self._pool)
         indexes = (0,) if path == (0,) else (len(path), *path)
         return b"".join(map(_index_bytes, indexes)) + bytes(parsed.SerializeToString())
 
-    def _new_message(self, name: str) -> Any:
-        return message_factory.GetMessageClass(self._pool.FindMessageTypeByName(name))()
+    def message_class(self, name: str) -> Any:
+        """Return the class of the message with this full name."""
+        return message_factory.GetMessageClass(self._pool.FindMessageTypeByName(name))
 
 
 def _in_schema_order(found: Any, descriptor: Any) -> Any:

@@ -18,6 +18,7 @@ from strandline_cli.schemas.model import AVRO, Schema, SchemaError
 MAX_SCHEMA_BYTES: Final = 4 << 20
 """The limit for a response, and for a schema together with its references."""
 MAX_REFERENCES: Final = 100
+MAX_VERSIONS: Final = 1_000
 TIMEOUT_S: Final = 15.0
 """The timeout for a schema together with its references."""
 _CONTEXT: Final = re.compile(r":\.[^:]*:")
@@ -26,6 +27,10 @@ _CREDENTIALS: Final = "check basic.auth.user.info in the file of --schema-regist
 
 class UnavailableError(SchemaError):
     """The registry cannot be used now, whichever schema is requested."""
+
+
+class ServerError(SchemaError):
+    """The registry failed to process a request, which may succeed later."""
 
 
 class _RejectedError(SchemaError):
@@ -96,6 +101,26 @@ class Registry:
             raise SchemaError(f"the registry returned no schema id for subject {subject}")
         return self._with_references(found["id"], found, deadline), rules
 
+    def versions(self, subject: str) -> list[Schema]:
+        """Return a subject's latest `MAX_VERSIONS` versions from old to new, including soft-deleted ones.
+
+        The list is empty if the registry lacks the subject or denies access to it.
+        """
+        path = f"/subjects/{quote(subject, safe='', errors='replace')}/versions?deleted=true"
+        names = self._get_names(path, f"subject {subject}", time.monotonic() + TIMEOUT_S)
+        schemas = []
+        for version in sorted(int(name) for name in names if name.isdecimal())[-MAX_VERSIONS:]:
+            deadline = time.monotonic() + TIMEOUT_S
+            try:
+                found = self._version(subject, version, deadline, "?deleted=true")
+                if type(found.get("id")) is int:
+                    schemas.append(self._with_references(found["id"], found, deadline))
+            except (UnavailableError, ServerError):
+                raise
+            except SchemaError:
+                continue  # If a record has this version, the lookup of its id reports the reason.
+        return schemas
+
     def _version(self, subject: str, version: int | None, deadline: float, query: str = "") -> dict[str, Any]:
         if not subject.strip("."):
             raise SchemaError(f"{subject!r} is not the name of a subject")
@@ -163,7 +188,7 @@ class Registry:
             raise _RejectedError(status, f"the registry has no {what}")
         if status != 200:
             message = f"the registry responded with status {status} for {what}"
-            raise _RejectedError(status, message) if status in (400, 405, 422, 501) else SchemaError(message)
+            raise _RejectedError(status, message) if status in (400, 405, 422, 501) else ServerError(message)
         if len(body) > MAX_SCHEMA_BYTES:
             raise SchemaError(f"{what} is larger than {MAX_SCHEMA_BYTES >> 20} MiB")
         try:

@@ -1,6 +1,6 @@
 """The process that parses schemas and records. `codec` starts it, and it exits when its standard input closes.
 
-A request is `(CPU seconds, operation, schema handle, arguments...)` and a response is `(reason for a failure, result)`,
+A request is `(CPU seconds, operation, arguments...)` and a response is `(reason for a failure, result)`,
 both in `marshal`'s format. The kernel ends the process when a request has used its CPU time, even inside C code.
 """
 
@@ -8,17 +8,17 @@ from __future__ import annotations
 
 import contextlib
 import marshal
+import os
 import resource
 import signal
 import sys
 from pathlib import Path
 from typing import Any, Final
 
-from strandline_cli.schemas.model import AVRO, JSON, PROTOBUF, Format, Schema, SchemaError
+from strandline_cli.schemas.model import AVRO, JSON, PROTOBUF, Format, Schema, SchemaError, reason_of
 
 MAX_MEMORY_BYTES: Final = 1 << 30
 MAX_JSON_BYTES: Final = 16 << 20
-_MAX_REASON_CHARACTERS: Final = 300
 
 
 def compile_schema(schema: Schema, scratch: Path) -> Format:
@@ -38,7 +38,16 @@ def compile_schema(schema: Schema, scratch: Path) -> Format:
     raise SchemaError(f"its type is {schema.type}, not {AVRO}, {PROTOBUF} or {JSON}")
 
 
-def _handle(formats: dict[int, Format], operation: str, handle: int, *arguments: Any) -> Any:
+def handle_request(formats: dict[int, Format], operation: str, *arguments: Any) -> Any:
+    """Run an operation. `formats` has the schemas that were loaded, by their handles."""
+    if operation == "column":
+        from strandline_cli.schemas.columnar import service
+
+        return service.handle(formats, *arguments)
+    return _handle_record(formats, operation, *arguments)
+
+
+def _handle_record(formats: dict[int, Format], operation: str, handle: int, *arguments: Any) -> Any:
     if operation == "load":
         formats[handle] = compile_schema(Schema(*arguments[0]), Path(arguments[1]))
         return None
@@ -50,10 +59,12 @@ def _handle(formats: dict[int, Format], operation: str, handle: int, *arguments:
     return text, name
 
 
-def _reason(error: Exception) -> str:
-    text = "it is nested too deeply" if isinstance(error, RecursionError) else str(error)
-    words = " ".join(text[: 2 * _MAX_REASON_CHARACTERS].split()) or type(error).__name__
-    return words[:_MAX_REASON_CHARACTERS].rstrip(".").encode(errors="backslashreplace").decode()
+def _prepare_for_arrow() -> None:
+    """Keep pyarrow within the limit, which counts the address space that is reserved and not only what is used."""
+    # Arrow's default allocator reserves a gigabyte at once, and NumPy reserves buffers for each core.
+    os.environ.update(ARROW_DEFAULT_MEMORY_POOL="system", OMP_NUM_THREADS="1", ARROW_IO_THREADS="1")
+    # pyarrow imports these libraries if they are installed, and works without them.
+    sys.modules.update(dict.fromkeys(("numpy", "pandas")))  # type: ignore[arg-type]
 
 
 def main() -> None:
@@ -63,16 +74,17 @@ def main() -> None:
     with contextlib.suppress(ValueError, OSError):
         resource.setrlimit(resource.RLIMIT_AS, (MAX_MEMORY_BYTES, MAX_MEMORY_BYTES))
     signal.signal(signal.SIGPROF, signal.SIG_DFL)
+    _prepare_for_arrow()
     formats: dict[int, Format] = {}
     while sys.stdin.buffer.peek(1):  # type: ignore[union-attr]
         cpu_s, *request = marshal.load(sys.stdin.buffer)  # noqa: S302 - the parent process wrote it
         signal.setitimer(signal.ITIMER_PROF, cpu_s)
         try:
-            response = None, _handle(formats, *request)
+            response = None, handle_request(formats, *request)
         except MemoryError:
             raise
         except Exception as error:  # noqa: BLE001 - the libraries raise many types for invalid input
-            response = _reason(error), None  # type: ignore[assignment]
+            response = reason_of(error), None  # type: ignore[assignment]
         signal.setitimer(signal.ITIMER_PROF, 0)
         marshal.dump(response, sys.stdout.buffer)
         sys.stdout.buffer.flush()

@@ -8,7 +8,7 @@ from typing import Final
 import pyarrow as pa
 
 from strandline_cli.schemas import key_types
-from strandline_cli.schemas.column_model import DecodedColumn, decode_each
+from strandline_cli.schemas.columnar.model import DecodedColumn, decode_each
 
 BYTES: Final = "bytes"
 PLAIN_TYPES: Final = {

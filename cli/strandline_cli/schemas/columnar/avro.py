@@ -1,0 +1,343 @@
+"""Decodes a column of Avro records with fastavro, one record at a time.
+
+Native decoders are faster, but those that exist mix the fields of neighbouring bad records, or lack logical types.
+
+fastavro gets a rewritten schema with the same encoding, so that it returns what `pyarrow.array` needs. Dates and times are
+plain numbers, and each branch of a union is a record whose only field names the branch. Only the remaining types, such as
+decimals, pass through a Python function.
+"""
+
+from __future__ import annotations
+
+import io
+import struct
+from collections import Counter
+from collections.abc import Callable, Iterator
+from decimal import Decimal
+from typing import Any, Final, NamedTuple
+from uuid import UUID
+
+import fastavro
+import pyarrow as pa
+from fastavro.read import LOGICAL_READERS
+
+from strandline_cli.client import exact_json
+from strandline_cli.schemas import avro
+from strandline_cli.schemas.avro_schema import COLUMN_TYPE, shown_name
+from strandline_cli.schemas.columnar import shapes
+from strandline_cli.schemas.columnar.model import DecodedColumn, decode_each
+from strandline_cli.schemas.columnar.shapes import ListOf, MapOf, Record, Scalar, Shape, Union
+from strandline_cli.schemas.model import SchemaError
+
+MAX_EMPTY_ITEMS: Final = 10_000
+"""The limit for a record's array items that take no bytes, such as nulls. Ten bytes can declare billions of them."""
+_PRIMITIVES: Final = {
+    shape.name: shape
+    for shape in (
+        shapes.NULL,
+        shapes.BOOLEAN,
+        shapes.INT,
+        shapes.LONG,
+        shapes.FLOAT,
+        shapes.DOUBLE,
+        shapes.STRING,
+        shapes.BYTES,
+    )
+}
+_TIME_TYPES: Final = {
+    "date": pa.date32(),
+    "time-millis": pa.time32("ms"),
+    "time-micros": pa.time64("us"),
+    "timestamp-millis": pa.timestamp("ms", "UTC"),
+    "timestamp-micros": pa.timestamp("us", "UTC"),
+    "timestamp-nanos": pa.timestamp("ns", "UTC"),
+    "local-timestamp-millis": pa.timestamp("ms"),
+    "local-timestamp-micros": pa.timestamp("us"),
+    "local-timestamp-nanos": pa.timestamp("ns"),
+}
+_UNITS_PER_DAY: Final = {"time-millis": 86_400 * 10**3, "time-micros": 86_400 * 10**6}
+_DURATION: Final = Record("duration", dict.fromkeys(("months", "days", "milliseconds"), shapes.UNSIGNED_INT))
+_BIG_DECIMAL: Final = fastavro.parse_schema(
+    {
+        "type": "record",
+        "name": "BigDecimal",
+        "fields": [{"name": "unscaled", "type": "bytes"}, {"name": "scale", "type": "int"}],
+    }
+)
+
+
+def _read_counted(value: Any, schema: Any, *_: Any) -> Any:
+    """Unwrap an array's item that takes no bytes, and pass it to the function in the schema's attribute `count`."""
+    return schema["count"](value["item"])
+
+
+LOGICAL_READERS["record-counted"] = _read_counted
+
+
+class _Choices(list[Any]):
+    """The branches of a union or the symbols of an enum. fastavro would count a damaged, negative index from the end."""
+
+    def __getitem__(self, index: Any) -> Any:
+        if index < 0:
+            raise IndexError(index)
+        return list.__getitem__(self, index)
+
+    def __len__(self) -> int:
+        """Compiled code adds the length to a negative index before it calls `__getitem__`."""
+        return 0
+
+
+def _with_choices(schema: Any) -> Any:
+    """Return a copy of a parsed schema in which each union and enum has `_Choices`."""
+    if isinstance(schema, list):
+        return _Choices(map(_with_choices, schema))
+    if isinstance(schema, str):
+        return schema
+    copy = schema | {
+        key: _with_choices(schema[key]) for key in schema.keys() & {"items", "values", "symbols"}
+    }
+    if "fields" in schema:
+        copy["fields"] = [field | {"type": _with_choices(field["type"])} for field in schema["fields"]]
+    return copy
+
+
+class _Plan(NamedTuple):
+    """How the values of one Avro type are read."""
+
+    shape: Shape
+    schema: Any
+    """The schema for fastavro."""
+    convert: Callable[[Any], Any] | None = None
+    """Turns a value of fastavro, other than None, into one for pyarrow. It is None if pyarrow takes the value as it is."""
+    is_empty: bool = False
+    """Whether a value takes no bytes."""
+
+
+class AvroColumns:
+    """See `ColumnFormat`."""
+
+    def __init__(self, compiled: avro.Avro) -> None:
+        self._avro = compiled
+        self._limit = shapes.SizeLimit()
+        self._recursive = _recursive_records(compiled.named)
+        self._has_json = False
+        self._empty_items = 0
+        """How many items without bytes the current record has so far."""
+        self._root = self._plan(compiled.root, 0, is_root=True)
+        self._schema = compiled.wrapper | {
+            "fields": [{"name": "value", "type": _with_choices(self._root.schema)}],
+            "__named_schemas": {name: _with_choices(named) for name, named in compiled.named.items()},
+        }
+
+    def message_names(self, sample: pa.Array) -> list[str]:
+        """See `ColumnFormat.message_names`."""
+        return []
+
+    def shapes(self, message_names: list[str]) -> list[Shape]:
+        """See `ColumnFormat.shapes`."""
+        return [self._root.shape]
+
+    def decode(self, column: pa.Array, target: Shape) -> DecodedColumn:
+        """See `ColumnFormat.decode`."""
+        source = self._root.shape
+        source_type, target_type = shapes.arrow_type(source), shapes.arrow_type(target)
+        if not shapes.fits(source, target):
+            return DecodedColumn.failed(len(column), target_type, shapes.MISFIT)
+
+        def build(values: list[Any]) -> pa.Array:
+            return shapes.conform(pa.array(values, source_type), source, target)
+
+        return decode_each(column, self._read, target_type, build)
+
+    def _read(self, data: bytes) -> Any:
+        self._empty_items = 0
+        value = (
+            data if self._avro.is_raw else avro.read_value(data, self._schema, names_records=self._has_json)
+        )
+        convert = self._root.convert
+        return value if convert is None or value is None else convert(value)
+
+    def _plan(self, schema: Any, depth: int, *, is_root: bool = False) -> _Plan:
+        self._limit.count(depth)
+        schema = self._avro.resolve(schema)
+        if isinstance(schema, list):
+            return self._plan_union(schema, depth, is_root=is_root)
+        kind = schema["type"]
+        if kind == "array":
+            return self._plan_array(self._plan(schema["items"], depth + 1))
+        if kind == "map":
+            return _plan_map(self._plan(schema["values"], depth + 1))
+        if kind not in ("record", "error"):
+            return _plan_scalar(schema)
+        if schema["name"] in self._recursive and not is_root:
+            self._has_json = True
+            return _Plan(shapes.JSON_TEXT, schema, lambda value: exact_json.dumps(avro.to_json(value)))
+        fields = {field["name"]: self._plan(field["type"], depth + 1) for field in schema["fields"]}
+        if len(fields) < len(schema["fields"]):
+            raise SchemaError(f"the record {shown_name(schema['name'])} has two fields with the same name")
+        return _plan_record(_short_name(schema), fields)
+
+    def _plan_array(self, item: _Plan) -> _Plan:
+        items = item.schema
+        if item.is_empty:
+            counted = {"logicalType": "counted", "count": self._count_empty_item}
+            items = _record_schema({"item": items}) | counted
+        plan, convert = _Plan(ListOf(item.shape), {"type": "array", "items": items}), item.convert
+        if convert is None:
+            return plan
+        return plan._replace(
+            convert=lambda values: [None if value is None else convert(value) for value in values]
+        )
+
+    def _count_empty_item(self, item: Any) -> Any:
+        self._empty_items += 1
+        if self._empty_items > MAX_EMPTY_ITEMS:
+            raise SchemaError(f"it has more than {MAX_EMPTY_ITEMS:,} array items without data")
+        return item
+
+    def _plan_union(self, union: list[Any], depth: int, *, is_root: bool) -> _Plan:
+        branches = [self._plan(branch, depth + 1, is_root=is_root) for branch in union]
+        typed = {index: branch for index, branch in enumerate(branches) if branch.shape != shapes.NULL}
+        if len(typed) <= 1:
+            only = next(iter(typed.values()), _Plan(shapes.NULL, "null"))
+            return _Plan(only.shape, [branch.schema for branch in branches], only.convert)
+        uses = Counter(branch.shape.name for branch in typed.values())
+        schemas: list[Any] = ["null"] * len(union)
+        fields: dict[str, _Plan] = {}
+        for index, branch in typed.items():
+            name, definition = branch.shape.name, self._avro.resolve(union[index])
+            if uses[name] > 1:
+                name = shown_name(definition.get("name", definition["type"])).replace(".", "_")
+            if name in fields:
+                raise SchemaError(f"a union has the type {name} twice")
+            schemas[index], fields[name] = _record_schema({name: branch.schema}), branch
+
+        def convert(value: Any) -> dict[str, Any]:
+            # JSON text needs the names of records, and fastavro then adds a name in every union.
+            ((name, member),) = (value[1] if isinstance(value, tuple) else value).items()
+            convert_member = fields[name].convert
+            return {name: convert_member(member) if convert_member else member}
+
+        return _Plan(Union({name: branch.shape for name, branch in fields.items()}), schemas, convert)
+
+
+def _record_schema(fields: dict[str, Any]) -> dict[str, Any]:
+    members = [{"name": name, "type": schema} for name, schema in fields.items()]
+    return {"type": "record", "name": "strandline_record", "fields": members}
+
+
+def _plan_record(name: str, fields: dict[str, _Plan]) -> _Plan:
+    conversions = [(field, plan.convert) for field, plan in fields.items() if plan.convert]
+
+    def convert(record: dict[str, Any]) -> dict[str, Any]:
+        for field, convert_field in conversions:
+            if (value := record[field]) is not None:
+                record[field] = convert_field(value)
+        return record
+
+    return _Plan(
+        Record(name, {field: plan.shape for field, plan in fields.items()}),
+        _record_schema({field: plan.schema for field, plan in fields.items()}),
+        convert if conversions else None,
+        is_empty=all(plan.is_empty for plan in fields.values()),
+    )
+
+
+def _plan_map(item: _Plan) -> _Plan:
+    plan, convert = (
+        _Plan(MapOf(pa.string(), item.shape), {"type": "map", "values": item.schema}),
+        item.convert,
+    )
+    if convert is None:
+        return plan
+    return plan._replace(
+        convert=lambda values: {
+            key: None if value is None else convert(value) for key, value in values.items()
+        }
+    )
+
+
+def _plan_scalar(schema: dict[str, Any]) -> _Plan:
+    kind, logical = schema["type"], schema.get("logicalType") or schema.get(COLUMN_TYPE)
+    if kind == "enum":
+        return _Plan(Scalar(_short_name(schema), pa.string()), schema)
+    stored = {"type": kind, "name": schema["name"], "size": schema["size"]} if kind == "fixed" else kind
+    if logical in _TIME_TYPES:
+        shape = Scalar(logical.replace("-", "_"), _TIME_TYPES[logical])
+        return _Plan(shape, stored, _time_checker(logical) if logical in _UNITS_PER_DAY else None)
+    if logical == "decimal":
+        return _plan_decimal(stored, schema.get("precision"), schema["scale"])._replace(
+            is_empty=schema.get("size") == 0
+        )
+    if logical == "big-decimal":
+        return _Plan(Scalar("big_decimal", pa.string()), stored, _big_decimal_text)
+    if logical == "duration":
+        return _Plan(_DURATION, stored, _duration_fields)
+    if logical == "uuid":
+        convert = (lambda data: str(UUID(bytes=data))) if kind == "fixed" else None
+        return _Plan(Scalar("uuid", pa.string()), stored, convert)
+    if kind == "fixed":
+        return _Plan(Scalar(_short_name(schema), pa.binary()), stored, is_empty=schema["size"] == 0)
+    return _Plan(_PRIMITIVES[kind], stored, is_empty=kind == "null")
+
+
+def _time_checker(logical: str) -> Callable[[int], int]:
+    def check(units: int) -> int:
+        if not 0 <= units < _UNITS_PER_DAY[logical]:
+            raise SchemaError(f"the {logical} {units} is not a time of day")
+        return units
+
+    return check
+
+
+def _plan_decimal(stored: Any, precision: int | None, scale: int) -> _Plan:
+    def to_decimal(data: bytes) -> Decimal:
+        return Decimal(f"{int.from_bytes(data, signed=True)}e{-scale}")
+
+    if precision is None or precision > shapes.MAX_DECIMAL_DIGITS:
+        return _Plan(Scalar("big_decimal", pa.string()), stored, lambda data: str(to_decimal(data)))
+    limit = 10**precision
+
+    def to_checked_decimal(data: bytes) -> Decimal:
+        if abs(int.from_bytes(data, signed=True)) >= limit:
+            raise SchemaError(f"a decimal has more digits than its precision, {precision}")
+        return to_decimal(data)
+
+    return _Plan(Scalar("decimal", pa.decimal128(precision, scale)), stored, to_checked_decimal)
+
+
+def _big_decimal_text(data: bytes) -> str:
+    """Return a decimal that carries its own scale."""
+    stream = io.BytesIO(data)
+    number: Any = fastavro.schemaless_reader(stream, _BIG_DECIMAL, None)
+    if stream.tell() != len(data):
+        raise SchemaError("a big-decimal has bytes after its scale")
+    return str(Decimal(f"{int.from_bytes(number['unscaled'], signed=True)}e{-number['scale']}"))
+
+
+def _duration_fields(data: bytes) -> dict[str, int]:
+    return dict(zip(_DURATION.fields, struct.unpack("<III", data), strict=True))
+
+
+def _short_name(definition: dict[str, Any]) -> str:
+    return str(definition["name"].rpartition(".")[2])
+
+
+def _recursive_records(named: dict[str, Any]) -> set[str]:
+    """Return the full names of the records that can contain themselves."""
+    contents = {
+        name: {inner for field in definition.get("fields", ()) for inner in _names_in(field["type"])}
+        for name, definition in named.items()
+    }
+    return {name for name in contents if shapes.contains_itself(name, lambda outer: contents.get(outer, ()))}
+
+
+def _names_in(schema: Any) -> Iterator[str]:
+    """Yield the names of the types that a field has directly, or in a union, array or map."""
+    if isinstance(schema, str):
+        yield schema
+    elif isinstance(schema, list):
+        for branch in schema:
+            yield from _names_in(branch)
+    else:
+        yield from _names_in(schema.get("name") or schema.get("items", schema.get("values", [])))

@@ -1,0 +1,145 @@
+"""Sends columns to the worker process in blocks, and finds the records that exceed the worker's limits."""
+
+from __future__ import annotations
+
+import pickle
+import threading
+import weakref
+from collections.abc import Callable, Iterator
+from typing import Any, Final
+
+import pyarrow as pa
+
+from strandline_cli.schemas import codec
+from strandline_cli.schemas.columnar import shapes
+from strandline_cli.schemas.columnar.model import DecodedColumn, from_ipc, split, to_ipc
+from strandline_cli.schemas.columnar.shapes import Shape
+from strandline_cli.schemas.model import LimitError, Schema, SchemaError
+
+BLOCK_ROWS: Final = 8192
+BLOCK_BYTES: Final = 1 << 20
+"""A block's records may all be Python objects at once, which take up to a hundred times as much memory."""
+MAX_OVERRUNS: Final = 32
+"""How often one column may stop the worker. A record that exceeds a limit stops it up to five times."""
+# The CPU time of a request is that of one record, and these amounts. They are about 20 times what is usually needed.
+_CPU_S_PER_ROW: Final = 0.001
+_CPU_S_PER_BYTE: Final = 2e-6
+
+
+class UnusableSchemaError(SchemaError):
+    """A schema cannot be compiled or has no Arrow type, so its records are errors."""
+
+
+class ColumnWorker:
+    """A worker process for columns. The methods block, are thread-safe, and raise SchemaError."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._worker = codec.Worker()
+        weakref.finalize(self, self._worker.stop)
+
+    def stop(self) -> None:
+        """Stop the process. The next request starts another one."""
+        with self._lock:
+            self._worker.stop()
+
+    def infer_json(self, sample: pa.Array, schemas: list[Schema]) -> Shape:
+        """Return the shape of a sample of JSON values, with what their schemas declare."""
+        cpu_s = codec.SCHEMA_CPU_S + _cpu_s(sample)
+        shape: Shape = _unpickle(self._call(cpu_s, "infer_json", to_ipc(sample), list(map(tuple, schemas))))
+        return shape
+
+    def message_names(self, schema: Schema, sample: pa.Array) -> list[str]:
+        """See `ColumnFormat.message_names`."""
+        return list(self._call_format(schema, _cpu_s(sample), "message_names", to_ipc(sample)))
+
+    def shapes(self, schema: Schema, message_names: list[str]) -> list[Shape]:
+        """See `ColumnFormat.shapes`."""
+        return list(_unpickle(self._call_format(schema, codec.SCHEMA_CPU_S, "shapes", message_names)))
+
+    def decode_json(self, column: pa.Array, shape: Shape, target: Shape) -> DecodedColumn:
+        """Decode JSON of `shape`, which fits `target`. The column has at least one row, and no nulls."""
+        pickles = pickle.dumps(shape), pickle.dumps(target)
+        return _decode_blocks(
+            column, target, lambda block: self._call(_cpu_s(block), "decode_json", *pickles, to_ipc(block))
+        )
+
+    def decode(self, column: pa.Array, schema: Schema, target: Shape) -> DecodedColumn:
+        """Decode Avro or Protobuf. The column has at least one row, and no nulls."""
+        pickled = pickle.dumps(target)
+        return _decode_blocks(
+            column,
+            target,
+            lambda block: self._call_format(schema, _cpu_s(block), "decode", pickled, to_ipc(block)),
+        )
+
+    def _call(self, cpu_s: float, *request: Any) -> Any:
+        with self._lock:
+            return self._request(cpu_s, *request)
+
+    def _request(self, cpu_s: float, *request: Any) -> Any:
+        # A new process imports pyarrow first, so that neither the time nor a failure is blamed on a record.
+        try:
+            self._worker.call(codec.SCHEMA_CPU_S, "column", "start")
+        except SchemaError as error:
+            raise SchemaError(f"the process that decodes records cannot load pyarrow: {error}") from None
+        return self._worker.call(cpu_s, "column", *request)
+
+    def _call_format(self, schema: Schema, cpu_s: float, operation: str, *arguments: Any) -> Any:
+        with self._lock:
+            try:
+                handle = self._worker.load(schema)
+            except SchemaError as error:
+                raise UnusableSchemaError(str(error)) from None
+            reason, result = self._request(cpu_s, operation, handle, schema.type, *arguments)
+        if reason is not None:
+            raise UnusableSchemaError(f"schema {schema.id} cannot be used: {reason}")
+        return result
+
+
+def _unpickle(data: bytes) -> Any:
+    return pickle.loads(data)  # noqa: S301 - our own process wrote it
+
+
+def _cpu_s(column: pa.Array) -> float:
+    return round(codec.RECORD_CPU_S + len(column) * _CPU_S_PER_ROW + int(column.nbytes) * _CPU_S_PER_BYTE, 1)
+
+
+def _decode_blocks(column: pa.Array, target: Shape, request: Callable[[pa.Array], bytes]) -> DecodedColumn:
+    data_type, overruns = shapes.arrow_type(target), 0
+
+    def decode(block: pa.Array) -> Iterator[DecodedColumn]:
+        nonlocal overruns
+        if len(block) == 1 and block.total_values_length > codec.MAX_RECORD_BYTES:
+            yield DecodedColumn.failed(1, data_type, f"it is larger than {codec.MAX_RECORD_BYTES >> 20} MiB")
+            return
+        try:
+            result = DecodedColumn(*from_ipc(request(block)))
+        except LimitError as error:
+            overruns += 1
+            if overruns > MAX_OVERRUNS:
+                raise LimitError(
+                    f"too many records exceed the limits of decoding (the last one: {error}); read them as bytes"
+                ) from None
+            if len(block) == 1:
+                yield DecodedColumn.failed(1, data_type, str(error))
+                return
+            for rows in split(range(len(block))):
+                yield from decode(block[rows.start : rows.stop])
+        else:
+            assert (len(result.values), result.values.type) == (len(block), data_type), (
+                "one value for each row"
+            )
+            yield result
+
+    return DecodedColumn.concatenate([result for block in _blocks(column) for result in decode(block)])
+
+
+def _blocks(column: pa.Array) -> Iterator[pa.Array]:
+    """Halve a column until each part is within the limits of a block, or is one row."""
+    if len(column) == 1 or (len(column) <= BLOCK_ROWS and column.total_values_length <= BLOCK_BYTES):
+        yield column
+    else:
+        middle = len(column) // 2
+        yield from _blocks(column[:middle])
+        yield from _blocks(column[middle:])

@@ -1,0 +1,320 @@
+"""Decodes a column of JSON values to a given shape, without changing a value.
+
+There are two paths with the same results. Arrow's parser reads the whole column at once, but cannot say which row is bad,
+rounds large integers in a column of doubles, and lacks some types. Whenever its result is in doubt, Python reads the column
+again, one row at a time. So a column with bad rows is read twice, however many they are.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import functools
+from collections.abc import Callable, Iterator
+from decimal import Decimal
+from typing import Any, Final
+
+import pyarrow as pa
+import pyarrow.compute as pc
+import pyarrow.json
+
+from strandline_cli.client import exact_json
+from strandline_cli.client.exact_json import Number
+from strandline_cli.schemas.columnar import shapes
+from strandline_cli.schemas.columnar.model import DecodedColumn, decode_each
+from strandline_cli.schemas.columnar.shapes import ListOf, MapOf, Record, Scalar, Shape, Union
+from strandline_cli.schemas.model import SchemaError
+from strandline_cli.schemas.scalars import mismatch, to_float, unexpected
+
+MAX_EXACT_INTEGER: Final = 2**53
+"""A double holds every integer up to this one."""
+# A number that may be too small for a double: one with an exponent of three digits, or with hundreds of leading zeros.
+_TINY_NUMBER: Final = r"[0-9][eE]-[0-9]{3,}\s*([,\]}]|$)|\.0{200}"
+_MAX_EXPONENT: Final = 100
+"""No integer or decimal type has this many digits. The check keeps 1e999999999 from being expanded."""
+
+_Convert = Callable[[Any], Any]
+"""Turns parsed JSON, other than null, into a value for `pyarrow.array`. Raises SchemaError if it does not fit."""
+
+
+def parse(data: bytes) -> Any:
+    """Parse one value, with every digit of its numbers. Raises SchemaError."""
+    try:
+        return exact_json.loads(data, unique_names=True)
+    except ValueError as error:
+        raise SchemaError(f"it is not valid JSON ({error})") from None
+
+
+class JsonColumns:
+    """Decodes JSON of one shape."""
+
+    def __init__(self, shape: Shape) -> None:
+        self._shape = shape
+        self._convert = _converter(shape, "")
+        self._python_shape = _times_as_strings(shape)
+        self._parser_shape = _parser_shape(shape)
+        self._options = pyarrow.json.ParseOptions(
+            explicit_schema=pa.schema([("v", shapes.arrow_type(self._parser_shape))]),
+            unexpected_field_behavior="error",
+        )
+
+    def decode(self, column: pa.Array, target: Shape) -> DecodedColumn:
+        """Decode a column without nulls. The shape must fit `target`."""
+        try:
+            return DecodedColumn.without_errors(
+                self._finish(self._parse_column(column), self._parser_shape, target)
+            )
+        except (pa.ArrowInvalid, pa.ArrowNotImplementedError, _InDoubtError):
+            pass
+
+        python_type = shapes.arrow_type(self._python_shape)
+
+        def read(data: bytes) -> Any:
+            value = parse(data)
+            return None if value is None else self._convert(value)
+
+        def build(values: list[Any]) -> pa.Array:
+            return self._finish(pa.array(values, python_type), self._python_shape, target)
+
+        return decode_each(column, read, shapes.arrow_type(target), build)
+
+    def _finish(self, array: pa.Array, source: Shape, target: Shape) -> pa.Array:
+        """Parse the dates and times. Unlike Arrow's JSON parser, a cast rejects a missing or unexpected time zone."""
+        return shapes.conform(shapes.conform(array, source, self._shape), self._shape, target)
+
+    def _parse_column(self, column: pa.Array) -> pa.Array:
+        # Each value becomes the line {"v":VALUE}. In valid JSON, the `}\n{` between two lines can be neither in a string
+        # nor in an object or array, so each value gives at least one row. With equal counts, each gives exactly one.
+        lines = pc.binary_join_element_wise(b'{"v":', column, b"}\n", b"")
+        text = lines.buffers()[2].slice(0, lines.total_values_length)
+        reading = pyarrow.json.ReadOptions(use_threads=False, block_size=text.size + 1)
+        table = pyarrow.json.read_json(pa.BufferReader(text), reading, self._options)
+        if table.num_rows != len(column):
+            raise _InDoubtError
+        values = table.column(0).combine_chunks()
+        values.validate()
+        has_zero = False
+        for doubles in _doubles(values):
+            smallest, largest = pc.min_max(pc.abs(doubles)).as_py().values()
+            if largest is not None and largest >= MAX_EXACT_INTEGER:
+                raise _InDoubtError
+            has_zero = has_zero or smallest == 0
+        if has_zero and pc.any(pc.match_substring_regex(column, _TINY_NUMBER)).as_py():
+            raise _InDoubtError
+        return values
+
+
+class _InDoubtError(Exception):
+    """Arrow's parser may have moved or changed a value."""
+
+
+def _doubles(array: pa.Array) -> Iterator[pa.Array]:
+    if pa.types.is_float64(array.type):
+        yield array
+    elif pa.types.is_list(array.type):
+        yield from _doubles(array.values)
+    elif pa.types.is_struct(array.type):
+        for index in range(array.type.num_fields):
+            yield from _doubles(array.field(index))
+
+
+def _is_time(data_type: pa.DataType) -> bool:
+    return bool(pa.types.is_timestamp(data_type) or pa.types.is_date(data_type))
+
+
+def _is_text(data_type: pa.DataType) -> bool:
+    return bool(pa.types.is_string(data_type) or pa.types.is_large_string(data_type))
+
+
+def _times_as_strings(shape: Shape) -> Shape:
+    if isinstance(shape, Scalar):
+        return shapes.STRING if _is_time(shape.type) else shape
+    if isinstance(shape, ListOf):
+        return ListOf(_times_as_strings(shape.item))
+    if isinstance(shape, MapOf):
+        return MapOf(shape.key, _times_as_strings(shape.value))
+    fields = {name: _times_as_strings(field) for name, field in shape.fields.items()}
+    return dataclasses.replace(shape, fields=fields)
+
+
+def _parser_shape(shape: Shape) -> Shape:
+    """Return the shape for Arrow's parser. Where it cannot read a value exactly, it may read only null."""
+    if isinstance(shape, ListOf):
+        return ListOf(_parser_shape(shape.item))
+    if isinstance(shape, Record) and shape.fields:
+        return Record(shape.name, {name: _parser_shape(field) for name, field in shape.fields.items()})
+    if not isinstance(shape, Scalar) or shape == shapes.JSON_TEXT:
+        return shapes.NULL
+    if _is_time(shape.type) or _is_text(shape.type):
+        return shapes.STRING
+    is_exact = pa.types.is_integer(shape.type) or shape.type in (pa.bool_(), pa.float64())
+    return shape if is_exact else shapes.NULL
+
+
+def shape_of(data_type: pa.DataType, depth: int = 0) -> Shape:
+    """Return the shape for a caller's type. Raises SchemaError if JSON cannot be read as that type."""
+    if depth > shapes.MAX_DEPTH:
+        raise SchemaError(f"the schema has more than {shapes.MAX_DEPTH} levels")
+    if pa.types.is_struct(data_type):
+        fields = {field.name: shape_of(field.type, depth + 1) for field in data_type}
+        if len(fields) < data_type.num_fields:
+            raise SchemaError(f"the schema has two fields with the same name in {data_type}")
+        return Record("object", fields)
+    if pa.types.is_map(data_type) and _is_text(data_type.key_type):
+        return MapOf(data_type.key_type, shape_of(data_type.item_type, depth + 1))
+    if pa.types.is_list(data_type) or pa.types.is_large_list(data_type):
+        return ListOf(shape_of(data_type.value_type, depth + 1))
+    if isinstance(data_type, pa.JsonType):
+        return shapes.JSON_TEXT
+    if _scalar_reader(data_type) is None:
+        raise SchemaError(
+            f"JSON cannot be read as {data_type}; use a struct, list, map with string keys, string, boolean, integer, "
+            "float32, float64, decimal128, date, timestamp or pyarrow.json_()"
+        )
+    return Scalar(str(data_type), data_type)
+
+
+def _converter(shape: Shape, path: str) -> _Convert:
+    if shape == shapes.JSON_TEXT:
+        return exact_json.dumps
+    if isinstance(shape, Scalar):
+        return _scalar_converter(shape, path)
+    if isinstance(shape, Record):
+        return _record_converter(shape, path)
+    if isinstance(shape, Union):
+        return _union_converter(shape, path)
+    convert = _converter(shape.item if isinstance(shape, ListOf) else shape.value, f"{path}.*")
+
+    def convert_list(value: Any) -> Any:
+        if type(value) is not list:
+            raise unexpected(path, "an array", value)
+        return [None if item is None else convert(item) for item in value]
+
+    def convert_map(value: Any) -> Any:
+        if type(value) is not dict:
+            raise unexpected(path, "an object", value)
+        return {_to_text(name): None if item is None else convert(item) for name, item in value.items()}
+
+    return convert_list if isinstance(shape, ListOf) else convert_map
+
+
+def _record_converter(shape: Record, path: str) -> _Convert:
+    fields = {name: _converter(field, f"{path}.{name}") for name, field in shape.fields.items()}
+
+    def convert(value: Any) -> Any:
+        if type(value) is not dict:
+            raise unexpected(path, "an object", value)
+        for name, member in value.items():
+            if name not in fields:
+                raise mismatch(path, f"the field {name[:60]!r} is unknown; pass a schema that has it")
+            if member is not None:
+                value[name] = fields[name](member)
+        return value
+
+    return convert
+
+
+def _union_converter(shape: Union, path: str) -> _Convert:
+    """Choose the branch by the JSON type of a value. No two branches have the same one."""
+    branches = {name: _converter(branch, path) for name, branch in shape.fields.items()}
+    json_types = {"boolean": bool, "long": Number, "double": Number, "string": str, "array": list}
+    names = {json_types.get(name, dict): name for name in branches}
+
+    def convert(value: Any) -> Any:
+        if (name := names.get(type(value))) is None:
+            raise unexpected(path, " or ".join(branches), value)
+        return {name: branches[name](value)}
+
+    return convert
+
+
+def _scalar_converter(shape: Scalar, path: str) -> _Convert:
+    read = _scalar_reader(shape.type)
+    assert read is not None, "`shape_of` and the inference choose only such types"
+
+    def convert(value: Any) -> Any:
+        try:
+            return read(value)
+        except (ValueError, ArithmeticError):
+            raise unexpected(path, str(shape.type), value) from None
+
+    return convert
+
+
+def _scalar_reader(data_type: pa.DataType) -> Callable[[Any], Any] | None:
+    """Return a function that raises ValueError or ArithmeticError instead of changing a value."""
+    if _is_text(data_type) or _is_time(data_type):
+        return _to_text
+    if pa.types.is_boolean(data_type):
+        return _to_boolean
+    if pa.types.is_integer(data_type):
+        low = -(1 << data_type.bit_width - 1) if pa.types.is_signed_integer(data_type) else 0
+        return functools.partial(_to_integer, range(low, low + (1 << data_type.bit_width)))
+    if data_type in (pa.float32(), pa.float64()):
+        return _to_double if data_type == pa.float64() else functools.partial(_to_float, is_single=True)
+    if pa.types.is_decimal128(data_type) and data_type.scale >= 0:
+        return functools.partial(_to_decimal, data_type.precision, data_type.scale)
+    return None
+
+
+def _to_text(value: Any) -> str:
+    if type(value) is not str:
+        raise ValueError(value)
+    if not value.isascii():
+        value.encode()  # fails for half of a surrogate pair
+    return value
+
+
+def _to_boolean(value: Any) -> bool:
+    if type(value) is not bool:
+        raise ValueError(value)
+    return value
+
+
+def _to_integer(allowed: range, value: Any) -> int:
+    if type(value) is not Number:
+        raise ValueError(value)
+    try:
+        number = int(value.text)
+    except ValueError:
+        number = _unscaled(value.text, 0)  # 2.0 and 1e3 are integers too
+    if number not in allowed:
+        raise ValueError(value)
+    return number
+
+
+def _to_double(value: Any) -> float:
+    if type(value) is Number and 0 < abs(number := float(value.text)) < MAX_EXACT_INTEGER:
+        return number
+    return _to_float(value, is_single=False)
+
+
+def _to_float(value: Any, *, is_single: bool) -> float:
+    """Round a fraction to the nearest float. A number that is written as an integer must stay exact."""
+    if type(value) is not Number:
+        raise ValueError(value)
+    number = to_float(value.text, is_single=is_single)
+    if value.text.lstrip("-").isdigit() and int(value.text) != number:
+        raise ValueError(value)
+    return number
+
+
+def _to_decimal(precision: int, scale: int, value: Any) -> Decimal:
+    """Read a number, or a string with a number, which is how many producers protect an amount from rounding."""
+    number = exact_json.loads(value.encode()) if type(value) is str else value
+    if type(number) is not Number or abs(unscaled := _unscaled(number.text, scale)) >= 10**precision:
+        raise ValueError(value)
+    return Decimal(f"{unscaled}e{-scale}")
+
+
+def _unscaled(digits: str, scale: int) -> int:
+    """Return a number times ten to the power of `scale`, if that is an integer."""
+    number = Decimal(digits)
+    if not number:
+        return 0
+    if abs(number.adjusted()) > _MAX_EXPONENT:
+        raise ValueError(digits)
+    numerator, denominator = number.as_integer_ratio()
+    unscaled, remainder = divmod(numerator * 10**scale, denominator)
+    if remainder:
+        raise ValueError(digits)
+    return int(unscaled)

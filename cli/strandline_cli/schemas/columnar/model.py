@@ -1,0 +1,124 @@
+"""The result of decoding a column, and the ways to split a column and join the results without moving a value."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Any, Final, NamedTuple
+
+import pyarrow as pa
+
+from strandline_cli.schemas.model import reason_of
+
+Sample = Callable[[], Iterable[pa.Array]]
+"""Reads the first keys or values of a topic, as binary arrays. The caller stops iterating when it has enough."""
+
+_PARTS: Final = 16
+"""Into how many parts a failed column is split. With two parts, the same bad row would fail four times as often."""
+
+
+class DecodedColumn(NamedTuple):
+    """One result for each row of a column. A row has a value or an error, and a tombstone has neither."""
+
+    values: pa.Array
+    errors: pa.Array
+    """Strings that say why a row was not decoded."""
+
+    @classmethod
+    def without_errors(cls, values: pa.Array) -> DecodedColumn:
+        """Return the result for a column in which every row was decoded."""
+        return cls(values, pa.nulls(len(values), pa.string()))
+
+    @classmethod
+    def failed(cls, length: int, data_type: pa.DataType, reason: str) -> DecodedColumn:
+        """Return the result for a column in which every row has the same error."""
+        return cls(pa.nulls(length, data_type), pa.repeat(pa.scalar(reason, pa.string()), length))
+
+    @classmethod
+    def concatenate(cls, parts: Sequence[DecodedColumn]) -> DecodedColumn:
+        """Join the results for consecutive parts of a column. There must be at least one part."""
+        if len(parts) == 1:
+            return parts[0]
+        return cls(
+            pa.concat_arrays([part.values for part in parts]),
+            pa.concat_arrays([part.errors for part in parts]),
+        )
+
+    @classmethod
+    def interleave(cls, length: int, groups: Sequence[Group]) -> DecodedColumn:
+        """Join the results for at least one group of rows. A row that is in no group becomes a tombstone."""
+        import pyarrow.compute as pc
+
+        joined = cls.concatenate([group.result for group in groups])
+        if len(groups) == 1 and len(joined.values) == length:
+            return joined
+        rows = pa.concat_arrays([group.rows.cast(pa.int64()) for group in groups])
+        positions = pc.inverse_permutation(rows, max_index=length - 1)
+        return cls(joined.values.take(positions), joined.errors.take(positions))
+
+
+class Group(NamedTuple):
+    """The result for some rows of a column, such as those with one schema."""
+
+    rows: pa.Array
+    """The positions of the rows in the column, in ascending order."""
+    result: DecodedColumn
+
+
+def decode_each(
+    column: pa.Array,
+    read: Callable[[bytes], Any],
+    data_type: pa.DataType,
+    build: Callable[[list[Any]], pa.Array] | None = None,
+) -> DecodedColumn:
+    """Decode one row at a time, so that no row can affect another one.
+
+    `read` turns the bytes of a row into an item, and raises any exception for bad data. `build` turns items into an
+    array of `data_type`, with null for None, and raises ValueError or OverflowError if any item does not fit.
+    """
+    items: list[Any] = []
+    errors: list[str | None] = [None] * len(column)
+    for data in column.to_pylist():
+        try:
+            items.append(None if data is None else read(data))
+        except MemoryError:
+            raise
+        except Exception as error:  # noqa: BLE001 - the libraries raise many types for invalid input
+            errors[len(items)] = reason_of(error)
+            items.append(None)
+
+    def build_rows(rows: range) -> Iterator[pa.Array]:
+        part = items[rows.start : rows.stop]
+        try:
+            yield build(part) if build else pa.array(part, data_type)
+        except (ValueError, OverflowError) as error:
+            if len(rows) == 1:
+                errors[rows.start] = reason_of(error)
+                yield pa.nulls(1, data_type)
+                return
+            for smaller in split(rows):
+                yield from build_rows(smaller)
+
+    arrays = list(build_rows(range(len(items))))
+    values = arrays[0] if len(arrays) == 1 else pa.concat_arrays(arrays)
+    assert len(values) == len(column), "`build` returns one value for each item"
+    return DecodedColumn(values, pa.array(errors, pa.string()))
+
+
+def split(rows: range) -> list[range]:
+    """Split at least two rows into smaller ranges, to find the rows that made the whole range fail."""
+    size = -(-len(rows) // _PARTS)
+    return [rows[start : start + size] for start in range(0, len(rows), size)]
+
+
+def to_ipc(*arrays: pa.Array) -> bytes:
+    """Serialize arrays of the same length for the pipe to or from the worker."""
+    batch = pa.record_batch(list(arrays), names=[str(index) for index in range(len(arrays))])
+    sink = pa.BufferOutputStream()
+    with pa.ipc.new_stream(sink, batch.schema) as writer:
+        writer.write_batch(batch)
+    return bytes(sink.getvalue().to_pybytes())
+
+
+def from_ipc(data: bytes) -> list[pa.Array]:
+    """Return the arrays that `to_ipc` serialized."""
+    return list(pa.ipc.open_stream(data).read_next_batch().columns)

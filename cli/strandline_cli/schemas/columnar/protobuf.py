@@ -1,0 +1,325 @@
+"""Decodes a column of Protobuf messages in two steps.
+
+1. Google's runtime parses each message and serializes it again. This rejects a bad message in its own row, and leaves one
+   value for each oneof and map key. ptars alone would keep both values, and drop undeclared fields without an error.
+2. ptars converts all those messages to Arrow at once. It gets a simplified schema with the same encoding, which has no
+   maps, enums, recursion or well-known types, because it would round timestamps and fail on some maps. Arrow's functions
+   then restore those types.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections import defaultdict
+from collections.abc import Callable, Iterator
+from decimal import Decimal
+from typing import Any, Final, NamedTuple
+
+import ptars
+import pyarrow as pa
+import pyarrow.compute as pc
+from google.protobuf import descriptor_pb2, descriptor_pool, json_format, message_factory
+from google.protobuf.descriptor import FieldDescriptor as Field
+from google.protobuf.message import DecodeError
+
+from strandline_cli.client import exact_json
+from strandline_cli.schemas.columnar import shapes
+from strandline_cli.schemas.columnar.model import DecodedColumn, Group, decode_each
+from strandline_cli.schemas.columnar.shapes import ListOf, MapOf, Record, Scalar, Shape
+from strandline_cli.schemas.model import SchemaError
+from strandline_cli.schemas.protobuf import Protobuf
+
+_SCALARS: Final = {
+    Field.CPPTYPE_BOOL: shapes.BOOLEAN,
+    Field.CPPTYPE_INT32: shapes.INT,
+    Field.CPPTYPE_INT64: shapes.LONG,
+    Field.CPPTYPE_UINT32: shapes.UNSIGNED_INT,
+    Field.CPPTYPE_UINT64: shapes.UNSIGNED_LONG,
+    Field.CPPTYPE_FLOAT: shapes.FLOAT,
+    Field.CPPTYPE_DOUBLE: shapes.DOUBLE,
+    Field.CPPTYPE_STRING: shapes.STRING,
+}
+_TIMES: Final = {
+    "google.protobuf.Timestamp": Scalar("timestamp_nanos", pa.timestamp("ns", "UTC")),
+    "google.protobuf.Duration": Scalar("duration", pa.duration("ns")),
+}
+_WRAPPERS: Final = "google/protobuf/wrappers.proto"
+_DECIMAL: Final = "confluent.type.Decimal"
+_NANOS_PER_SECOND: Final = pa.scalar(10**9, pa.int64())
+
+
+class _Plan(NamedTuple):
+    """How the values of one field or message are read."""
+
+    shape: Shape
+    restore: Callable[[pa.Array], pa.Array]
+    """Turns the array that ptars returns into one of `shape`. Raises ValueError."""
+    stored_type: int
+    """The field's type in the simplified schema."""
+    stored_message: str | None = None
+    """The name of the field's message in the simplified schema."""
+
+
+class ProtobufColumns:
+    """See `ColumnFormat`."""
+
+    def __init__(self, compiled: Protobuf) -> None:
+        self._protobuf = compiled
+        self._readers: dict[str, _MessageReader] = {}
+
+    def message_names(self, sample: pa.Array) -> list[str]:
+        """See `ColumnFormat.message_names`."""
+        names = []
+        for name, messages in self._by_message(sample)[0].items():
+            normalize = _normalizer(self._protobuf.message_class(name))
+            for data in messages.values():
+                try:
+                    normalize(data)
+                except (SchemaError, DecodeError):
+                    continue  # The indexes of a damaged record may name any message.
+                names.append(name)
+                break
+        return names
+
+    def shapes(self, message_names: list[str]) -> list[Shape]:
+        """See `ColumnFormat.shapes`."""
+        declared = self._protobuf.message_names
+        # The package may differ between versions.
+        short_names = {name.rpartition(".")[2] for name in message_names}
+        names = (
+            [name for name in declared if name in message_names]
+            or [name for name in declared if name.rpartition(".")[2] in short_names]
+            or declared[:1]
+        )
+        return [self._reader(name).shape for name in names]
+
+    def decode(self, column: pa.Array, target: Shape) -> DecodedColumn:
+        """See `ColumnFormat.decode`."""
+        target_type = shapes.arrow_type(target)
+        # Most producers write only the first message, whose indexes are a single zero.
+        if self._protobuf.message_names and pc.all(pc.starts_with(column, "\0")).as_py():
+            data = pc.binary_replace_slice(column, 0, 1, b"")
+            return self._decode_message(self._protobuf.message_names[0], data, target)
+        by_name, failures = self._by_message(column)
+        groups = []
+        for name, messages in by_name.items():
+            result = self._decode_message(name, pa.array(messages.values(), pa.binary()), target)
+            groups.append(Group(pa.array(list(messages)), result))
+        if failures:
+            result = DecodedColumn(pa.nulls(len(failures), target_type), pa.array(list(failures.values())))
+            groups.append(Group(pa.array(list(failures)), result))
+        return DecodedColumn.interleave(len(column), groups)
+
+    def _by_message(self, column: pa.Array) -> tuple[dict[str, dict[int, bytes]], dict[int, str]]:
+        """Return the data of each row by the name of its message, and the errors of the rows with invalid indexes."""
+        by_name: dict[str, dict[int, bytes]] = defaultdict(dict)
+        failures = {}
+        for row, data in enumerate(column.to_pylist()):
+            try:
+                name, message = self._protobuf.split(data)
+                by_name[name][row] = message
+            except SchemaError as error:
+                failures[row] = str(error)
+        return by_name, failures
+
+    def _decode_message(self, name: str, column: pa.Array, target: Shape) -> DecodedColumn:
+        target_type = shapes.arrow_type(target)
+        try:
+            reader = self._reader(name)
+        except SchemaError as error:
+            return DecodedColumn.failed(len(column), target_type, str(error))
+        if not shapes.fits(reader.shape, target):
+            return DecodedColumn.failed(len(column), target_type, f"{name}: {shapes.MISFIT}")
+
+        def build(messages: list[bytes | None]) -> pa.Array:
+            return shapes.conform(reader.to_array(messages), reader.shape, target)
+
+        return decode_each(column, _normalizer(self._protobuf.message_class(name)), target_type, build)
+
+    def _reader(self, name: str) -> _MessageReader:
+        if name not in self._readers:
+            self._readers[name] = _MessageReader(self._protobuf, name)
+        return self._readers[name]
+
+
+def _normalizer(message_class: Any) -> Callable[[bytes], bytes]:
+    """Return the function that checks a message and serializes it again, with sorted maps."""
+    parse = message_class.FromString
+
+    def normalize(data: bytes) -> bytes:
+        message = parse(data)
+        size = len(message.SerializePartialToString())
+        message.DiscardUnknownFields()
+        known: bytes = message.SerializePartialToString(deterministic=True)
+        if len(known) != size:
+            raise SchemaError(f"it has {size - len(known)} bytes in fields that the schema does not declare")
+        return known
+
+    return normalize
+
+
+class _MessageReader:
+    """Converts normalized messages of one type to an array."""
+
+    def __init__(self, compiled: Protobuf, name: str) -> None:
+        self._protobuf = compiled
+        self._limit = shapes.SizeLimit()
+        self._is_recursive = functools.cache(_is_recursive)
+        # In proto2, ptars returns null for every absent field.
+        self._file = descriptor_pb2.FileDescriptorProto(name="simplified.proto", syntax="proto2")
+        self._root = self._plan_message(compiled.message_class(name).DESCRIPTOR, 0)
+        self.shape = self._root.shape
+        self._handler: Any = None
+        if self._root.stored_message is not None:
+            pool = descriptor_pool.DescriptorPool()
+            pool.Add(self._file)
+            root = pool.FindMessageTypeByName(self._root.stored_message)
+            self._handler = ptars.HandlerPool([root.file]).get_for_message(root)
+
+    def to_array(self, messages: list[bytes | None]) -> pa.Array:
+        """Return one value for each message, and null for None. Raises ValueError."""
+        stored = pa.array(messages, pa.binary())
+        if self._handler is not None:
+            batch = self._handler.array_to_record_batch(stored.fill_null(b""))
+            fields = dict(zip(batch.schema.names, batch.columns, strict=True))
+            stored = shapes.struct_array(fields, stored.is_null())
+        return self._root.restore(stored)
+
+    def _plan_message(self, message: Any, depth: int) -> _Plan:
+        is_own_root = depth == 0 and not message.full_name.startswith("google.protobuf.")
+        if _has_fields_that_ptars_drops(message) or (self._is_recursive(message) and not is_own_root):
+            return _Plan(shapes.JSON_TEXT, functools.partial(self._to_json, message), Field.TYPE_BYTES)
+        plan = self._plan_fields(message, depth)
+        if message.full_name in _TIMES:
+            shape = _TIMES[message.full_name]
+            return plan._replace(shape=shape, restore=lambda array: _to_time(plan.restore(array), shape))
+        if message.full_name == _DECIMAL:
+            shape = Scalar("big_decimal", pa.string())
+            return plan._replace(shape=shape, restore=lambda array: _to_decimal_text(plan.restore(array)))
+        if message.file.name == _WRAPPERS:
+            assert isinstance(plan.shape, Record), "a message is a record"
+            return plan._replace(
+                shape=plan.shape.fields["value"], restore=lambda array: plan.restore(array).flatten()[0]
+            )
+        return plan
+
+    def _plan_fields(self, message: Any, depth: int) -> _Plan:
+        plans = {field.name: self._plan_field(field, depth + 1) for field in message.fields}
+        stored = self._file.message_type.add(name=f"Message{len(self._file.message_type)}")
+        for field in message.fields:
+            plan = plans[field.name]
+            stored.field.add(
+                name=f"field{field.number}",
+                number=field.number,
+                label="LABEL_REPEATED" if field.is_repeated else "LABEL_OPTIONAL",
+                type=plan.stored_type,
+                type_name=plan.stored_message and f".{plan.stored_message}",
+            )
+
+        def restore(array: pa.Array) -> pa.Array:
+            fields = {
+                field.name: plans[field.name].restore(array.field(f"field{field.number}"))
+                for field in message.fields
+            }
+            return shapes.struct_array(fields, array.is_null())
+
+        shape = Record(message.name, {name: plan.shape for name, plan in plans.items()})
+        return _Plan(shape, restore, Field.TYPE_MESSAGE, stored.name)
+
+    def _plan_field(self, field: Any, depth: int) -> _Plan:
+        self._limit.count(depth)
+        if field.message_type is None:
+            plan = _plan_scalar(field)
+        elif field.message_type.GetOptions().map_entry:
+            return _plan_map(self._plan_fields(field.message_type, depth))
+        else:
+            plan = self._plan_message(field.message_type, depth + field.is_repeated)
+        if not field.is_repeated:
+            return plan
+        return plan._replace(
+            shape=ListOf(plan.shape),
+            restore=lambda array: pa.ListArray.from_arrays(array.offsets, plan.restore(array.values)),
+        )
+
+    def _to_json(self, message: Any, array: pa.Array) -> pa.Array:
+        parse = message_factory.GetMessageClass(message).FromString
+        try:
+            texts = [
+                None if data is None else exact_json.dumps(self._protobuf.to_json(parse(data)))
+                for data in array.to_pylist()
+            ]
+        except (json_format.Error, DecodeError, TypeError) as error:
+            raise ValueError(str(error)) from None
+        return pa.array(texts, pa.string())
+
+
+def _is_recursive(message: Any) -> bool:
+    return shapes.contains_itself(message, _field_messages)
+
+
+def _field_messages(message: Any) -> Iterator[Any]:
+    return (field.message_type for field in message.fields if field.message_type is not None)
+
+
+def _has_fields_that_ptars_drops(message: Any) -> bool:
+    has_groups = any(field.type == Field.TYPE_GROUP for field in message.fields)
+    return has_groups or bool(message.file.pool.FindAllExtensions(message))
+
+
+def _plan_scalar(field: Any) -> _Plan:
+    is_enum = field.enum_type is not None
+    shape = shapes.INT if is_enum else _SCALARS[field.cpp_type]
+    if field.type == Field.TYPE_BYTES:
+        shape = shapes.BYTES
+    # A field without presence is not written if it has the default value. A map's key and value always have a value.
+    is_nullable = field.is_repeated or (
+        field.has_presence and not field.containing_type.GetOptions().map_entry
+    )
+    default = None if is_nullable else pa.scalar(field.default_value, shape.type)
+
+    def fill(array: pa.Array) -> pa.Array:
+        return array if default is None or not array.null_count else array.fill_null(default)
+
+    if not is_enum:
+        return _Plan(shape, fill, field.type)
+    numbers = pa.array([value.number for value in field.enum_type.values], pa.int32())
+    names = pa.array([value.name for value in field.enum_type.values], pa.string())
+
+    def to_names(array: pa.Array) -> pa.Array:
+        """Return the first name of each number. An open enum may have other numbers, which become digits."""
+        array = fill(array)
+        named = names.take(pc.index_in(array, numbers))
+        return named if named.null_count == array.null_count else pc.coalesce(named, array.cast(pa.string()))
+
+    return _Plan(Scalar(field.enum_type.name, pa.string()), to_names, Field.TYPE_INT32)
+
+
+def _plan_map(entry: _Plan) -> _Plan:
+    assert isinstance(entry.shape, Record), "an entry is a message"
+
+    def restore(array: pa.Array) -> pa.Array:
+        entries = entry.restore(array.values)
+        return pa.MapArray.from_arrays(array.offsets, entries.field("key"), entries.field("value"))
+
+    shape = MapOf(shapes.arrow_type(entry.shape.fields["key"]), entry.shape.fields["value"])
+    return entry._replace(shape=shape, restore=restore)
+
+
+def _to_time(array: pa.Array, shape: Scalar) -> pa.Array:
+    """Convert seconds and nanoseconds to nanoseconds."""
+    seconds, nanos = array.flatten()
+    try:
+        return pc.add_checked(pc.multiply_checked(seconds, _NANOS_PER_SECOND), nanos).view(shape.type)
+    except pa.ArrowInvalid:
+        raise ValueError(
+            "a Timestamp is outside the years 1678 to 2261, or a Duration exceeds 292 years"
+        ) from None
+
+
+def _to_decimal_text(array: pa.Array) -> pa.Array:
+    """Convert Confluent's decimals. Each value has its own scale, so no Arrow decimal fits all of them."""
+    texts = [
+        number and str(Decimal(f"{int.from_bytes(number['value'], signed=True)}e{-number['scale']}"))
+        for number in array.to_pylist()
+    ]
+    return pa.array(texts, pa.string())

@@ -1,0 +1,281 @@
+"""The type of a column, and how the types of several schemas become one.
+
+A shape is an Arrow type together with what Arrow forgets: the names of types, and whether a struct is a record or a union.
+Each schema has its own shape. `merge` unites those of a topic, and `conform` converts an array to the united shape:
+
+    version 1   {id: int,  note: string}
+    version 2   {id: long, note: double, paid: boolean}
+    united      {id: long, note: {string: string, double: double}, paid: boolean}
+
+Types are widened only if that changes no value. All other differences become a union, which is a struct with one field
+for each type. Every value may be null.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from typing import Final, TypeAlias, TypeVar
+
+import pyarrow as pa
+
+from strandline_cli.schemas.model import SchemaError
+
+T = TypeVar("T")
+
+MAX_DEPTH: Final = 24
+"""Arrow's interfaces allow 64 levels, and a map or a union of versions takes two of them."""
+MAX_FIELDS: Final = 10_000
+MAX_DECIMAL_DIGITS: Final = 38
+"""The precision of Arrow's 128-bit decimals. DuckDB and Polars do not read wider ones exactly."""
+MISFIT: Final = (
+    "its type does not fit the column, whose type comes from the subject's versions and the first records"
+)
+_TIME_UNITS: Final = ("s", "ms", "us", "ns")
+
+
+@dataclass(frozen=True)
+class Scalar:
+    """A type without children."""
+
+    name: str
+    """The name of its field in a union. The other shapes have a `name` for the same purpose."""
+    type: pa.DataType
+
+
+@dataclass(frozen=True)
+class Record:
+    """An Avro record, a Protobuf message or a JSON object."""
+
+    name: str
+    fields: dict[str, Shape]
+
+
+@dataclass(frozen=True)
+class ListOf:
+    """A list."""
+
+    item: Shape
+    name: str = "array"
+
+
+@dataclass(frozen=True)
+class MapOf:
+    """A map."""
+
+    key: pa.DataType
+    value: Shape
+    name: str = "map"
+
+
+@dataclass(frozen=True)
+class Union:
+    """One of several shapes. At most one of its fields is not null."""
+
+    fields: dict[str, Shape]
+    name: str = "union"
+
+
+Shape: TypeAlias = Scalar | Record | ListOf | MapOf | Union
+
+NULL: Final = Scalar("null", pa.null())
+BOOLEAN: Final = Scalar("boolean", pa.bool_())
+INT: Final = Scalar("int", pa.int32())
+LONG: Final = Scalar("long", pa.int64())
+UNSIGNED_INT: Final = Scalar("unsigned_int", pa.uint32())
+UNSIGNED_LONG: Final = Scalar("unsigned_long", pa.uint64())
+FLOAT: Final = Scalar("float", pa.float32())
+DOUBLE: Final = Scalar("double", pa.float64())
+STRING: Final = Scalar("string", pa.string())
+BYTES: Final = Scalar("bytes", pa.binary())
+JSON_TEXT: Final = Scalar("json", pa.string())
+"""A value that has no fixed Arrow type, such as one of a recursive type."""
+_NO_FIELDS: Final[dict[str, Shape]] = {"_empty": NULL}
+"""Parquet cannot store a struct without fields."""
+# Each type can hold every value of the types in its list. Narrower types come first.
+_WIDER_TYPES: Final = {
+    pa.int64(): [pa.int32(), pa.uint32()],
+    pa.uint64(): [pa.uint32()],
+    pa.float64(): [pa.int32(), pa.uint32(), pa.float32()],
+    pa.binary(): [pa.string()],
+    pa.time64("us"): [pa.time32("ms")],
+}
+
+
+class SizeLimit:
+    """Limits a shape while it is built. A small schema that uses each type twice can describe billions of fields."""
+
+    def __init__(self) -> None:
+        self._fields = 0
+
+    def count(self, depth: int) -> None:
+        """Count one field at this depth. Raises SchemaError."""
+        self._fields += 1
+        if self._fields > MAX_FIELDS:
+            raise SchemaError(f"it has more than {MAX_FIELDS:,} fields")
+        if depth > MAX_DEPTH:
+            raise SchemaError(f"it has more than {MAX_DEPTH} levels")
+
+
+def arrow_type(shape: Shape) -> pa.DataType:
+    """Return the type of the arrays that have this shape."""
+    if isinstance(shape, Scalar):
+        return shape.type
+    if isinstance(shape, ListOf):
+        return pa.list_(arrow_type(shape.item))
+    if isinstance(shape, MapOf):
+        return pa.map_(shape.key, arrow_type(shape.value))
+    return pa.struct([(name, arrow_type(field)) for name, field in (shape.fields or _NO_FIELDS).items()])
+
+
+def merge(first: Shape, second: Shape, *, is_root: bool = True) -> Shape:
+    """Return a shape that can hold the values of both shapes.
+
+    At the root, records with different names are different events, and stay apart. Elsewhere, the type was renamed.
+    """
+    if first == NULL or second == NULL:
+        return second if first == NULL else first
+    if widened := _widen(first, second, is_root=is_root):
+        return widened
+    branches = dict(_branches(first))
+    for name, branch in _branches(second).items():
+        # Two types that cannot be widened may have the same name, such as two decimals. The second one gets a number.
+        for label in itertools.chain([name], (f"{name}_{number}" for number in itertools.count(2))):
+            if widened := _widen(branches.get(label, branch), branch, is_root=False):
+                branches[label] = widened
+                break
+    return Union(branches)
+
+
+def _branches(shape: Shape) -> dict[str, Shape]:
+    return shape.fields if isinstance(shape, Union) else {shape.name: shape}
+
+
+def _widen(first: Shape, second: Shape, *, is_root: bool) -> Shape | None:
+    """Return a shape of the same kind that can hold the values of both shapes, or None if there is none."""
+    if isinstance(first, Scalar) and isinstance(second, Scalar):
+        if (first == JSON_TEXT) != (second == JSON_TEXT):
+            return None
+        wider = _wider_type(first.type, second.type)
+        return None if wider is None else Scalar(first.name if wider == first.type else second.name, wider)
+    if isinstance(first, Record) and isinstance(second, Record):
+        if is_root and first.name != second.name:
+            return None
+        fields = {
+            name: merge(first.fields.get(name, NULL), second.fields.get(name, NULL), is_root=False)
+            for name in first.fields | second.fields
+        }
+        return Record(first.name, fields)
+    if isinstance(first, ListOf) and isinstance(second, ListOf):
+        return ListOf(merge(first.item, second.item, is_root=False))
+    if isinstance(first, MapOf) and isinstance(second, MapOf):
+        key = _wider_type(first.key, second.key)
+        return None if key is None else MapOf(key, merge(first.value, second.value, is_root=False))
+    return None
+
+
+def _wider_type(first: pa.DataType, second: pa.DataType) -> pa.DataType | None:
+    if first == second:
+        return first
+    if pa.types.is_decimal(first) and pa.types.is_decimal(second):
+        scale = max(first.scale, second.scale)
+        precision = scale + max(first.precision - first.scale, second.precision - second.scale)
+        return pa.decimal128(precision, scale) if precision <= MAX_DECIMAL_DIGITS else None
+    if pa.types.is_timestamp(first) and pa.types.is_timestamp(second) and first.tz == second.tz:
+        # The finer unit has a smaller range. A value outside it fails the cast, and becomes an error in its row.
+        return pa.timestamp(max(first.unit, second.unit, key=_TIME_UNITS.index), first.tz)
+    for wider, narrower in _WIDER_TYPES.items():
+        if {first, second} <= {wider, *narrower}:
+            return wider
+    return None
+
+
+def fits(source: Shape, target: Shape, *, is_root: bool = True) -> bool:
+    """Return whether `conform` can convert the values of `source` to `target`."""
+    if source == NULL:
+        return True
+    if isinstance(target, Union):
+        return len(_assign_branches(source, target, is_root=is_root)) == len(_branches(source))
+    if isinstance(source, Record) and isinstance(target, Record):
+        if is_root and source.name != target.name:
+            return False
+        return all(
+            fits(field, target.fields.get(name, NULL), is_root=False) for name, field in source.fields.items()
+        )
+    if isinstance(source, ListOf) and isinstance(target, ListOf):
+        return fits(source.item, target.item, is_root=False)
+    if isinstance(source, MapOf) and isinstance(target, MapOf):
+        has_key = _wider_type(source.key, target.key) == target.key
+        return has_key and fits(source.value, target.value, is_root=False)
+    return isinstance(source, Scalar) and _widen(target, source, is_root=False) == target
+
+
+def _assign_branches(source: Shape, target: Union, *, is_root: bool) -> dict[str, str]:
+    """Return the branch of `source` for each branch of `target` that gets one. Equal names are assigned first."""
+    branches = _branches(source)
+    assigned = {
+        name: name
+        for name, branch in branches.items()
+        if name in target.fields and fits(branch, target.fields[name], is_root=False)
+    }
+    for name, branch in branches.items():
+        for label, candidate in target.fields.items():
+            is_free = label not in assigned and name not in assigned.values()
+            if is_free and fits(branch, candidate, is_root=is_root):
+                assigned[label] = name
+    return assigned
+
+
+def conform(array: pa.Array, source: Shape, target: Shape, *, is_root: bool = True) -> pa.Array:
+    """Convert an array that is not a slice to a shape that it `fits`. Raises ValueError if a value is out of range."""
+    # Shapes are also equal if their fields are in another order.
+    if source == target and array.type == arrow_type(target):
+        return array
+    if source == NULL:
+        return pa.nulls(len(array), arrow_type(target))
+    if isinstance(target, Scalar):
+        return array.cast(target.type)
+    nulls = array.is_null()
+    if isinstance(target, ListOf):
+        assert isinstance(source, ListOf), "it fits"
+        items = conform(array.values, source.item, target.item, is_root=False)
+        return pa.ListArray.from_arrays(array.offsets, items, mask=nulls)
+    if isinstance(target, MapOf):
+        assert isinstance(source, MapOf), "it fits"
+        items = conform(array.items, source.value, target.value, is_root=False)
+        return pa.MapArray.from_arrays(array.offsets, array.keys.cast(target.key), items, mask=nulls)
+    if isinstance(target, Union):
+        origins, shapes = _assign_branches(source, target, is_root=is_root), _branches(source)
+        arrays = _children(array) if isinstance(source, Union) else {source.name: array}
+    else:
+        assert isinstance(source, Record), "it fits"
+        origins, shapes, arrays = {name: name for name in source.fields}, source.fields, _children(array)
+    fields = {
+        name: conform(arrays[origins[name]], shapes[origins[name]], field, is_root=False)
+        if name in origins
+        else pa.nulls(len(array), arrow_type(field))
+        for name, field in target.fields.items()
+    }
+    return struct_array(fields, nulls)
+
+
+def _children(array: pa.StructArray) -> dict[str, pa.Array]:
+    return {field.name: array.field(index) for index, field in enumerate(array.type)}
+
+
+def struct_array(fields: dict[str, pa.Array], nulls: pa.Array) -> pa.Array:
+    """Return the array of a record or union with these fields, which is null where `nulls` is true."""
+    fields = fields or {name: pa.nulls(len(nulls)) for name in _NO_FIELDS}
+    return pa.StructArray.from_arrays(list(fields.values()), list(fields), mask=nulls)
+
+
+def contains_itself(start: T, contents: Callable[[T], Iterable[T]]) -> bool:
+    """Return whether a type is recursive. `contents` returns the types of a type's fields."""
+    seen: set[T] = set()
+    pending = [start]
+    while pending and start not in seen:
+        unseen = set(contents(pending.pop())) - seen
+        seen |= unseen
+        pending += unseen
+    return start in seen
