@@ -204,9 +204,9 @@ MODE ?= replication
 simulate: $(STAMP) ## clusters on virtual time under faults drawn from SEEDS=first:end; MODE=tiering, scaling, transactions, combined, rollbacks or mirrors
 	$(BIN)/python -m tests.simulation.run --$(MODE) --seeds $(SEEDS) --jobs $(CORES) $(if $(RECORD),--record $(RECORD))
 
-COMMIT ?= c2ed819b
+COMMIT ?= 0d5488c8
 .PHONY: upgrade
-upgrade: $(STAMP) ## a rolling upgrade from COMMIT=c2ed819b under load, a rollback and a restore [git, the repository's history]
+upgrade: $(STAMP) ## a rolling upgrade from COMMIT=0d5488c8 under load, a rollback and a restore [git, the repository's history]
 	$(BIN)/python -m tests.crash.upgrade_run --commit $(COMMIT)
 
 .PHONY: upgrade-records

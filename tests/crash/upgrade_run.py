@@ -1,4 +1,4 @@
-"""A rolling upgrade with compacted topics under load: `python -m tests.crash.upgrade_run --commit c2ed819b`.
+"""A rolling upgrade with compacted topics under load: `python -m tests.crash.upgrade_run --commit 0d5488c8`.
 
 `strandline dev` of the earlier commit runs three brokers while librdkafka rewrites and deletes keys, partly in
 transactions. The brokers are replaced one at a time. One of them is then rolled back, leads partitions that the newer
@@ -266,7 +266,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--commit", default="c2ed819b", help="the version to upgrade from")
+    parser.add_argument("--commit", default="0d5488c8", help="the version to upgrade from")
     failed = False
     with checkout(parser.parse_args().commit) as old, tempfile.TemporaryDirectory() as work:
         for line in run(Path(work), str(old)):
