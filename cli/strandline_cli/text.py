@@ -50,6 +50,17 @@ def warn(text: str) -> None:
     sys.stderr.flush()
 
 
+def note(text: str) -> None:
+    """Print a remark that needs no action on standard error."""
+    sys.stderr.write(f"note: {printable(text)}\n")
+    sys.stderr.flush()
+
+
+def is_interactive() -> bool:
+    """Return whether a person can read standard error and respond. A script that redirects it would miss a prompt."""
+    return sys.stdin is not None and sys.stdin.isatty() and sys.stderr.isatty()
+
+
 def escape_json(text: str, unsafe: re.Pattern[str] = _UNSAFE) -> str:
     """Escape the characters that JSON allows but a terminal would interpret."""
     return unsafe.sub(lambda match: f"\\u{ord(match[0]):04x}", text)

@@ -85,6 +85,11 @@ def hazards_of(change: TopicChange) -> list[Hazard]:
     return hazards
 
 
+def deletions_of(change: TopicChange) -> list[Hazard]:
+    """Return the hazards of a change that delete records."""
+    return [hazard for hazard in hazards_of(change) if hazard.cause is not Cause.MOVED_KEYS]
+
+
 def count_compacted(keys: Sequence[bytes | None]) -> int:
     """Count the records of one partition that have no key, or whose key occurs again."""
     return len(keys) - len(set(keys) - {None})

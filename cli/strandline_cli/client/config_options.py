@@ -10,6 +10,8 @@ import click
 
 from strandline_cli.client.connection import Option, check_encoding
 from strandline_cli.output import warn
+from strandline_cli.retention_text import retention_notes
+from strandline_cli.text import note
 
 if TYPE_CHECKING:
     from confluent_kafka.admin import ConfigEntry  # type: ignore[attr-defined]
@@ -56,6 +58,8 @@ def parse_assignments(assignments: Sequence[str]) -> dict[str, str]:
         for warning in ambiguous_settings({key.strip(): value}):
             warn(warning)
         config[_config_name(key)] = _in_base_unit(key.strip(), value.strip())
+    for sentence in retention_notes(config):
+        note(sentence)
     return config
 
 

@@ -26,9 +26,11 @@ from strandline_cli.store.applying import (
     plan_checked,
     write_each,
 )
+from strandline_cli.store.approvals import Approval, plan_approvals, write_approval
 from strandline_cli.store.layout import DEFAULT_DATA_DIR, INTERNAL_LISTENER, open_store
 from strandline_cli.store.passwords import FolderPasswords
 from strandline_cli.store.summary import read_leases
+from strandline_cli.text import note
 from strandline_cli.topic_losses import TopicChange
 from strandline_cluster.model import LEASE, USER, User
 from strandline_cluster.sqlite_store import SqliteStore
@@ -51,6 +53,8 @@ class _Plan:
     accepted: list[Planned]
     rejections: list[str]
     topic_changes: list[TopicChange]
+    # What to write after the manifests if the user confirms them.
+    approvals: list[Approval]
 
 
 def _manifest_options(command: Callable[..., None]) -> Callable[..., None]:
@@ -97,7 +101,8 @@ def apply(
 ) -> None:
     """Create or update objects from manifests. Nothing is applied if any manifest is invalid.
 
-    A change that deletes records reports how many, and prompts on a terminal.
+    A change that deletes records reports how many, and prompts on a terminal. A change that is confirmed at the prompt
+    or with --yes does not wait for the Cluster's retentionGracePeriod.
     """
     content = _load_all(names, others)
     plan = asyncio.run(_plan(data_dir, content, force=force))
@@ -110,8 +115,12 @@ def apply(
         for document, change in plan.accepted:
             click.echo(f"{label_of(document)} {change.outcome} (dry run)")
         return
-    confirm_losses(losses, "Apply these manifests?", yes=yes)
+    is_confirmed = confirm_losses(losses, "Apply these manifests?", yes=yes)
     asyncio.run(_write(data_dir, content, plan.accepted, force=force))
+    if plan.approvals and is_confirmed:
+        asyncio.run(_approve(data_dir, plan.approvals))
+    elif plan.approvals:
+        note("a shorter retention waits for the Cluster's retentionGracePeriod; --yes applies it at once")
 
 
 @click.command()
@@ -164,7 +173,10 @@ async def _plan(data_dir: Path, content: FolderContent, *, force: bool) -> _Plan
             store, content.documents, force=force, namespaces=content.namespaces
         )
         accepted, rejections = await plan_checked(planner, content.documents)
-    return _Plan(accepted, rejections, planner.topic_changes([change for _, change in accepted]))
+    changes = [change for _, change in accepted]
+    effects = planner.topic_changes(changes)
+    approvals = plan_approvals(changes, effects) if planner.has_grace_period else []
+    return _Plan(accepted, rejections, effects, approvals)
 
 
 def _show_changes(data_dir: Path, plan: _Plan) -> bool:
@@ -201,6 +213,12 @@ async def _write(data_dir: Path, content: FolderContent, planned: Sequence[Plann
         raise click.ClickException("\n".join(rejections))
 
 
+async def _approve(data_dir: Path, approvals: Sequence[Approval]) -> None:
+    async with open_store(data_dir) as store:
+        for approval in approvals:
+            await write_approval(store, approval)
+
+
 async def _lacks_listener(store: SqliteStore, user: User) -> bool:
     """Return whether a User has a password, but the running brokers have no listener that could accept it."""
     leases = read_leases((await store.list(LEASE))[0])
@@ -211,6 +229,8 @@ async def _lacks_listener(store: SqliteStore, user: User) -> bool:
 def _print_warnings(document: Document, change: ObjectChange) -> None:
     for warning in change.warnings:
         click.echo(safe(f"warning: {label_of(document)}: {warning}"), err=True)
+    for sentence in change.retention_notes():
+        note(f"{label_of(document)}: {sentence}")
     annotations = change.new["metadata"].get("annotations") or {}
     if change.outcome is Applied.CONFIGURED and (
         reminder := manifest_warning(document.key.path, annotations)

@@ -16,6 +16,8 @@ from strandline_cli.client.connection import Target, check_name, cluster_options
 from strandline_cli.client.positions import Kind, Position, PositionType
 from strandline_cli.output import plural, print_table, printable, warn
 from strandline_cli.progress_line import ProgressLine
+from strandline_cli.retention_text import retention_notes
+from strandline_cli.text import note
 
 if TYPE_CHECKING:
     from strandline_cli.client.protocol.endpoint import Endpoint
@@ -177,5 +179,7 @@ async def copy_topic(request: CopyRequest, copier: TopicCopier) -> None:
         warn(sentence)
     if status.groups < len(request.groups):
         warn(f"only {status.groups} of the groups had offsets in {request.source}; see: strandline groups")
+    for sentence in retention_notes(plan.settings):
+        note(sentence)
     settings = "".join(f", with {key}={value}" for key, value in plan.settings.items())
     click.echo(f"topic/{printable(request.name)} created{settings}")

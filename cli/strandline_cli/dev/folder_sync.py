@@ -18,6 +18,7 @@ from collections.abc import AsyncIterator, Callable, Container, Mapping, Sequenc
 from dataclasses import replace
 from pathlib import Path
 
+from strandline_cli.dev.loss_guard import LossGuard
 from strandline_cli.store.apply_plan import ANNOTATION_SOURCE, Applied, ApplyPlanner, ObjectChange
 from strandline_cli.store.applying import (
     Planned,
@@ -59,7 +60,7 @@ class FolderSync:
 
     A Cluster manifest's `replicas` is applied on the first poll and whenever it changes. `keep_replicas` skips it on
     the first poll, because the command line has set the number. `config` has the command line's topic defaults, which
-    override those of the manifest.
+    override those of the manifest. A `loss_guard` holds back the changes that would delete records.
     """
 
     def __init__(
@@ -70,12 +71,16 @@ class FolderSync:
         *,
         keep_replicas: bool = False,
         config: Mapping[str, str] | None = None,
+        loss_guard: LossGuard | None = None,
     ) -> None:
         self._path = path
         self._store = store
         self._report = report
         self._keep_replicas = keep_replicas
         self._config = dict(config or {})
+        self._loss_guard = loss_guard
+        # The manifests that were held back. `strandline apply` may have stored them since, so a revert must be applied too.
+        self._held_back: set[ManifestKey] = set()
         self._signature: Signature | None = None
         self._known: FileCache = {}
         self._poll_duration_s = 0.0
@@ -136,20 +141,22 @@ class FolderSync:
         return present
 
     async def _apply(self, content: FolderContent) -> list[str]:
-        due = {
-            document.key: document
-            for document in content.documents
-            if (before := self._applied.get(document.key)) is None or before.object != document.object
-        }
+        due = {document.key: document for document in content.documents if self._is_due(document)}
+        self._held_back &= due.keys()
         marked = [self._with_overrides(document) for document in due.values()]
         async for document, change in self._write(marked, content):
             self._applied[document.key] = due.pop(document.key)
             self._namespaces[document.key] = change.namespace
+            self._held_back.discard(document.key)
             if change.outcome is not Applied.UNCHANGED:
                 self._report(f"{label_of(document)} {change.outcome}")
         present = {document.key: document for document in content.documents if document.key not in due}
         self._applied |= present
         return [key.name for key in present if key.kind == TOPIC and not self._namespaces[key]]
+
+    def _is_due(self, document: Document) -> bool:
+        before = self._applied.get(document.key)
+        return before is None or before.object != document.object or document.key in self._held_back
 
     async def _write(self, documents: Sequence[Document], content: FolderContent) -> AsyncIterator[Planned]:
         """Apply the changed documents of `content`, and yield those that were accepted. Raises StoreError."""
@@ -159,6 +166,7 @@ class FolderSync:
         clusters = [document for document in content.documents if document.key.kind == CLUSTER]
         planner = await ApplyPlanner.read(self._store, [*documents, *clusters])
         planned, rejections = await plan_each(planner, documents)
+        planned = await self._without_losses(planner, planned)
         accepted = {document.key for document, _ in planned}
         is_cluster_rejected = any(
             document.key.kind == CLUSTER and document.key not in accepted for document in documents
@@ -172,6 +180,8 @@ class FolderSync:
         for document, change in planned:
             for warning in change.warnings:
                 self._report(f"warning: {label_of(document)}: {warning}")
+            for sentence in change.retention_notes():
+                self._report(f"note: {label_of(document)}: {sentence}")
             # As on Kubernetes, the manifest is still applied, because it may also enable authorization.
             if problem := planner.scale_down_problem(change):
                 self._report(f"warning: {label_of(document)}: no broker is removed yet, because {problem}")
@@ -182,6 +192,20 @@ class FolderSync:
                 self._report_once(f"rejected: {result}")
             else:
                 yield document, result
+
+    async def _without_losses(self, planner: ApplyPlanner, planned: list[Planned]) -> list[Planned]:
+        """Return the changes that the guard lets pass, and report the others."""
+        if self._loss_guard is None:
+            return planned
+        held_back = await self._loss_guard.check(planner, planned)
+        self._held_back |= held_back.keys
+        for document, change in planned:
+            if document.key in held_back.keys:
+                for warning in change.warnings:
+                    self._report_once(f"warning: {label_of(document)}: {warning}")
+        for line in held_back.lines:
+            self._report_once(line)
+        return [(document, change) for document, change in planned if document.key not in held_back.keys]
 
     def _defer(self, document: Document, change: ObjectChange) -> bool:
         """Report and return whether a Topic must wait for a rejected manifest, which may be the Cluster's.

@@ -35,12 +35,14 @@ from strandline_cli.dev.processes import (
     topic_defaults,
 )
 from strandline_cli.output import printable
+from strandline_cli.retention_text import retention_notes
 from strandline_cli.store import summary
 from strandline_cli.store.incidents import awaited_actions, incidents_of
 from strandline_cli.store.layout import INTERNAL_LISTENER, LayoutError
 from strandline_cli.store.namespaces import keep_rejecting_outsiders
 from strandline_cli.store.passwords import FolderPasswords, login_connection
 from strandline_cli.store.stored_cluster import inherited_defaults, read_world
+from strandline_cli.text import is_interactive
 from strandline_cluster.json_patch import pointer
 from strandline_cluster.model import (
     ACCESS_RULES,
@@ -235,6 +237,8 @@ class DevSession:
         defaults = topic_defaults(self._options.assignments)
         for warning in ambiguous_settings(defaults):
             self.note(f"warning: {warning}")
+        for sentence in retention_notes(defaults):
+            self.note(f"note: {sentence}")
         while True:
             try:
                 old = await self.store.get(CLUSTER, name)
@@ -288,6 +292,7 @@ class DevSession:
         # Imported lazily, because validation is slow to import and only manifests need it.
         from strandline_cli.dev.first_start import require_no_authorization
         from strandline_cli.dev.folder_sync import FolderSync
+        from strandline_cli.dev.loss_guard import LossGuard
 
         folder = FolderSync(
             self._options.manifests,
@@ -295,6 +300,9 @@ class DevSession:
             self._say,
             keep_replicas=self._options.brokers is not None,
             config=topic_defaults(self._options.assignments),
+            loss_guard=LossGuard(self._options.data_dir.path, self._options.manifests)
+            if is_interactive()
+            else None,
         )
         applied = await folder.sync()
         if not (await self.store.get(CLUSTER, self._options.cluster))["spec"].get("authorization"):

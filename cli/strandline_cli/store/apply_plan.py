@@ -19,6 +19,7 @@ from functools import cached_property
 from typing import Any
 
 from strandline_cli.output import escape_json, plural
+from strandline_cli.retention_text import limit_in_words, retention_notes
 from strandline_cli.store.layout import CLUSTER_NAME
 from strandline_cli.store.namespaces import is_namespace_name, put_namespace, store_in
 from strandline_cli.store.scale_check import scale_down_problem, scale_down_warning
@@ -44,6 +45,7 @@ from strandline_cluster.model import (
     Topic,
 )
 from strandline_cluster.model.declaration import ANNOTATION_ADOPTED_CONFIG, ANNOTATION_LAST_APPLIED
+from strandline_cluster.retention_grace import PERIOD_FIELD
 from strandline_cluster.sqlite_store import SqliteStore
 from strandline_cluster.store import AlreadyExists, Conflict, NotFound, Operation, retry_on_conflict
 from strandline_cluster.tenancy import DEFAULT_NAMESPACE
@@ -130,6 +132,13 @@ class ObjectChange:
         """The object's namespace, or an empty string for the Cluster's."""
         return str(self.new["metadata"].get("namespace", ""))
 
+    def retention_notes(self) -> Iterator[str]:
+        """Yield each new retention limit in words: those of a Topic, or a Cluster's defaults and limits for tenants."""
+        before, after = _config_of(self.old), _config_of(self.new)
+        yield from retention_notes(dict(after.items() - before.items()))
+        former_limits = set(_tenant_retention(self.old))
+        yield from (sentence for sentence in _tenant_retention(self.new) if sentence not in former_limits)
+
     def lines(self) -> list[str]:
         """Return a diff with the old and new value of each changed field."""
         name = "/".join(
@@ -145,6 +154,19 @@ class ObjectChange:
                     if path in fields
                 ]
         return lines
+
+
+def _config_of(obj: Object | None) -> dict[str, str]:
+    return topic_config.config_strings(obj["spec"].get("config")) if obj else {}
+
+
+def _tenant_retention(obj: Object | None) -> Iterator[str]:
+    """Yield each retention limit in a Cluster's `spec.tenants` in words."""
+    for entry in (obj["spec"].get("tenants") or ()) if obj else ():
+        tenant = f"tenant {entry['namespace']}" if "namespace" in entry else "the selected tenants"
+        for field, setting in (("retentionMs", "retention.ms"), ("retentionBytes", "retention.bytes")):
+            if (limit := (entry.get("limits") or {}).get(field)) is not None:
+                yield f"limits.{field}={limit} of {tenant} is {limit_in_words(setting, limit)}"
 
 
 def _fields(obj: Object) -> dict[str, str]:
@@ -242,10 +264,7 @@ class ApplyPlanner:
 
     def _surprises(self, change: ObjectChange) -> Iterator[str]:
         """Yield a warning for each valid value that will not have the effect that its author probably expects."""
-        before, after = (
-            topic_config.config_strings(obj["spec"].get("config")) if obj else {}
-            for obj in (change.old, change.new)
-        )
+        before, after = _config_of(change.old), _config_of(change.new)
         yield from ambiguous_settings(dict(sorted(after.items() - before.items())))
         if change.new["kind"] == USER and "password" in change.new["spec"].get("authentication", {}):
             yield "a local cluster has no Secrets, so it ignores authentication.password and generates a password"
@@ -268,6 +287,12 @@ class ApplyPlanner:
                     declared if "replicas" in document.given else replace(declared, replicas=cluster.replicas)
                 )
         return cluster
+
+    @property
+    def has_grace_period(self) -> bool:
+        """Whether a shorter retention waits for `spec.retentionGracePeriod`, before or after these manifests."""
+        versions = (self._world.cluster, self._future_cluster)
+        return any(cluster is not None and PERIOD_FIELD in cluster.spec for cluster in versions)
 
     @cached_property
     def _future_tenants(self) -> tenancy.Tenants:
@@ -293,7 +318,12 @@ class ApplyPlanner:
     def topic_changes(self, changes: Sequence[ObjectChange]) -> list[TopicChange]:
         """Return the combined effect of Topics, cluster-wide defaults and tenants' limits on the existing topics."""
         world = self._world
-        changed = [change.new for change in changes if change.outcome is not Applied.UNCHANGED]
+        # With a grace period, a stored manifest may still wait to take effect.
+        changed = [
+            change.new
+            for change in changes
+            if change.outcome is not Applied.UNCHANGED or self.has_grace_period
+        ]
         topics = [Topic.from_object(obj) for obj in changed if obj["kind"] == TOPIC]
         declared = {topic.topic_name: topic for topic in topics}
         names = set(declared)

@@ -153,7 +153,7 @@ def test_a_minimal_manifest_keeps_what_no_manifest_declared(cluster, origin):
         cluster.delete_topic("orders")
     for warning_count in (1, 0):
         result = apply(cluster, manifest(TOPIC, "orders"))
-        assert (result.exit_code, len(result.stderr.splitlines())) == (0, warning_count)
+        assert (result.exit_code, result.stderr.count("warning: ")) == (0, warning_count)
         assert result.stderr.count("has kept cleanup.policy=compact") == warning_count
         cluster.settle()
         spec = cluster.get(TOPIC, "orders")["spec"]
@@ -216,7 +216,7 @@ def test_a_renamed_topic_object_keeps_its_records(cluster, folder):
 
 def test_the_examples_apply_to_a_new_cluster_without_a_complaint(cluster):
     result = invoke("apply", "-f", ROOT / "examples", "--data-dir", cluster.path)
-    assert (result.exit_code, result.stderr) == (0, "")
+    assert (result.exit_code, "warning" in result.stderr) == (0, False)
 
 
 @pytest.mark.parametrize(
@@ -239,7 +239,7 @@ def test_a_topic_may_use_the_brokers_that_the_same_apply_adds(cluster):
     text = manifest(TOPIC, "orders", replicas=4, config={"retention.ms": "6h"}) + manifest(
         CLUSTER, "demo", replicas=4
     )
-    assert apply(cluster, text).stderr == ""
+    assert "warning" not in apply(cluster, text).stderr
 
 
 def test_a_new_tenants_limit_names_the_topics_whose_retention_it_shortens(cluster):

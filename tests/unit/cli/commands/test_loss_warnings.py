@@ -8,7 +8,7 @@ import pytest
 
 from strandline_cli.client.admin import loss_counts
 from strandline_cli.client.connection import Target
-from strandline_cli.commands.loss_warnings import describe_loss
+from strandline_cli.retention_text import describe_loss
 from strandline_cli.topic_losses import Cause, Hazard, LogSize, Loss, TopicChange, estimate_excess, hazards_of
 
 COMPACT = {"cleanup.policy": "compact"}

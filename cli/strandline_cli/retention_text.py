@@ -1,0 +1,72 @@
+"""Describes in words how long a setting keeps records, and which records a change deletes. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+from strandline_cli.topic_losses import Cause, Loss
+from strandline_cluster.validation.quantity import duration_in_words, size
+
+_LIMITS: Final = ("retention.ms", "retention.bytes", "local.retention.ms", "local.retention.bytes")
+# A local limit with this value follows the limit of the whole topic.
+_SAME_AS_TOTAL: Final = -2
+
+
+def retention_notes(config: Mapping[str, str]) -> Iterator[str]:
+    """Yield a sentence for each retention limit in `config`, such as `retention.ms=604800 is about 10 minutes`."""
+    # Imported lazily, because most commands set no retention.
+    from strandline_cluster.topic_config import InvalidTopicConfig, parse_value
+
+    for name in _LIMITS:
+        if name not in config:
+            continue
+        try:
+            limit = int(str(parse_value(name, config[name])))
+        except InvalidTopicConfig:
+            continue  # The command fails with a message that names the valid forms.
+        yield f"{name}={config[name].strip()} is {limit_in_words(name, limit)}"
+
+
+def limit_in_words(name: str, limit: int) -> str:
+    """Return the value of a retention limit by age or by size, such as `7 days` or `1.0 GiB per partition`."""
+    if limit == _SAME_AS_TOTAL:
+        return f"the same as {name.removeprefix('local.')}"
+    if limit < 0:
+        return "unlimited"
+    return duration_in_words(limit) if name.endswith(".ms") else f"{size(limit)} per partition"
+
+
+def describe_loss(loss: Loss) -> str:
+    """Return the warning for a loss."""
+    hazard = loss.hazard
+    match hazard.cause:
+        case Cause.DELETION:
+            effect = f"this deletes {_amount(loss)}"
+        case Cause.AGE:
+            effect = f"a retention of {duration_in_words(hazard.limit)} deletes {_amount(loss)}"
+        case Cause.SIZE:
+            effect = f"a retention of {size(hazard.limit)} per partition deletes {_amount(loss)}"
+        case Cause.COMPACTION:
+            effect = f"compaction removes records without a key and older values of a key, so it deletes {_amount(loss)}"
+        case Cause.MOVED_KEYS:
+            effect = (
+                "more partitions move keys of this compacted topic to other partitions, where new values and "
+                "tombstones do not replace the old values"
+            )
+    is_permanent = hazard.cause is not Cause.DELETION and not loss.is_harmless
+    return f"topic/{hazard.topic}: {effect}{'; this cannot be undone' if is_permanent else ''}"
+
+
+def _amount(loss: Loss) -> str:
+    if loss.total is None:
+        return "an unknown number of records"
+    if loss.is_harmless:
+        return "no existing record"
+    records = f"{loss.total:,} record{'' if loss.total == 1 else 's'}"
+    if not loss.affected:
+        return f"an unknown part of its {records}"
+    if loss.affected >= loss.total:
+        return "its only record" if loss.total == 1 else f"all {records}"
+    qualifier = "at least " if loss.is_partial else "about " if loss.hazard.cause is Cause.SIZE else ""
+    return f"{qualifier}{loss.affected:,} of its {records}"

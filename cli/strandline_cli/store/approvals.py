@@ -1,0 +1,69 @@
+"""Lets a shorter retention that the user has confirmed skip the Cluster's `retentionGracePeriod`.
+
+An approval is an annotation that names the new values (see `strandline_cluster.retention_grace`). A Topic in the manifests
+gets its own. The Cluster gets one for the other topics, which a change of its defaults or its tenants' limits affects.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from strandline_cli.store.apply_plan import ObjectChange
+from strandline_cli.store.namespaces import store_in
+from strandline_cli.topic_losses import TopicChange, deletions_of
+from strandline_cluster.json_patch import pointer
+from strandline_cluster.model import CLUSTER, TOPIC, Object, Topic
+from strandline_cluster.retention_grace import ANNOTATION_APPROVE_RETENTION, PERIOD_FIELD, approval_for
+from strandline_cluster.sqlite_store import SqliteStore
+from strandline_cluster.store import Operation, retry_on_conflict
+from strandline_cluster.validation.quantity import parse_duration_ms
+
+_NO_PERIOD = "0s"
+
+
+class Approval(NamedTuple):
+    """The annotation's value for the object that `change` writes."""
+
+    change: ObjectChange
+    value: str
+
+
+def plan_approvals(changes: Sequence[ObjectChange], effects: Sequence[TopicChange]) -> list[Approval]:
+    """Return the approvals that make the effects of these changes apply at once."""
+    unapproved = {effect.topic: effect.after for effect in effects if deletions_of(effect)}
+    approvals = []
+    for change in changes:
+        if change.new["kind"] == TOPIC:
+            config = unapproved.pop(Topic.from_object(change.new).topic_name, None)
+            if config is not None:
+                approvals.append(Approval(change, approval_for(config)))
+    cluster_changes = [change for change in changes if change.new["kind"] == CLUSTER]
+    if cluster_changes:
+        # All Cluster manifests change the same object, one after the other.
+        period = _shorter_period(cluster_changes[0].old, cluster_changes[-1].new)
+        if value := approval_for(*unapproved.values(), period=period):
+            approvals.append(Approval(cluster_changes[-1], value))
+    return approvals
+
+
+def _shorter_period(old: Object | None, new: Object) -> str | None:
+    """Return the new grace period of a Cluster if it is shorter than the old one."""
+    before = old["spec"].get(PERIOD_FIELD, _NO_PERIOD) if old is not None else _NO_PERIOD
+    after: str = new["spec"].get(PERIOD_FIELD, _NO_PERIOD)
+    return after if parse_duration_ms(after) < parse_duration_ms(before) else None
+
+
+async def write_approval(store: SqliteStore, approval: Approval) -> None:
+    """Annotate an object whose change is stored. Raises StoreError."""
+    kind, name = approval.change.new["kind"], approval.change.new["metadata"]["name"]
+    namespaced = store_in(store, approval.change.namespace)
+
+    async def attempt() -> None:
+        metadata = (await namespaced.get(kind, name))["metadata"]
+        annotations = {**(metadata.get("annotations") or {}), ANNOTATION_APPROVE_RETENTION: approval.value}
+        operation: Operation = {"op": "add", "path": pointer("metadata", "annotations"), "value": annotations}
+        tests = [("/metadata/resourceVersion", metadata["resourceVersion"])]
+        await namespaced.patch_if(kind, name, uid=metadata["uid"], tests=tests, operations=[operation])
+
+    await retry_on_conflict(attempt)

@@ -1,0 +1,70 @@
+"""`strandline apply` prints a new retention in words, and a confirmed one skips the grace period."""
+
+import pytest
+import yaml
+from tests.harness.commands import invoke
+from tests.harness.operator.stored_cluster import StoredCluster
+
+from strandline_cli.client.config_options import parse_assignments
+from strandline_cluster.model import CLUSTER, PARTITION_SET, TOPIC
+
+DAY_MS, YEAR_MS = "86400000", "31536000000"
+
+
+@pytest.fixture
+def cluster(tmp_path):
+    return StoredCluster(tmp_path / "data")
+
+
+def apply(cluster, kind, name, spec, *options):
+    spec = {**spec, "clusterRef": {"name": "demo"}} if kind == TOPIC else spec
+    obj = {"apiVersion": "strandline.io/v1alpha1", "kind": kind, "metadata": {"name": name}, "spec": spec}
+    result = invoke("apply", "-f", "-", "--data-dir", cluster.path, *options, stdin=yaml.safe_dump(obj))
+    assert result.exit_code == 0, result.output
+    cluster.settle()
+    return result
+
+
+def served_retention(cluster, name):
+    (spec,) = (obj["spec"] for obj in cluster.objects(PARTITION_SET) if obj["spec"]["topicName"] == name)
+    return spec["config"]["retention.ms"]
+
+
+@pytest.mark.parametrize(
+    ("assignment", "words"),
+    [
+        ("retention.ms=604800", "retention.ms=604800 is about 10 minutes"),
+        ("retention.ms=6m", "retention.ms=360000 is 6 minutes"),
+        ("retention.ms=-1", "retention.ms=-1 is unlimited"),
+        ("retention.bytes=1Gi", "retention.bytes=1073741824 is 1.0 GiB per partition"),
+        ("local.retention.ms=-2", "local.retention.ms=-2 is the same as retention.ms"),
+    ],
+)
+def test_an_option_that_sets_a_retention_is_repeated_in_words(capsys, assignment, words):
+    parse_assignments([assignment, "segment.ms=1h", "local.retention.bytes=much"])
+    assert capsys.readouterr() == ("", f"note: {words}\n")
+
+
+def test_only_a_new_retention_is_printed(cluster):
+    spec = {"config": {"retention.ms": "6m"}}
+    assert (
+        apply(cluster, TOPIC, "orders", spec).stderr == "note: topic/orders: retention.ms=6m is 6 minutes\n"
+    )
+    assert apply(cluster, TOPIC, "orders", spec).stderr == ""
+    tenants = [{"namespace": "shop", "limits": {"retentionMs": 604800}}]
+    result = apply(cluster, CLUSTER, "demo", {"tenants": tenants, "authorization": {"type": "simple"}})
+    assert "limits.retentionMs=604800 of tenant shop is about 10 minutes" in result.stderr
+
+
+@pytest.mark.parametrize("kind", [TOPIC, CLUSTER])
+def test_a_shorter_retention_waits_until_it_is_confirmed(cluster, kind):
+    base = {"retentionGracePeriod": "1h", "config": {"retention.ms": "365d"}}
+    apply(cluster, CLUSTER, "demo", base)
+    apply(cluster, TOPIC, "orders", {})
+    name = "orders" if kind == TOPIC else "demo"
+    shorter = {**(base if kind == CLUSTER else {}), "config": {"retention.ms": "1d"}}
+    assert "--yes applies it at once" in apply(cluster, kind, name, shorter).stderr
+    assert served_retention(cluster, "orders") == YEAR_MS
+    apply(cluster, kind, name, shorter, "--yes")
+    assert served_retention(cluster, "orders") == DAY_MS
+    assert not any("approve" in key for key in cluster.get(kind, name)["metadata"].get("annotations", {}))
