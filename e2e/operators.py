@@ -51,6 +51,17 @@ def metrics(kube: Kube, pod: OperatorPod) -> list[str]:
     return kube.kubectl("get", "--raw", path).splitlines()
 
 
+def wait_for_passes(kube: Kube, pod: OperatorPod, namespace: str, cluster: str, *, count: int) -> None:
+    """Wait until an operator has reconciled a Cluster's Kubernetes objects `count` times."""
+    labels = f'cluster_name="{cluster}",cluster_namespace="{namespace}",loop="resources"'
+    series = f"reconcile_duration_seconds_count{{{labels}}}"
+
+    def passes() -> float:
+        return sum(float(line.split()[-1]) for line in metrics(kube, pod) if series in line)
+
+    wait_for(lambda: passes() >= count, 300.0, f"{pod.name} to reconcile Cluster {cluster}", interval_s=1.0)
+
+
 def log(kube: Kube, pod: OperatorPod) -> list[str]:
     """Return the lines of an operator's log."""
     return kube.kubectl("logs", "--namespace", SYSTEM, pod.name).splitlines()

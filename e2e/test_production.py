@@ -8,29 +8,23 @@ from __future__ import annotations
 import base64
 import json
 import re
-import shutil
 import subprocess
-import uuid
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 import pytest
-import yaml
 
-from e2e import documented, operators
+from e2e import operators
 from e2e.environment import CHART, ROOT
-from e2e.installation import CLIENT_POD, RELEASE, in_client, remove_namespace, start_client_pod
+from e2e.installation import CLIENT_POD, RELEASE, in_client, remove_namespace
 from e2e.java import JAVA, build_program
-from e2e.kube import Kube, condition, is_ready, pack, wait_for
+from e2e.kube import Kube, condition, is_ready, wait_for
 from e2e.names import DEPLOYMENT, SYSTEM
+from e2e.production import APPLICATION, CLUSTER, HOME, TENANT, WORKING_S, follow_guide, start_application
 
 pytestmark = pytest.mark.e2e
-
-HOME, TENANT, CLUSTER = "kafka", "shop", "production"
-APPLICATION = ("python3", "/data/application.py")
-WORKING_S = 180.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,38 +75,19 @@ def _set_operator_variables(kube: Kube, *variables: dict[str, str]) -> None:
     kube.helm("upgrade", RELEASE, str(CHART), "--namespace", SYSTEM, "--wait", *values)
 
 
-def _follow_guide(kube: Kube, bucket: dict[str, str], folder: Path) -> None:
-    """Change only the bucket and the resources of the manifest."""
-    cluster, admin = yaml.safe_load_all((ROOT / "manifests/examples/production.yaml").read_text())
-    location = {"bucket": bucket["bucket"], "endpointUrl": bucket["endpoint"], "prefix": uuid.uuid4().hex}
-    cluster["spec"]["tiering"] |= location
-    cluster["spec"]["pod"]["resources"]["requests"] = {"cpu": "300m", "memory": "256Mi"}
-    (folder / "production.yaml").write_text(yaml.safe_dump_all([cluster, admin]))
-    keys = {"ACCESS_KEY": bucket["access_key"], "SECRET_KEY": bucket["secret_key"]}
-    documented.run(kube.environment, "bucket-secret", placeholders=keys)
-    documented.run(kube.environment, "production", folder)
-    (user,) = re.findall(r"```yaml\n(.*?)```", (ROOT / "docs/guides/install.md").read_text(), re.DOTALL)
-    kube.kubectl("create", "namespace", TENANT)
-    kube.with_objects([yaml.safe_load(user)], "apply")
-    wait_for(lambda: is_ready(kube.custom(TENANT, "users", "checkout")), WORKING_S, "the User")
-
-
 @pytest.fixture(scope="module")
 def production(
     operator: Kube, bucket: dict[str, str], tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Production]:
     folder, lifetime_s = tmp_path_factory.mktemp("production"), _shortest_lifetime_s(operator)
     programs = build_program(ROOT / "e2e/client/Application.java", folder)
-    shutil.copy(ROOT / "e2e/client/application.py", programs)
     _set_operator_variables(
         operator, {"name": "STRANDLINE_OPERATOR_CERTIFICATE_LIFETIME_S", "value": str(lifetime_s)}
     )
     try:
         operators.active_and_standby(operator)
-        _follow_guide(operator, bucket, folder)
-        start_client_pod(operator, TENANT, secret="checkout")
-        with pack(programs).open("rb") as archive:
-            in_client(operator, TENANT, "tar", "-x", "--no-same-owner", "-C", "/data", stdin=archive)
+        follow_guide(operator, bucket, folder)
+        start_application(operator, programs)
         wait_for(lambda: len(_pods(operator)) == 3, WORKING_S, "three ready brokers")
         yield Production(operator, lifetime_s, _pods(operator))
     finally:

@@ -3,7 +3,7 @@
     E2E_PREVIOUS_IMAGE   the earlier image, as nodes know it
     E2E_PREVIOUS_CHART   the directory of the earlier chart
 
-The test replaces the CRDs and the operator, so it runs before the tests that share an installation.
+The tests replace the CRDs and the operator, so they run before the tests that share an installation.
 """
 
 from __future__ import annotations
@@ -32,6 +32,7 @@ pytestmark = pytest.mark.e2e
 # The namespace in the documented commands.
 NAMESPACE = "shop"
 LEDGER, DELETED = "ledger", "deleted"
+STABLE_S = 10.0
 
 
 @pytest.fixture
@@ -102,15 +103,61 @@ def test_the_documented_upgrade_loses_nothing(
     measured.note("upgrade-duration", took_s)
 
 
+def test_the_new_operator_works_with_the_earlier_brokers_and_crds(
+    previous: Demo, kube: Kube, tmp_path: Path
+) -> None:
+    demo, pods = previous, {pod.uid for pod in previous.brokers()}
+    repository, tag = kube.environment.repository_and_tag
+    kube.helm(
+        "upgrade", installation.RELEASE, str(CHART), "--namespace", SYSTEM, "--reset-then-reuse-values", "--wait",
+        "--set-string", f"image.repository={repository},image.tag={tag}",
+    )  # fmt: skip
+    _wait_for_new_operator(kube)
+    demo.wait_until_ready()
+    assert {pod.uid for pod in demo.brokers()} == pods, "a new operator restarts no broker"
+
+    def bare() -> Any:
+        return kube.custom(NAMESPACE, "topics", "bare")
+
+    reference = {"clusterRef": {"name": "demo"}}
+    _apply(kube, tmp_path, "Topic", {"name": "bare"}, reference)
+    wait_for(lambda: is_ready(bare()), READY_S, "the new Topic to be ready")
+    _apply(
+        kube,
+        tmp_path,
+        "Topic",
+        {"name": "bare"},
+        reference | {"partitions": 3, "config": {"retention.ms": "1d"}},
+    )
+    wait_for(lambda: is_ready(bare()) and len(demo.leaderships("bare")) == 3, READY_S, "the changed Topic")
+
+    with Underway(demo) as load, demo.staying_ready():
+        leader, partitions = demo.victim(load.topic)
+        kube.kubectl("delete", "pod", leader.name, "--namespace", NAMESPACE)
+        load.recovery(partitions, time.monotonic())
+        demo.wait_until_ready()
+    (stored,) = kube.customs(NAMESPACE, "partitionsets", "strandline.io/topic=bare")
+    assert [len(partition["isr"]) for partition in stored["spec"]["partitions"]] == [3, 3, 3]
+
+    # The API server drops the fields that its CRDs lack, which must not make the operator repeat a write.
+    def versions() -> list[str]:
+        return [obj["metadata"]["resourceVersion"] for obj in (bare(), demo.cluster())]
+
+    def is_stable() -> bool:
+        before = versions()
+        time.sleep(STABLE_S)
+        return versions() == before
+
+    wait_for(is_stable, READY_S, "the operator to stop writing")
+    assert _images(demo) == {os.environ["E2E_PREVIOUS_IMAGE"]}
+    active, _ = operators.active_and_standby(kube)
+    assert [line for line in operators.log(kube, active) if "ERROR" in line] == []
+
+
 def _wait_for_new_operator(kube: Kube) -> None:
     """Wait until the new operator has reconciled the Cluster's Kubernetes objects twice."""
     active, _ = operators.active_and_standby(kube)
-    series = 'reconcile_duration_seconds_count{cluster_name="demo",cluster_namespace="shop",loop="resources"}'
-
-    def passes() -> float:
-        return sum(float(line.split()[-1]) for line in operators.metrics(kube, active) if series in line)
-
-    wait_for(lambda: passes() >= 2, READY_S, "the new operator to reconcile the Cluster", interval_s=1.0)
+    operators.wait_for_passes(kube, active, NAMESPACE, "demo", count=2)
 
 
 def _apply(kube: Kube, folder: Path, kind: str, metadata: dict[str, Any], spec: dict[str, Any]) -> None:

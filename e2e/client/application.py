@@ -3,6 +3,9 @@
 create                 creates the topic, and returns its min.insync.replicas
 write [NAME=VALUE...]  writes to each partition with these extra settings, and returns the errors
 read COUNT             returns the first values
+fill TOPIC COUNT       writes the numbers below COUNT to a topic, and returns the errors
+numbers TOPIC          returns all values of a topic with one partition, as numbers
+retention TOPIC        returns the topic's retention.ms, as the brokers describe it
 reconnect              connects to every broker again and again until the file /data/stop exists
 """
 
@@ -18,7 +21,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 
-from confluent_kafka import Consumer, Producer
+from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic
 
 SECRET, TOPIC, PARTITIONS, TIMEOUT_S = Path("/var/run/kafka"), "shop.orders", 4, 60.0
@@ -67,6 +70,31 @@ def read(count: str) -> list[str]:
         return [(message.value() or b"").decode() for message in consumer.consume(int(count), TIMEOUT_S)]
 
 
+def fill(topic: str, count: str) -> list[str]:
+    """Write with the client's default settings."""
+    errors: list[object] = []
+    producer = Producer(SETTINGS)
+    for number in range(int(count)):
+        producer.produce(topic, str(number), on_delivery=lambda error, _: errors.append(error))
+    if producer.flush(TIMEOUT_S):
+        errors.append("not all records were acknowledged")
+    return [str(error) for error in errors if error]
+
+
+def numbers(topic: str) -> list[int]:
+    """Read from the log start to the high watermark."""
+    with closing(Consumer(SETTINGS | {"group.id": "shop.numbers"})) as consumer:
+        start, end = consumer.get_watermark_offsets(TopicPartition(topic, 0), TIMEOUT_S)
+        consumer.assign([TopicPartition(topic, 0, OFFSET_BEGINNING)])
+        return [int(message.value() or b"") for message in consumer.consume(end - start, TIMEOUT_S)]
+
+
+def retention(topic: str) -> int:
+    """Describe the topic's settings."""
+    admin, resource = AdminClient(SETTINGS), ConfigResource("topic", topic)
+    return int(admin.describe_configs([resource])[resource].result(TIMEOUT_S)["retention.ms"].value)
+
+
 def reconnect() -> dict[str, Any]:
     """Return the errors, and the number of handshakes by host and serial number."""
     context = ssl.create_default_context(cadata=SETTINGS["ssl.ca.pem"])
@@ -92,5 +120,6 @@ def reconnect() -> dict[str, Any]:
 
 
 if __name__ == "__main__":
-    commands: dict[str, Any] = {"create": create, "write": write, "read": read, "reconnect": reconnect}
+    functions: tuple[Any, ...] = (create, write, read, fill, numbers, retention, reconnect)
+    commands = {function.__name__: function for function in functions}
     print(json.dumps(commands[sys.argv[1]](*sys.argv[2:])))
