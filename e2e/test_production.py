@@ -99,7 +99,7 @@ def production(
 def test_the_secret_of_a_user_is_all_that_an_application_needs(production: Production) -> None:
     assert production.librdkafka("create") == "2"
     topics = production.kube.customs(HOME, "topics") + production.kube.customs(TENANT, "topics")
-    assert {topic["spec"]["replicas"] for topic in topics if "orders" in topic["metadata"]["name"]} == {3}
+    assert {topic["status"]["replicas"] for topic in topics if "orders" in topic["metadata"]["name"]} == {3}
     production.java()
     assert sorted(production.librdkafka("read", "8")) == ["java"] * 4 + ["librdkafka"] * 4
     assert is_ready(production.kube.custom(HOME, "users", "admin"))

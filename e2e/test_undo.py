@@ -190,7 +190,7 @@ def test_the_guide_brings_back_a_topic_and_then_the_cluster(operator, bucket, s3
         assert committed(server, "billing-restored", "orders-restored") == 40
         run_cron_job(operator, bucket, variables["TIME"])
     assert condition(operator.custom(SHOP, "clusters", NAME), "Ready")["reason"] == "Ready"
-    assert operator.custom(SHOP, "topics", "orders-restored")["spec"]["replicas"] == 3
+    assert operator.custom(SHOP, "topics", "orders-restored")["status"]["replicas"] == 3
 
     installation.remove_namespace(operator, SHOP)
     for page in s3.get_paginator("list_objects_v2").paginate(Bucket=bucket["bucket"]):

@@ -270,8 +270,8 @@ class PartitionSet:
         return self.slice_index * SLICE_SIZE
 
     @property
-    def annotations(self) -> dict[str, str]:
-        """The annotations that store fields of this class."""
+    def target_annotation(self) -> dict[str, str]:
+        """The annotation that stores `default_factor`, or nothing if the topic has no target."""
         if self.default_factor is None:
             return {}
         return {ANNOTATION_DEFAULT_REPLICAS: self.default_factor.to_annotation()}
@@ -356,7 +356,7 @@ class PartitionSet:
             self.name,
             self.spec_object(),
             labels={LABEL_CLUSTER: self.cluster, LABEL_TOPIC: topic_label(self.topic_name)},
-            annotations=self.annotations,
+            annotations=self.target_annotation,
             uid=self.uid,
             resource_version=self.resource_version,
         )

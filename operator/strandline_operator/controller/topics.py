@@ -555,7 +555,7 @@ def _mark_deleted(world: World, topic: Topic, sets: TopicSets) -> Iterator[Patch
     annotation = {
         "op": "add",
         "path": "/metadata/annotations",
-        "value": {**sets.head.annotations, ANNOTATION_GRACE_PERIOD: topic.deletion_grace_period},
+        "value": {**sets.head.target_annotation, ANNOTATION_GRACE_PERIOD: topic.deletion_grace_period},
     }
     until = format_time(world.now_ms + grace_ms)
     message = (

@@ -46,7 +46,9 @@ class DefaultReplicas(Feature):
 
     async def _apply(self, details: dict[str, Any]) -> None:
         """Apply the Topic `delay` seconds after a broker has gone down, or after `wait` seconds without an outage."""
-        cluster = self.world.cluster
+        cluster, schedule = self.world.cluster, self.world.schedule
+        if schedule.flush != "Fsync" or any(step.kind == "wipe" for step in schedule.steps):
+            return  # The rules that allow such a loss assume topics that start with three replicas.
         for _ in range(int(details["wait"] / _POLL_S)):
             if any(node.in_use and not node.ready for node in cluster.nodes):
                 break
