@@ -154,6 +154,20 @@ def test_the_sizes_of_two_brokers_are_summed() -> None:
     idle_clock.run(scenario())
 
 
+def test_plans_get_the_room_that_includes_uploaded_segments() -> None:
+    async def with_uploaded_segments(_: web.Request) -> web.Response:
+        return web.json_response({"broker": 0, "topics": [], "roomBytes": 10, "copyRoomBytes": 700})
+
+    async def scenario() -> None:
+        one = Brokers(0)
+        async with serving(with_uploaded_segments) as endpoint:
+            one.view.leases = {0: lease(0, endpoint)}
+            await one.look()
+            assert one.room == {0: 700}
+
+    idle_clock.run(scenario())
+
+
 def test_a_topic_without_a_bucket_has_a_size() -> None:
     async def scenario() -> None:
         one = Brokers(0)
