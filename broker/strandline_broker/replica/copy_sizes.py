@@ -1,4 +1,4 @@
-"""Measures what a new replica needs on its volume, and what a volume can free for it.
+"""Measures what a new replica needs on its volume.
 
 The leader reports the size of a copy in ListOffsets, on the inter-broker listener only:
 
@@ -19,8 +19,6 @@ from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.scan import CorruptBatch
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
-
     from strandline_broker.log.log import Log
 
 COPY_SIZE: Final = -999
@@ -59,13 +57,3 @@ async def bytes_from(log: Log, offset: int) -> int:
         return await log.when_cached(measure)
     except CorruptBatch as error:
         raise KafkaError(ErrorCode.CORRUPT_MESSAGE, str(error)) from error
-
-
-def deletable_bytes(logs: Iterable[Log]) -> int:
-    """Return the size of the uploaded segments, which the broker deletes when its volume fills."""
-    total = 0
-    for log in logs:
-        if log.tier is not None and not log.failed:
-            uploaded = log.segments[: log.segment_of(log.tier.deletable_end)]
-            total += sum(segment.size for segment in uploaded)
-    return total

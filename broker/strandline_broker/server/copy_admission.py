@@ -16,10 +16,11 @@ from uuid import UUID
 from strandline_broker.coordinator.broker_link import BrokerLink
 from strandline_broker.coordinator.offset_queries import request_body
 from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.log.sealing import measure_log
 from strandline_broker.net.peers import PeerError
 from strandline_broker.problems import Kind
 from strandline_broker.replica.copy_room import CopyRoom, Room, Urgency
-from strandline_broker.replica.copy_sizes import COPY_SIZE, bytes_from, deletable_bytes
+from strandline_broker.replica.copy_sizes import COPY_SIZE, bytes_from
 from strandline_broker.replica.disk_pressure import NEVER
 from strandline_broker.replica.replacements import Replacements
 from strandline_broker.wire.apis import ApiKey
@@ -101,7 +102,10 @@ class CopyAdmission:
         return max(room.to_start_line + self._deletable_bytes(), 0)
 
     def _deletable_bytes(self) -> int:
-        return deletable_bytes(self._logs) if self._deletes_uploaded else 0
+        """Return the size of the uploaded segments that the broker deletes when its volume fills."""
+        if not self._deletes_uploaded:
+            return 0
+        return sum(measure_log(log).released for log in self._logs)
 
     def _state_if_behind(self, partition: PartitionId) -> PartitionState | None:
         """Return a partition's state if this broker is one of its replicas, but in neither its ISR nor its ELR."""
