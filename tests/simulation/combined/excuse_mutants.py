@@ -12,7 +12,7 @@ from tests.simulation.combined.mutants import CombinedMutant
 from tests.simulation.combined.rollback_mutants import restore_store
 from tests.simulation.combined.tiering import QUIET_TOPIC, TIERED, tiered_config
 from tests.simulation.mutant import Patch, step
-from tests.simulation.schedule import BROKERS, Step, TopicPlan
+from tests.simulation.schedule import Step, TopicPlan
 
 from strandline_broker.api.handlers.fetch import FetchHandler
 from strandline_broker.errors import ErrorCode, KafkaError
@@ -99,7 +99,7 @@ EXCUSE_MUTANTS = {
         "reads from the bucket fail with KAFKA_STORAGE_ERROR, after damage to the local files of another topic",
         lambda: _reject_fetches(ErrorCode.KAFKA_STORAGE_ERROR, _is_only_in_bucket),
         (
-            step(2.0, "flip-batches", topic=QUIET_TOPIC.name, seed=1, replicas=BROKERS - 1, then=""),
+            step(2.0, "flip-file", topic=QUIET_TOPIC.name, seed=1, kind="leader-epoch-checkpoint", then=""),
             step(14.0, "elect-preferred"),
         ),
         rule=fetch_errors.UNEXPLAINED_ERROR,
