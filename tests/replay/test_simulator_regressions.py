@@ -9,6 +9,7 @@ from tests.simulation.combined.bucket_damage import BucketDamage
 from tests.simulation.combined.mode import COMBINED_SEEDS, draw_combined, fixed_schedule
 from tests.simulation.combined.mutants import delete_topic
 from tests.simulation.combined.points import Points
+from tests.simulation.combined.seals import Seals
 from tests.simulation.combined.status import Status
 from tests.simulation.combined.tiering import QUIET_TOPIC
 from tests.simulation.combined.upload_pauses import UploadPauses
@@ -30,7 +31,7 @@ def original_schedule(number: int) -> Schedule:
     later |= {"elect-unclean", "enable-authorization", "deny-workers", "add-tenants"}
     later |= {"share-tenant-topic", "claim-access", "overload", "contend"}
     schedule = draw_combined(
-        COMBINED_SEEDS + number, without=(BucketDamage, Points, Status, UploadPauses, Volumes)
+        COMBINED_SEEDS + number, without=(BucketDamage, Points, Seals, Status, UploadPauses, Volumes)
     )
     return dataclasses.replace(schedule, steps=tuple(one for one in schedule.steps if one.kind not in later))
 

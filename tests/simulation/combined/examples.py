@@ -34,6 +34,7 @@ from tests.simulation.combined.renames import Renames
 from tests.simulation.combined.restore import Restore
 from tests.simulation.combined.retention_grace import RetentionGrace
 from tests.simulation.combined.rollback_mutants import restore_store
+from tests.simulation.combined.seals import Seals
 from tests.simulation.combined.share_mutants import SHARE_MUTANTS, start_workers
 from tests.simulation.combined.shares import GROUP, Shares
 from tests.simulation.combined.status import Status
@@ -57,6 +58,7 @@ class Example(NamedTuple):
 _LOGS = fixed_schedule(
     step(2.0, "stop", node=1, down=7.0),
     delete_topic(3.0, "undelete", hidden=1.5, stall=1.0),
+    step(4.0, "request-seals", node=2, times=5),
     delete_topic(8.0, "recreate", hidden=0.3, stall=1.0, grace="1s"),
     step(11.0, "scale", brokers=BROKERS + 1),
     step(11.5, "pause-uploads", topic=TIERED, setting="remote.storage.enable", lasts=3.0),
@@ -136,7 +138,7 @@ _TYPO = fixed_schedule(step(2.0, "mistype-retention", lasts=3.0), topics=(QUIET_
 EXAMPLES = {
     "typo": Example((RetentionGrace,), _TYPO),
     "logs": Example(
-        (Compaction, Tiering, Deletion, Moves, Policies, UploadPauses, Suspension, Records),
+        (Compaction, Tiering, Deletion, Moves, Policies, UploadPauses, Seals, Suspension, Records),
         dataclasses.replace(_LOGS, machines=BROKERS + 1),
     ),
     "groups": Example((Groups, Unclean, Shares, Restore, Access, Tenants, Flush, Points), _GROUPS),

@@ -33,6 +33,7 @@ from tests.simulation.combined.records import Records
 from tests.simulation.combined.renames import Renames
 from tests.simulation.combined.restore import Restore
 from tests.simulation.combined.retention_grace import RetentionGrace
+from tests.simulation.combined.seals import Seals
 from tests.simulation.combined.shares import SHARE_SETTINGS, Shares
 from tests.simulation.combined.status import Status
 from tests.simulation.combined.suspension import Suspension
@@ -72,6 +73,7 @@ FEATURES: tuple[type[Feature], ...] = (
     Policies,
     UploadPauses,
     RetentionGrace,
+    Seals,
     Groups,
     Losses,
     Unclean,
