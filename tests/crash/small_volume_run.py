@@ -8,7 +8,8 @@ Topics have 20 partitions, a replica on every broker, and otherwise the default 
    idle topic holds one record in each partition.
 
 Freeing a volume takes a few seconds at any rate, so each volume holds 15 s of writes unless `--volume-mb` is given.
-The exit status is 1 if a record is rejected or the idle topic gets an object before the upload deadline.
+The exit status is 1 if a record is rejected or the idle topic gets an object before the upload deadline. It is 2 if
+the machine is too slow to produce at nine tenths of the intended rate.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ import tempfile
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from enum import IntEnum
 from pathlib import Path
 
 from confluent_kafka import KafkaError, Message, Producer
@@ -37,12 +39,21 @@ VOLUMES_WRITTEN = 5
 RECORD = os.urandom(100_000)
 THRESHOLDS = ("tiering_disk_throttle_percent=85", "tiering_disk_refuse_percent=95")
 VOLUME_S = 15
+MIN_RATE_SHARE = 0.9
 MIN_VOLUME_BYTES = 128_000_000
 BACKLOG_BYTES = 256_000_000
 UPLOAD_DEADLINE_S = 600
 TIMEOUT_S = 120
 _MB = 1_000_000
 _QUIET = {"log_level": 0}
+
+
+class Verdict(IntEnum):
+    """The result of a run, and its exit status."""
+
+    PASSED = 0
+    FAILED = 1
+    INCONCLUSIVE = 2
 
 
 @dataclass(slots=True)
@@ -163,8 +174,8 @@ def tmpfs(path: Path, size_bytes: int) -> Iterator[Path]:
         subprocess.run(["umount", "--lazy", str(path)], check=True)
 
 
-def write_through_volumes(directory: Path, brokers: int, volume_bytes: int, bytes_per_s: float) -> bool:
-    """Run the second cluster, print its results, and return whether it has passed."""
+def write_through_volumes(directory: Path, brokers: int, volume_bytes: int, bytes_per_s: float) -> Verdict:
+    """Run the second cluster, and print its results."""
     bucket = directory / "bucket"
     with contextlib.ExitStack() as stack:
         volumes = [
@@ -197,7 +208,11 @@ def write_through_volumes(directory: Path, brokers: int, volume_bytes: int, byte
         f"objects of the idle topic: {idle_before} before and {idle_after} after; {idle_segments} are segments"
     )
     is_idle_topic_quiet = idle_after <= idle_before or writes.seconds > UPLOAD_DEADLINE_S - 10
-    return writes.rejected_records == idle_writes.rejected_records == 0 and is_idle_topic_quiet
+    if writes.rejected_records or idle_writes.rejected_records or not is_idle_topic_quiet:
+        return Verdict.FAILED
+    rate_share = writes.acknowledged_bytes / writes.seconds / bytes_per_s
+    report(f"the producer reached {rate_share:.0%} of the intended {bytes_per_s / _MB:.1f} MB/s")
+    return Verdict.PASSED if rate_share >= MIN_RATE_SHARE else Verdict.INCONCLUSIVE
 
 
 def main() -> int:
@@ -218,9 +233,9 @@ def main() -> int:
     report(f"brokers: {brokers}; partitions: {PARTITIONS}; each volume: {volume_bytes / _MB:.0f} MB")
     report(f"upload rate: {upload_rate / _MB:.1f} MB/s")
     with tempfile.TemporaryDirectory(prefix="strandline-small-volume-") as directory:
-        has_passed = write_through_volumes(Path(directory), brokers, volume_bytes, upload_rate / 2)
-    report("passed" if has_passed else "FAILED")
-    return 0 if has_passed else 1
+        verdict = write_through_volumes(Path(directory), brokers, volume_bytes, upload_rate / 2)
+    report(verdict.name)
+    return verdict
 
 
 if __name__ == "__main__":

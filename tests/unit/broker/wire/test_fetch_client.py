@@ -103,6 +103,19 @@ def test_requests_equal_kio_byte_for_byte_and_our_leader_reads_them(
     assert request.isolation_level == 0
 
 
+@pytest.mark.parametrize("local_starts", [(), ((b"a" * 16, 1, 20),)])
+@pytest.mark.parametrize("seals", [(), ((b"a" * 16, 1, 30), (b"b" * 16, 2, 40))])
+def test_a_follower_sends_local_starts_and_seal_requests(local_starts: Any, seals: Any) -> None:
+    limits = {"max_wait_ms": 0, "min_bytes": 0, "max_bytes": 0, "session_id": 0, "session_epoch": 0}
+    fields: dict[str, Any] = {"topics": [(b"a" * 16, [(1, 0, 0, 0, 0, 0)])], "forgotten": (), **limits}
+    body = encode_fetch_request(
+        15, replica_id=1, replica_epoch=2, local_starts=local_starts, seals=seals, **fields
+    )
+    request = decode_fetch(memoryview(body), 0, 15)
+    assert (request.replica_id, request.replica_epoch) == (1, 2)
+    assert (request.local_starts, request.seals) == (local_starts, seals)
+
+
 def test_the_default_replica_state_is_omitted() -> None:
     fields: dict[str, Any] = {
         "max_wait_ms": 0,
