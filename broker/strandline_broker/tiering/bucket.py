@@ -236,19 +236,22 @@ class Tiering:
         self._cache_executor = threads.pool("tier-cache")
         disk_cache = self._disk_cache(cache_directory)
         self.reader = BucketReader(store, config.tiering_cache_memory_bytes, disk_cache)
-        self.uploader = SegmentUploader(
-            self.store,
-            executor=self._executor,
-            clock=clock,
-            new_id=self._new_id,
-            max_uploads=config.tiering_uploads_max,
-            bytes_per_second=config.tiering_upload_max_bytes_per_second,
-            pause=threads.pause,
-        )
+        self.uploader = self._create_uploader(threads)
         self.on_archiver: Callable[[Archiver], None] = lambda _: None
         """Called with each archiver that has just started."""
         self.failures = 0
         """Failures counted by archivers that have since been closed."""
+
+    def _create_uploader(self, threads: Threads) -> SegmentUploader:
+        return SegmentUploader(
+            self.store,
+            executor=self._executor,
+            clock=self._clock,
+            new_id=self._new_id,
+            max_uploads=self._config.tiering_uploads_max,
+            bytes_per_second=self._config.tiering_upload_max_bytes_per_second,
+            pause=threads.pause,
+        )
 
     def _disk_cache(self, directory: str | None) -> DiskCache | None:
         limit = self._config.tiering_cache_disk_bytes

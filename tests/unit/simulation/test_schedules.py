@@ -99,6 +99,7 @@ def test_combined_schedules_draw_the_faults_of_all_modes() -> None:
     shares |= {"create-unclean-topic", "elect-unclean", "enable-authorization", "deny-workers"}
     shares |= {"add-dead-letters", "block-dead-letters"}
     features |= {"watch-losses", "pause-uploads", "request-seals"}
+    features |= {"rename-topic", "apply-bare-topic", "mistype-retention"}
     tenants = {"add-tenants", "share-tenant-topic", "claim-access"}
     assert kinds == {*FAULTS, *TIER_FAULTS, *TRANSACTION_FAULTS, *operations, *features, *shares, *tenants}
 
