@@ -144,8 +144,12 @@ class AvroColumns:
         if not shapes.fits(source, target):
             return DecodedColumn.failed(len(column), target_type, shapes.MISFIT)
 
+        python_type = shapes.arrow_type(
+            shapes.with_strings(source, lambda scalar: scalar == shapes.JSON_TEXT)
+        )
+
         def build(values: list[Any]) -> pa.Array:
-            return shapes.conform(pa.array(values, source_type), source, target)
+            return shapes.conform(shapes.cast(pa.array(values, python_type), source_type), source, target)
 
         return decode_each(column, self._read, target_type, build)
 

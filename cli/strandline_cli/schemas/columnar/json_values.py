@@ -7,7 +7,6 @@ again, one row at a time. So a column with bad rows is read twice, however many 
 
 from __future__ import annotations
 
-import dataclasses
 import functools
 from collections.abc import Callable, Iterator
 from decimal import Decimal
@@ -50,36 +49,32 @@ class JsonColumns:
     def __init__(self, shape: Shape) -> None:
         self._shape = shape
         self._convert = _converter(shape, "")
-        self._python_shape = _times_as_strings(shape)
-        self._parser_shape = _parser_shape(shape)
+        self._type = shapes.arrow_type(shape)
+        self._python_type = shapes.arrow_type(shapes.with_strings(shape, _is_read_as_string))
         self._options = pyarrow.json.ParseOptions(
-            explicit_schema=pa.schema([("v", shapes.arrow_type(self._parser_shape))]),
+            explicit_schema=pa.schema([("v", shapes.arrow_type(_parser_shape(shape)))]),
             unexpected_field_behavior="error",
         )
 
     def decode(self, column: pa.Array, target: Shape) -> DecodedColumn:
         """Decode a column without nulls. The shape must fit `target`."""
         try:
-            return DecodedColumn.without_errors(
-                self._finish(self._parse_column(column), self._parser_shape, target)
-            )
+            return DecodedColumn.without_errors(self._finish(self._parse_column(column), target))
         except (pa.ArrowInvalid, pa.ArrowNotImplementedError, _InDoubtError):
             pass
-
-        python_type = shapes.arrow_type(self._python_shape)
 
         def read(data: bytes) -> Any:
             value = parse(data)
             return None if value is None else self._convert(value)
 
         def build(values: list[Any]) -> pa.Array:
-            return self._finish(pa.array(values, python_type), self._python_shape, target)
+            return self._finish(pa.array(values, self._python_type), target)
 
         return decode_each(column, read, shapes.arrow_type(target), build)
 
-    def _finish(self, array: pa.Array, source: Shape, target: Shape) -> pa.Array:
+    def _finish(self, array: pa.Array, target: Shape) -> pa.Array:
         """Parse the dates and times. Unlike Arrow's JSON parser, a cast rejects a missing or unexpected time zone."""
-        return shapes.conform(shapes.conform(array, source, self._shape), self._shape, target)
+        return shapes.conform(shapes.cast(array, self._type), self._shape, target)
 
     def _parse_column(self, column: pa.Array) -> pa.Array:
         # Each value becomes the line {"v":VALUE}. In valid JSON, the `}\n{` between two lines can be neither in a string
@@ -125,15 +120,8 @@ def _is_text(data_type: pa.DataType) -> bool:
     return bool(pa.types.is_string(data_type) or pa.types.is_large_string(data_type))
 
 
-def _times_as_strings(shape: Shape) -> Shape:
-    if isinstance(shape, Scalar):
-        return shapes.STRING if _is_time(shape.type) else shape
-    if isinstance(shape, ListOf):
-        return ListOf(_times_as_strings(shape.item))
-    if isinstance(shape, MapOf):
-        return MapOf(shape.key, _times_as_strings(shape.value))
-    fields = {name: _times_as_strings(field) for name, field in shape.fields.items()}
-    return dataclasses.replace(shape, fields=fields)
+def _is_read_as_string(scalar: Scalar) -> bool:
+    return scalar == shapes.JSON_TEXT or _is_time(scalar.type)
 
 
 def _parser_shape(shape: Shape) -> Shape:

@@ -250,7 +250,7 @@ class _MessageReader:
             ]
         except (json_format.Error, DecodeError, TypeError) as error:
             raise ValueError(str(error)) from None
-        return pa.array(texts, pa.string())
+        return pa.array(texts, pa.string()).cast(shapes.JSON_TEXT.type)
 
 
 def _is_recursive(message: Any) -> bool:

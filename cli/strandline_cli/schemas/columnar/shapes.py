@@ -13,9 +13,9 @@ for each type. Every value may be null.
 
 from __future__ import annotations
 
+import dataclasses
 import itertools
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
 from typing import Final, TypeAlias, TypeVar
 
 import pyarrow as pa
@@ -35,7 +35,7 @@ MISFIT: Final = (
 _TIME_UNITS: Final = ("s", "ms", "us", "ns")
 
 
-@dataclass(frozen=True)
+@dataclasses.dataclass(frozen=True)
 class Scalar:
     """A type without children."""
 
@@ -44,7 +44,7 @@ class Scalar:
     type: pa.DataType
 
 
-@dataclass(frozen=True)
+@dataclasses.dataclass(frozen=True)
 class Record:
     """An Avro record, a Protobuf message or a JSON object."""
 
@@ -52,7 +52,7 @@ class Record:
     fields: dict[str, Shape]
 
 
-@dataclass(frozen=True)
+@dataclasses.dataclass(frozen=True)
 class ListOf:
     """A list."""
 
@@ -60,7 +60,7 @@ class ListOf:
     name: str = "array"
 
 
-@dataclass(frozen=True)
+@dataclasses.dataclass(frozen=True)
 class MapOf:
     """A map."""
 
@@ -69,7 +69,7 @@ class MapOf:
     name: str = "map"
 
 
-@dataclass(frozen=True)
+@dataclasses.dataclass(frozen=True)
 class Union:
     """One of several shapes. At most one of its fields is not null."""
 
@@ -89,7 +89,7 @@ FLOAT: Final = Scalar("float", pa.float32())
 DOUBLE: Final = Scalar("double", pa.float64())
 STRING: Final = Scalar("string", pa.string())
 BYTES: Final = Scalar("bytes", pa.binary())
-JSON_TEXT: Final = Scalar("json", pa.string())
+JSON_TEXT: Final = Scalar("json", pa.json_())
 """A value that has no fixed Arrow type, such as one of a recursive type."""
 _NO_FIELDS: Final[dict[str, Shape]] = {"_empty": NULL}
 """Parquet cannot store a struct without fields."""
@@ -129,6 +129,36 @@ def arrow_type(shape: Shape) -> pa.DataType:
     return pa.struct([(name, arrow_type(field)) for name, field in (shape.fields or _NO_FIELDS).items()])
 
 
+def with_strings(shape: Shape, is_replaced: Callable[[Scalar], bool]) -> Shape:
+    """Return a shape with strings instead of some types, for `pyarrow.array`. `cast` restores those types."""
+    if isinstance(shape, Scalar):
+        return STRING if is_replaced(shape) else shape
+    if isinstance(shape, ListOf):
+        return ListOf(with_strings(shape.item, is_replaced))
+    if isinstance(shape, MapOf):
+        return MapOf(shape.key, with_strings(shape.value, is_replaced))
+    fields = {name: with_strings(field, is_replaced) for name, field in shape.fields.items()}
+    return dataclasses.replace(shape, fields=fields)
+
+
+def cast(array: pa.Array, data_type: pa.DataType) -> pa.Array:
+    """Cast the scalars of an array that is not a slice. Arrow's own cast damages a nested array of the type null."""
+    if array.type == data_type:
+        return array
+    if pa.types.is_null(array.type):
+        return pa.nulls(len(array), data_type)
+    if pa.types.is_map(data_type):
+        items = cast(array.items, data_type.item_type)
+        return pa.MapArray.from_arrays(array.offsets, array.keys, items, mask=array.is_null())
+    if pa.types.is_list(data_type):
+        items = cast(array.values, data_type.value_type)
+        return pa.ListArray.from_arrays(array.offsets, items, mask=array.is_null())
+    if pa.types.is_struct(data_type):
+        fields = {field.name: cast(array.field(index), field.type) for index, field in enumerate(data_type)}
+        return struct_array(fields, array.is_null())
+    return array.cast(data_type)
+
+
 def merge(first: Shape, second: Shape, *, is_root: bool = True) -> Shape:
     """Return a shape that can hold the values of both shapes.
 
@@ -155,8 +185,6 @@ def _branches(shape: Shape) -> dict[str, Shape]:
 def _widen(first: Shape, second: Shape, *, is_root: bool) -> Shape | None:
     """Return a shape of the same kind that can hold the values of both shapes, or None if there is none."""
     if isinstance(first, Scalar) and isinstance(second, Scalar):
-        if (first == JSON_TEXT) != (second == JSON_TEXT):
-            return None
         wider = _wider_type(first.type, second.type)
         return None if wider is None else Scalar(first.name if wider == first.type else second.name, wider)
     if isinstance(first, Record) and isinstance(second, Record):
@@ -186,7 +214,7 @@ def _wider_type(first: pa.DataType, second: pa.DataType) -> pa.DataType | None:
         # The finer unit has a smaller range. A value outside it fails the cast, and becomes an error in its row.
         return pa.timestamp(max(first.unit, second.unit, key=_TIME_UNITS.index), first.tz)
     for wider, narrower in _WIDER_TYPES.items():
-        if {first, second} <= {wider, *narrower}:
+        if first in (wider, *narrower) and second in (wider, *narrower):
             return wider
     return None
 
