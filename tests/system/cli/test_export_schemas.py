@@ -112,10 +112,10 @@ def shop(tmp_path_factory):
 
 def write(shop, topic: str, records: list[bytes | None]) -> None:
     strandline("topics", "create", topic, "--partitions", 1, "--server", shop.server)
-    producer = Producer({"bootstrap.servers": shop.server, "enable.idempotence": True})
-    for value in records:
-        producer.produce(topic, value)
-    assert producer.flush(HANG_TIMEOUT_S) == 0
+    with Producer({"bootstrap.servers": shop.server, "enable.idempotence": True}) as producer:
+        for value in records:
+            producer.produce(topic, value)
+        assert producer.flush(HANG_TIMEOUT_S) == 0
 
 
 def export(shop, topic: str, versions: list[tuple], folder) -> duckdb.DuckDBPyRelation:
@@ -219,8 +219,9 @@ def test_json_schema(shop, tmp_path):
 def test_an_export_is_the_schema_of_the_next_one_even_for_json_text(shop, tmp_path):
     write(shop, "mixed", [b'{"id":1,"any":[1]}', b'{"id":2,"any":"x"}', b'{"id":3,"any":4.50}'])
     first, second = tmp_path / "first.parquet", tmp_path / "second.parquet"
-    strandline("export", "mixed", first, "--values", "json", "--to", 2, "--server", shop.server)
-    strandline("export", "mixed", second, "--schema", first, "--from", 1, "--server", shop.server)
+    options = ("--values", "json", "--server", shop.server)
+    strandline("export", "mixed", first, "--to", 2, *options)
+    strandline("export", "mixed", second, "--schema", first, "--from", 1, *options)
     assert column(duckdb.connect().read_parquet(str(second)), "value.any") == ['"x"', "4.50"]
 
 
