@@ -90,12 +90,13 @@ def patch_annotation(annotation: str, old: str, new: str, *, has_annotations: bo
 
     `has_annotations` is whether the object has `metadata.annotations`. Without a change, the patch only tests the value.
     """
+    if not has_annotations:
+        # The API server fails a test whose parent is missing.
+        path = pointer("metadata", "annotations")
+        return Patch([(path, None)], [{"op": "add", "path": path, "value": {annotation: new}}] if new else [])
     path = pointer("metadata", "annotations", annotation)
     if old == new:
         return Patch([(path, old or None)], [])
-    if not has_annotations:
-        path = pointer("metadata", "annotations")
-        return Patch([(path, None)], [{"op": "add", "path": path, "value": {annotation: new}}])
     operation: Operation = (
         {"op": "add", "path": path, "value": new} if new else {"op": "remove", "path": path}
     )

@@ -8,9 +8,11 @@ import pytest
 from strandline_cluster.formats import FORMAT_7, FORMAT_8
 from strandline_cluster.model import (
     CLUSTER,
+    PARTITION_SET,
     PRODUCERS_REFUSED,
     PRODUCERS_THROTTLED,
     TOPIC,
+    TOPIC_FINALIZER,
     BrokerLease,
     Cluster,
     ClusterState,
@@ -21,6 +23,7 @@ from strandline_cluster.model import (
     new_object,
     new_partition_set,
 )
+from strandline_operator.controller.decisions import decide
 from strandline_operator.controller.pending_retention import decide_retention
 from strandline_operator.controller.retention_period import decide_period
 from strandline_operator.controller.topic_sizes import TopicBytes
@@ -86,6 +89,17 @@ def test_a_topic_that_fills_a_volume_and_cannot_be_offloaded_is_released(config)
     decision = mistype(full_world(config))
     assert decision.config["retention.ms"] == "365"
     assert [notice.reason for notice in decision.notices] == ["RetentionAppliedEarly"]
+
+
+def test_an_early_release_is_one_write_with_its_event():
+    topic = Topic.from_object(
+        new_object(TOPIC, "typo", {"clusterRef": {"name": "demo"}, "config": LOCAL | {"retention.ms": "365"}})
+    )
+    topic = replace(topic, meta=replace(topic.meta, finalizers=(TOPIC_FINALIZER,)))
+    world = replace(full_world(), topics=(topic,))
+    (patch,) = (action for action in decide(world).actions if action.kind == PARTITION_SET)
+    assert [notice.reason for notice in patch.notices] == ["RetentionAppliedEarly", "ProtectionReduced"]
+    assert ("/metadata/annotations", None) in patch.tests
 
 
 @pytest.mark.parametrize(
