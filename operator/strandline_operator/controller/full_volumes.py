@@ -6,16 +6,14 @@ the bytes that await their upload. All partitions of a topic are assumed to be e
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 from uuid import UUID
 
 from strandline_cluster.cluster_settings import has_tiering
 from strandline_cluster.internal_topics import INTERNAL_TOPICS
 from strandline_cluster.model import PRODUCERS_REFUSED
 from strandline_cluster.topic_config import is_compacted
-
-if TYPE_CHECKING:
-    from strandline_operator.controller.world import TopicSets, World
+from strandline_operator.controller.world import TopicSets, World
 
 # If other tenants have more than this share of a volume's local bytes, their burst may be what filled it.
 _MAX_SHARE_OF_OTHER_TENANTS: Final = 0.1

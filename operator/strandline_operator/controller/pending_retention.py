@@ -17,6 +17,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
+from uuid import UUID
 
 from strandline_cluster.config_losses import shortened_settings
 from strandline_cluster.json_patch import pointer
@@ -67,9 +68,9 @@ class RetentionDecision:
 
 
 def decide_retention(
-    world: World, topic: Topic, sets: TopicSets, config: dict[str, str]
+    world: World, topic: Topic, sets: TopicSets, config: dict[str, str], volume_fillers: Collection[UUID]
 ) -> RetentionDecision:
-    """Decide which of the settings in `config` an existing topic gets now."""
+    """Decide which of the settings in `config` an existing topic gets now. `volume_fillers` never wait."""
     stored = PendingChange.parse(sets.head.pending_retention)
     if stored is None and sets.head.config == config:
         return RetentionDecision(config)  # This is the usual case.
@@ -97,7 +98,7 @@ def decide_retention(
         return replace(unchanged, record=None if is_new else record)
 
     delay = Delay(_describe(current, delayed), record.until_ms)
-    if sets.topic_id in world.volume_fillers:
+    if sets.topic_id in volume_fillers:
         return replace(unchanged, record=stored, notices=(_early_release(topic, delay),))
     problem = _pending_problem(delay, record)
     notices = (_notice(topic, problem.reason, problem.message, warning=True),) if is_new else ()
@@ -220,9 +221,11 @@ def _with_record(
     tests, operations = patch_annotation(
         ANNOTATION_PENDING_RETENTION, old, new, has_annotations=head.has_annotations
     )
+    same_epoch = ("/spec/topicEpoch", head.topic_epoch)
     result = list(actions)
     for position, action in enumerate(result):
-        if isinstance(action, Patch) and (action.kind, action.name) == (PARTITION_SET, head.name):
+        # Every write of a slice's config tests the epoch.
+        if isinstance(action, Patch) and action.name == head.name and same_epoch in action.tests:
             result[position] = replace(
                 action,
                 tests=(*action.tests, *tests),
@@ -231,6 +234,6 @@ def _with_record(
             )
             return result
     if operations:
-        guards = (*tests, ("/spec/topicEpoch", head.topic_epoch))
+        guards = (*tests, same_epoch)
         result.append(Patch(PARTITION_SET, head.name, head.uid, guards, tuple(operations), notices=notices))
     return result

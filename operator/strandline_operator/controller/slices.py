@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from functools import cached_property
 from typing import Any
 from uuid import UUID
 
@@ -22,6 +23,7 @@ from strandline_cluster.patches import patch_topic_epoch
 from strandline_cluster.tenancy import Tenant, Usage
 from strandline_operator.controller.actions import Action, Create, Notice, Patch
 from strandline_operator.controller.default_replicas import Sizing
+from strandline_operator.controller.full_volumes import find_volume_fillers
 from strandline_operator.controller.world import World
 
 
@@ -52,6 +54,11 @@ class Placer:
             self._room = PartitionCapacity(self._world.cluster, self._world.known_brokers)
             self._room.add(inventory.partitions, inventory.replicas)
         return self._room
+
+    @cached_property
+    def volume_fillers(self) -> frozenset[UUID]:
+        """The ids of the topics that fill a full volume and cannot be offloaded."""
+        return find_volume_fillers(self._world)
 
     def tenant_rejection(self, tenant: Tenant, more: Usage, *, is_undelete: bool) -> str:
         """Return why a tenant may not have more topics or partitions, or an empty string."""

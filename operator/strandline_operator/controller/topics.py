@@ -108,7 +108,7 @@ def decide_topic(world: World, topic: Topic, placer: Placer) -> Outcome:
         topic = replace(topic, replicas=current_replicas(sets))
     config = desired_config(world, topic, sets, outcome.problems)
     if sets is not None and config is not None:
-        outcome.retention = decide_retention(world, topic, sets, config)
+        outcome.retention = decide_retention(world, topic, sets, config, placer.volume_fillers)
         outcome.problems += outcome.retention.problems
         config = outcome.retention.config
     if sets is None:

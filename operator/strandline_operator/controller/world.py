@@ -42,7 +42,6 @@ from strandline_cluster.tenancy import (
 )
 from strandline_cluster.topic_config import is_compacted
 from strandline_cluster.validation.quantity import parse_duration_ms, parse_time_ms
-from strandline_operator.controller.full_volumes import find_volume_fillers
 from strandline_operator.controller.health import Health
 from strandline_operator.controller.load_history import Measurements
 from strandline_operator.controller.planner import Sizes
@@ -453,11 +452,6 @@ class World:
                 if state is not None and problem.broker in set(state.replicas).difference(state.isr_ids):
                     shortages[f"{sets.topic_name}-{number}"] = Shortage(problem.cause, state)
         return shortages
-
-    @cached_property
-    def volume_fillers(self) -> frozenset[UUID]:
-        """The ids of the topics that fill a full volume and cannot be offloaded."""
-        return find_volume_fillers(self)
 
     @cached_property
     def purged(self) -> frozenset[UUID]:

@@ -316,6 +316,18 @@ def test_an_adopting_topic_waits_for_a_whole_period(play):
     play(scenario)
 
 
+def test_an_undeleted_topic_waits_for_a_whole_period(play):
+    async def scenario(shop):
+        await shop.apply_topic({"retention.ms": "365"}, deletionPolicy="Delete")
+        shop.site.delete(TOPIC, HOME, "t")
+        await asyncio.sleep(PERIOD_S)
+        await shop.apply_topic({"retention.ms": "365"}, annotations={"strandline.io/undelete": "true"})
+        assert shop.pending()
+        assert shop.seen == {WEEK}
+
+    play(scenario)
+
+
 def test_a_tenants_new_limit_waits_and_its_deadline_survives_a_restart(tmp_path):
     async def scenario():
         async with tenant_site(tmp_path, "shop", retentionGracePeriod="20s") as site:

@@ -24,6 +24,7 @@ from strandline_cluster.model import (
     new_partition_set,
 )
 from strandline_operator.controller.decisions import decide
+from strandline_operator.controller.full_volumes import find_volume_fillers
 from strandline_operator.controller.pending_retention import decide_retention
 from strandline_operator.controller.retention_period import decide_period
 from strandline_operator.controller.topic_sizes import TopicBytes
@@ -56,7 +57,9 @@ def mistype(world):
     """Return the decision about a retention of 365 ms for the topic `typo`."""
     sets = world.live_sets("typo")
     topic = Topic.from_object(new_object(TOPIC, "typo", {"clusterRef": {"name": "demo"}}))
-    return decide_retention(world, topic, sets, sets.head.config | {"retention.ms": "365"})
+    return decide_retention(
+        world, topic, sets, sets.head.config | {"retention.ms": "365"}, find_volume_fillers(world)
+    )
 
 
 def test_an_older_broker_disables_the_period_and_the_cluster_says_so():
