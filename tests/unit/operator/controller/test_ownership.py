@@ -68,13 +68,14 @@ class Bench:
         return 1_700_000_000_000 + round(asyncio.get_running_loop().time() * 1000)
 
     def start(self):
-        controller = Controller(
+        controller = self._controller = Controller(
             FaultyStore(self.store, self),
             "demo",
             monotonic=asyncio.get_running_loop().time,
             now_ms=self.now_ms,
             notify=self.notices.append,
             rng=random.Random(1),
+            check_interval_s=0.0,
             open_store=lambda namespace: FaultyStore(self.store.in_namespace(namespace), self),
         )
         checker = RecordChecker(controller, self._fetch, self.now_ms)
@@ -84,6 +85,7 @@ class Bench:
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
+        assert self._controller.fallbacks == 0, "an incremental decision has differed from the full one"
 
     async def _fetch(self, _lease, path):
         if self.log_end is None:
