@@ -52,6 +52,7 @@ from strandline_operator.controller.elections import (
 )
 from strandline_operator.controller.health import Health
 from strandline_operator.controller.lease_monitor import LeaseMonitor, Observation
+from strandline_operator.controller.liveness import LivenessTracker
 from strandline_operator.controller.load_history import Measurements
 from strandline_operator.controller.pending_retention import Delay
 from strandline_operator.controller.probe_writer import write_probes
@@ -185,7 +186,6 @@ class Controller:
             store, self.view, notify, lambda: self._queue.is_ready(_ELECT), self._tenants.store_of
         )
         self._leases = LeaseMonitor(self.view, monotonic, lambda: self._enqueue(_ELECT), observed)
-        self.liveness = self._leases.liveness
         self._balance = LeaderBalance()
         self._platform = _Platform()
         self._present: frozenset[int] | None = None
@@ -204,6 +204,11 @@ class Controller:
         self._grace_periods_ms: dict[UUID, int] = {}
         self._running: frozenset[int] | None = None
         self._ever_live: set[int] = set()
+
+    @property
+    def liveness(self) -> LivenessTracker:
+        """What this controller knows about the brokers' processes."""
+        return self._leases.liveness
 
     def process_ended(self, broker_id: int, incarnation: str | None = None) -> None:
         """Move a broker's leaderships now instead of after its Lease expires. `incarnation` protects a successor."""
