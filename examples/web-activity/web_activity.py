@@ -1,6 +1,6 @@
 """Count the page views of a shop while its visitors click: `python examples/web-activity/web_activity.py`.
 
-It needs `pip install confluent-kafka rich`.
+It needs `pip install confluent-kafka rich`. The query at the end also needs `pip install ".[arrow]" duckdb` in your clone.
 """
 
 import argparse
@@ -12,6 +12,7 @@ import time
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import closing, suppress
+from datetime import UTC, datetime
 
 from confluent_kafka import Consumer, KafkaException, Producer
 from rich.live import Live
@@ -31,6 +32,13 @@ LINKS = {
     "/basket": {"/checkout": 55, "/search": 15, EXIT: 30},
     "/checkout": {EXIT: 100},
 }
+# `lead` finds the next view of the same visitor. A visitor's views are in one partition, so their offsets order them.
+STEPS_QUERY = """
+    select page, next_page, count(*) as times
+    from (select value as page, lead(value) over (partition by key order by "offset") as next_page from views)
+    where next_page is not null
+    group by all order by times desc limit 3
+"""
 
 
 def page_views(rng: random.Random) -> Iterator[tuple[str, str]]:
@@ -62,6 +70,23 @@ def chart(views: Counter[str], last_page: dict[bytes, str]) -> Table:
     return table
 
 
+def show_common_steps(server: str, since: datetime) -> None:
+    """Answer a new question with SQL. The topic still has every view, although the counters have read them."""
+    try:
+        import duckdb
+
+        import strandline
+
+        views = strandline.read(TOPIC, server=server, start=since, keys="text", values="text")
+    except ModuleNotFoundError:
+        print('\nto query the views with SQL, run: .venv/bin/pip install ".[arrow]" duckdb')
+        return
+    duckdb.register("views", views)
+    print("\nthe most common steps, from DuckDB:")
+    for page, next_page, times in duckdb.sql(STEPS_QUERY).fetchall():
+        print(f"{times:5}  {page} -> {next_page}")
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--server", default=os.environ.get("STRANDLINE_SERVER", "localhost:9092"))
@@ -74,6 +99,7 @@ def main() -> None:
     except KafkaException:
         sys.exit(f"no response from {options.server}: is `make run` running in another terminal?")
     print(f"{VIEWS:,} page views, made from seed {options.seed}")
+    started_at = datetime.now(UTC).replace(microsecond=0)
     shop = threading.Thread(target=serve_pages, args=(producer, options.seed), daemon=True)
     shop.start()
     views: Counter[str] = Counter()
@@ -94,6 +120,7 @@ def main() -> None:
             if messages:
                 consumer.commit()
         shop.join()
+    show_common_steps(options.server, started_at)
 
 
 if __name__ == "__main__":

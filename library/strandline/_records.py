@@ -69,9 +69,11 @@ class Records:
         )
 
     def __repr__(self) -> str:
+        from strandline_cli.text import plural
+
         plan = self._reader.plan
         offset_count = sum(map(len, plan.ranges.values()))
         times = [entry.uploaded_at for entry in self.ranges if entry.uploaded_at is not None]
         age = f", oldest manifest of {min(times):%Y-%m-%dT%H:%M:%SZ}" if times else ""
-        size = f"{offset_count:,} offsets in {len(plan.ranges)} partitions"
+        size = f"{plural(offset_count, 'offset')} in {plural(len(plan.ranges), 'partition')}"
         return f"<strandline.Records of {plan.snapshot.topic}: {size}{age}>"

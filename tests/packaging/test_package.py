@@ -74,6 +74,26 @@ def encode_and_decode(strandline: Path, folder: Path) -> None:
         assert run(strandline, "consume", *options, folder=folder) == '{"cm":42}\n' * 3
 
 
+def export_without_and_with_the_extra(strandline: Path, wheel: Path, folder: Path) -> None:
+    """Read the topics of the stopped cluster in `folder` from its bucket."""
+    python = strandline.with_name("python")
+    export = [strandline, "export", "orders", "orders.parquet", "--bucket", ".strandline/bucket"]
+    program = (
+        "import pyarrow, strandline;"
+        "orders = strandline.read('orders', bucket='.strandline/bucket', values='json', schema=pyarrow.string());"
+        "print(sorted(pyarrow.table(orders)['raw'].to_pylist()))"
+    )
+    for command in (export, [python, "-c", "import strandline; strandline.read('orders')"]):
+        done = subprocess.run(
+            command, cwd=folder, capture_output=True, text=True, timeout=BUILD_S, check=False
+        )
+        assert done.returncode == 1
+        assert f'in your clone of Strandline: {python} -m pip install ".[arrow]"' in done.stderr
+    run(*PIP, "--python", python, "install", "--no-compile", f"{wheel}[arrow]", folder=folder)
+    assert run(*export, folder=folder) == "wrote 2 rows to orders.parquet, with 0 errors\n"
+    assert run(python, "-c", program, folder=folder) == "[b'hello tide', b'low tide']\n"
+
+
 def run(*command: object, folder: Path) -> str:
     done = subprocess.run(
         [str(word) for word in command],
@@ -128,7 +148,7 @@ def strandline(request: pytest.FixtureRequest, wheel: Path, tmp_path_factory: py
 
 
 def test_the_commands_run_in_an_empty_directory(
-    strandline: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    strandline: Path, wheel: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delenv("STRANDLINE_TEST_KUBECONFIG", raising=False)  # A broker would reject it as a setting.
     (tmp_path / "topic.yaml").write_text(TOPIC)
@@ -150,6 +170,7 @@ def test_the_commands_run_in_an_empty_directory(
     (source,) = json.loads(run(strandline, "tier", "ls", "--json", folder=tmp_path))["clusters"]
     restore = f"tier restore --bucket .strandline/bucket --data-dir restored --from {source['clusterId']}"
     assert "orders" in run(strandline, *restore.split(), folder=tmp_path)
+    export_without_and_with_the_extra(strandline, wheel, tmp_path)
 
 
 def test_the_operator_reconciles_a_cluster(strandline: Path) -> None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
+import math
 import random
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Collection, Mapping
 from functools import partial
@@ -68,23 +69,28 @@ async def open_cluster(endpoint: Endpoint) -> AsyncIterator[ProtocolSource]:
 
 
 class _Retries:
-    """Counts the attempts that have failed since the last progress."""
+    """Decides whether to try again after attempts that have made no progress."""
 
     def __init__(self) -> None:
-        self._first_failure_at = 0.0
-        self._failures = 0
+        self.reset()
 
     def reset(self) -> None:
+        """Note progress."""
         self._failures = 0
+        self._deadline = math.inf
+        self._early_deadline = math.inf
+        """Applies while every attempt fails with an error that is rarely temporary."""
 
     async def pause(self, error: RequestError) -> bool:
         """Wait before the next attempt. Return False if there must be none."""
         now = asyncio.get_running_loop().time()
-        if not self._failures:
-            self._first_failure_at = now
         self._failures += 1
-        timeout_s = _RARELY_TEMPORARY_TIMEOUT_S if error.code in _RARELY_TEMPORARY else RECORD_TIMEOUT_S
-        is_exhausted = self._failures >= _MIN_ATTEMPTS and now - self._first_failure_at >= timeout_s
+        self._deadline = min(self._deadline, now + RECORD_TIMEOUT_S)
+        if error.code in _RARELY_TEMPORARY:
+            self._early_deadline = min(self._early_deadline, now + _RARELY_TEMPORARY_TIMEOUT_S)
+        else:
+            self._early_deadline = math.inf
+        is_exhausted = self._failures >= _MIN_ATTEMPTS and now >= min(self._deadline, self._early_deadline)
         if is_exhausted or error.code not in TEMPORARY_ERRORS:
             return False
         await asyncio.sleep(_RETRY_PAUSE_S if self._failures > 1 else 0)
