@@ -46,7 +46,6 @@ class TopicReader:
         self._value_decoder = self._open_decoder(
             "value", decoding.values, decoding.value_schema, decoding.registry
         )
-        self._has_raw_keys = self._key_decoder.type != pa.binary()
         self.schema: pa.Schema = self._make_schema()
 
     async def _make_plan(self, selection: Selection) -> Plan:
@@ -77,7 +76,7 @@ class TopicReader:
         types = {"key": self._key_decoder.type, "value": self._value_decoder.type}
         fields = [field.with_type(types.get(field.name, field.type)) for field in rows.SCHEMA]
         fields.append(pa.field("raw", pa.binary()))
-        if self._has_raw_keys:
+        if self._key_decoder.is_decoding:
             fields.append(pa.field("raw_key", pa.binary()))
         snapshot = self.plan.snapshot
         ranges = {
@@ -114,7 +113,7 @@ class TopicReader:
         columns["key"], columns["value"] = keys.values, values.values
         columns["error"] = _join_errors(values.errors, _prefixed("key", keys.errors), raw_rows["error"])
         columns["raw"] = _where_failed(raw_rows["value"], values.errors)
-        if self._has_raw_keys:
+        if self._key_decoder.is_decoding:
             columns["raw_key"] = _where_failed(raw_rows["key"], keys.errors)
         return pa.record_batch(list(columns.values()), schema=self.schema)
 

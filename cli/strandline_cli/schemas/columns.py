@@ -75,6 +75,11 @@ class ColumnDecoder:
             self.close()
             raise
 
+    @property
+    def is_decoding(self) -> bool:
+        """Whether a row can have an error. Otherwise `decode` returns the bytes unchanged."""
+        return self._decode_typed is not None or self._plain_format != BYTES
+
     def __enter__(self) -> Self:
         return self
 

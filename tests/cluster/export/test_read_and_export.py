@@ -140,6 +140,12 @@ def test_missing_records_fail_every_consumer_and_leave_the_old_file(bucket, tmp_
     assert (tmp_path / "out.parquet").read_text() == "yesterday"
 
 
+@pytest.mark.parametrize("name", ["../orders", "orders/0", "o" * 2000, "order"])
+def test_a_name_that_no_topic_has(bucket, name):
+    with pytest.raises(strandline.ReadError, match="has no topic"):
+        strandline.read(name, bucket=bucket)
+
+
 def test_a_bucket_with_unrelated_clusters_needs_an_id(bucket, tmp_path):
     shared = shutil.copytree(bucket, tmp_path / "bucket")
     (topics,) = shared.glob("*/topics")

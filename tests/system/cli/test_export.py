@@ -6,6 +6,7 @@ import asyncio
 import signal
 import subprocess
 import sys
+import urllib.request
 
 import duckdb
 import pyarrow as pa
@@ -15,6 +16,7 @@ from confluent_kafka import Producer
 from tests.harness import commands
 from tests.harness.dev_cluster import DevCluster
 from tests.harness.ports import reserve_ports
+from tests.harness.tiered.moto_server import create_bucket, moto_server
 from tests.harness.waiting import HANG_TIMEOUT_S, wait_for
 
 import strandline
@@ -22,6 +24,7 @@ from strandline_cli import progress_line
 
 RECORDS = 40_000
 """At 1 KB each, they fill several chunks."""
+ORDER = [("partition", "ascending"), ("offset", "ascending")]
 
 
 @pytest.fixture(scope="module")
@@ -52,9 +55,8 @@ def test_an_export_shows_its_progress_on_a_terminal(cluster, tmp_path, monkeypat
     monkeypatch.setattr(progress_line.ProgressLine, "show", lambda _, text: shown.append(text))
     commands.strandline("export", "orders", tmp_path / "out.parquet", "--server", cluster.bootstrap)
     assert (len(shown) > 1, shown[-1]) == (True, "100% read, 40,000 rows written")
-    order = [("partition", "ascending"), ("offset", "ascending")]
-    expected = pa.table(strandline.read("orders", server=cluster.bootstrap)).sort_by(order)
-    assert pq.read_table(tmp_path / "out.parquet").sort_by(order).equals(expected)
+    expected = pa.table(strandline.read("orders", server=cluster.bootstrap)).sort_by(ORDER)
+    assert pq.read_table(tmp_path / "out.parquet").sort_by(ORDER).equals(expected)
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
@@ -96,6 +98,28 @@ stream.read_next_batch()
         [sys.executable, "-c", program], capture_output=True, timeout=HANG_TIMEOUT_S, check=False
     )
     assert (done.returncode, done.stderr) == (0, b"")
+
+
+def test_a_bucket_in_s3_has_the_rows_of_the_brokers(cluster, monkeypatch):
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", "test")
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "test")
+    commands.strandline("tier", "flush", "--data-dir", cluster.data_dir)
+    bucket = cluster.data_dir / "bucket"
+    with moto_server() as endpoint:
+        create_bucket(endpoint, "events")
+        for path in bucket.glob("*/topics/orders-*/**/*.*"):
+            url = f"{endpoint}/events/demo/{path.relative_to(bucket)}"
+            headers = {"Content-Type": "application/octet-stream"}
+            urllib.request.urlopen(
+                urllib.request.Request(url, path.read_bytes(), headers, method="PUT")
+            ).close()
+        stored = strandline.read(
+            "orders", bucket="s3://events/demo", endpoint_url=endpoint, region="us-east-1"
+        )
+        served = strandline.read("orders", server=cluster.bootstrap)
+        assert pa.table(stored).sort_by(ORDER).equals(pa.table(served).sort_by(ORDER), check_metadata=True)
+        with pytest.raises(strandline.ReadError, match="rejected the request"):
+            strandline.read("orders", bucket="s3://other", endpoint_url=endpoint, region="us-east-1")
 
 
 def test_a_wrong_address_or_topic_fails_at_the_call(cluster):
