@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING, ClassVar
 
 from tests.harness import share_client
@@ -31,7 +32,7 @@ _TRANSACTION_TIMEOUT_MS = 8_000
 _FENCED = (ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.FENCED_MEMBER_EPOCH, ErrorCode.GROUP_ID_NOT_FOUND)
 
 
-class Canary:
+class Canary(ABC):
     """Repeats one unit of work."""
 
     work: ClassVar[str]
@@ -60,11 +61,11 @@ class Canary:
                         self.has_stopped = True
             await asyncio.sleep(INTERVAL_S)
 
+    @abstractmethod
     async def _attempt(self) -> bool:
         """Do one unit of work, and return whether it succeeded. Raises ChannelClosed."""
-        raise NotImplementedError
 
-    async def _close(self) -> None:
+    async def _close(self) -> None:  # noqa: B027 - most canaries hold nothing
         """Release what brokers hold for this client. Raises ChannelClosed."""
 
 

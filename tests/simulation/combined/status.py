@@ -280,7 +280,8 @@ class Status(Feature):
             return False
         if CANARY in canary.topics and self._is_leader_named((CANARY, 0), ("RequestsFailing",)):
             return True
-        entries = [_ready_of(status), *status.get("problems", ())]
+        # `Ready` shows only the first cause. Each of the others has a condition or an entry of its own.
+        entries = [*status["conditions"], *status.get("problems", ())]
         text = " ".join(entry["message"] for entry in entries)
         return any(f"{topic}-" in text for topic in canary.topics) or bool(_SHORTENED_LIST.search(text))
 
