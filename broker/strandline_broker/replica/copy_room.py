@@ -135,7 +135,10 @@ class CopyRoom:
         A copy that needs no room always fetches, because its leader may let it skip records that are in the bucket.
         """
         copy = self._copies.get(_key(partition))
-        return copy is None or copy.remaining_bytes == 0 or self._may_write(copy, now)
+        if copy is None or copy.remaining_bytes == 0 or self._may_write(copy, now):
+            return True
+        # The timeout of a pending decision begins only when the leader has sent records.
+        return copy.decision is Decision.PENDING and copy.first_held_at is None
 
     def admit(self, partition: Partition, byte_count: int, now: float) -> bool:
         """Return whether a lagging partition may append these bytes, and count them if it may."""

@@ -18,6 +18,8 @@ from tests.harness.trio import Trio, ask, patch_spec, trio
 from strandline_broker.api.handlers import list_offsets
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.replica.disk_pressure import Pressure
+from strandline_broker.replica.fetcher import LeaderFetcher
+from strandline_broker.server.broker import Broker
 from strandline_broker.wire.apis import ApiKey
 from strandline_cluster.cluster_settings import REASSIGNMENT_MAX_PARTITIONS
 from strandline_cluster.model import CLUSTER, REBALANCE, TOPIC
@@ -380,5 +382,35 @@ def test_clients_cannot_request_the_size_of_a_copy(tmp_path):
             }
             response = await ask(demo.three, ApiKey.LIST_OFFSETS, 7, body)
             assert response.topics[0].partitions[0].error_code == ErrorCode.UNSUPPORTED_VERSION
+
+    run(scenario())
+
+
+def reject_size_requests(monkeypatch, code):
+    async def reject(*_):
+        raise KafkaError(code, "no size")
+
+    monkeypatch.setattr(Broker, "copy_size", reject)
+
+
+def test_a_copy_without_a_size_starts_if_its_first_response_has_no_records(tmp_path, monkeypatch):
+    """A response has no records for a partition if other partitions have used up its size limit."""
+    reject_size_requests(monkeypatch, ErrorCode.CORRUPT_MESSAGE)
+    apply_row, emptied = LeaderFetcher._apply_row, []
+
+    def empty_the_first_row(fetcher, followed, fetched, sent_at):
+        if len(fetched.records) and not emptied:
+            emptied.append(followed.key)
+            fetched = fetched._replace(records=b"")
+        return apply_row(fetcher, followed, fetched, sent_at)
+
+    async def scenario():
+        async with site(tmp_path) as demo:
+            await demo.create("archive", [0], 3)
+            monkeypatch.setattr(LeaderFetcher, "_apply_row", empty_the_first_row)
+            await demo.reassign("archive", [0, 1])
+            await asyncio.sleep(10)
+            assert emptied
+            assert demo.isr("archive") == {0, 1}
 
     run(scenario())
