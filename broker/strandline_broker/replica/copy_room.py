@@ -32,6 +32,8 @@ if TYPE_CHECKING:
 
 DECISION_TIMEOUT_S: Final = 5.0
 """A copy that has waited this long for its leader to report its size starts without it."""
+REFETCH_INTERVAL_S: Final = 30.0
+"""How often a waiting copy that has records fetches, although it must drop the records in the response."""
 _MAX_MARGIN_BYTES: Final = 1 << 30
 """Limits the margin on a volume without a threshold, which is often a large disk that other programs share."""
 
@@ -86,6 +88,8 @@ class Copy:
     decision: Decision = Decision.PENDING
     first_held_at: float | None = None
     """When the leader first had records that the copy was not allowed to append."""
+    last_held_at: float = -math.inf
+    """When the leader last had such records."""
 
     def note_size(self, remaining_bytes: int | None, now: float) -> None:
         """Record the leader's response. None means that the leader's version does not report sizes."""
@@ -133,12 +137,15 @@ class CopyRoom:
         """Return whether to fetch a partition that is known to lag.
 
         A copy that needs no room always fetches, because its leader may let it skip records that are in the bucket.
+        A waiting copy that has records fetches now and then. Only a response tells it that they have been uploaded or
+        deleted since, and they may take the room that it waits for.
         """
         copy = self._copies.get(_key(partition))
         if copy is None or copy.remaining_bytes == 0 or self._may_write(copy, now):
             return True
-        # The timeout of a pending decision begins only when the leader has sent records.
-        return copy.decision is Decision.PENDING and copy.first_held_at is None
+        if copy.decision is Decision.PENDING:
+            return copy.first_held_at is None  # the timeout begins only when the leader has sent records
+        return now - copy.last_held_at >= REFETCH_INTERVAL_S and partition.log.size_bytes > 0
 
     def admit(self, partition: Partition, byte_count: int, now: float) -> bool:
         """Return whether a lagging partition may append these bytes, and count them if it may."""
@@ -148,6 +155,7 @@ class CopyRoom:
         if not self._may_write(copy, now):
             if copy.first_held_at is None:
                 copy.first_held_at = now
+            copy.last_held_at = now
             return False
         self.copied_bytes += byte_count
         if copy.remaining_bytes is not None:

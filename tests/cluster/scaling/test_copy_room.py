@@ -414,3 +414,24 @@ def test_a_copy_without_a_size_starts_if_its_first_response_has_no_records(tmp_p
             assert demo.isr("archive") == {0, 1}
 
     run(scenario())
+
+
+def test_a_paused_copy_gives_up_its_records_once_they_are_in_the_bucket(tmp_path, monkeypatch):
+    async def scenario():
+        bucket = FaultyStore(MemoryStore())
+        async with site(tmp_path, bucket) as demo:
+            await demo.create("archive", [0], 1, TIERED)
+            healthy, bucket.plan = bucket.plan, Away()
+            await demo.write("archive", 29)
+            demo.leave_room(1, MIB)
+            with monkeypatch.context() as patch:
+                reject_size_requests(patch, ErrorCode.UNSUPPORTED_VERSION)
+                await demo.reassign("archive", [0, 1])
+                await asyncio.sleep(30)
+            assert MIB <= demo.log_bytes(1, "archive") < 2 * MIB, "the copy has filled the volume"
+
+            bucket.plan = healthy
+            await asyncio.sleep(75)
+            assert demo.isr("archive") == {0, 1}
+
+    run(scenario())

@@ -23,6 +23,7 @@ class Broker:
 
     def add(self, index, size, urgency=Urgency.ADDED, *, is_sized=True):
         partition = SimpleNamespace(topic_id=b"t", index=index, lag=1, urgency=urgency)
+        partition.log = SimpleNamespace(size_bytes=0)
         self.partitions[index] = partition
         self.room.follow(partition, lambda: self.resumed.append(index))
         if is_sized:
