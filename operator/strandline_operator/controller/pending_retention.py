@@ -200,8 +200,8 @@ def with_retention_writes(
         # While a list is missing, a new operator may misjudge which Topic manages the topic.
         if stored is None or world.owner(topic.topic_name) is not topic or tenants.unlisted(world):
             return list(actions)
-        if topic.deleting and topic.deletion_policy == "Delete":
-            return list(actions)  # The deletion replaces all annotations of the slice.
+        if any(_replaces_annotations(action, sets.head) for action in actions):
+            return list(actions)
         return _with_record(sets.head, None, _interruption(topic, stored), actions)
     result = _with_record(sets.head, decision.record, decision.notices, actions)
     if ANNOTATION_APPROVE_RETENTION in topic.meta.annotations and not decision.uses_approval:
@@ -209,6 +209,13 @@ def with_retention_writes(
         removal = {"op": "remove", "path": pointer("metadata", "annotations", ANNOTATION_APPROVE_RETENTION)}
         result.append(Patch(TOPIC, topic.name, topic.uid, unchanged, (removal,)))
     return result
+
+
+def _replaces_annotations(action: Action, head: PartitionSet) -> bool:
+    """Return whether an action replaces all annotations of the first slice, as the deletion of a topic does."""
+    if not isinstance(action, Patch) or (action.kind, action.name) != (PARTITION_SET, head.name):
+        return False
+    return any(operation["path"] == "/metadata/annotations" for operation in action.operations)
 
 
 def _with_record(

@@ -125,7 +125,7 @@ def delete_replaced(world: World, topic: Topic, served: TopicSets) -> Iterator[A
     annotation = {
         "op": "add",
         "path": "/metadata/annotations",
-        "value": {ANNOTATION_GRACE_PERIOD: _REPLACED_GRACE_PERIOD},
+        "value": {**served.head.target_annotation, ANNOTATION_GRACE_PERIOD: _REPLACED_GRACE_PERIOD},
     }
     for slice_ in served.slices:
         if not slice_.deleting:

@@ -8,7 +8,7 @@ import pytest
 from tests.harness import virtual_run
 
 from strandline_broker.api.topics import new_topic_object
-from strandline_cluster.formats import FORMAT_7
+from strandline_cluster.formats import FORMAT_7, FORMAT_8
 from strandline_cluster.model import (
     CLUSTER,
     LABEL_CREATED_BY,
@@ -155,10 +155,10 @@ class Bench:
         return [notice.reason for notice in self.notices]
 
 
-def play(scenario):
+def play(scenario, format_version=FORMAT_7, **cluster_spec):
     async def run():
         bench = Bench()
-        spec = {"replicas": 1, "authorization": {"type": "simple"}, "tenants": TENANTS}
+        spec = {"replicas": 1, "authorization": {"type": "simple"}, "tenants": TENANTS, **cluster_spec}
         await bench.store.create(CLUSTER, new_object(CLUSTER, "demo", spec))
         lease = BrokerLease(
             0,
@@ -167,7 +167,7 @@ def play(scenario):
             {},
             state=BrokerPhase.RUNNING,
             cluster="demo",
-            format_version=FORMAT_7,
+            format_version=format_version,
             lease_duration_ms=10**9,
         )
         await bench.store.create(LEASE, lease.to_object())
@@ -494,3 +494,21 @@ def test_an_undelete_leaves_a_topic_that_may_have_records(log_end, condition):
         assert conditions[condition]["reason"] == conditions["Ready"]["reason"] == "NotUndeleted"
 
     play(scenario)
+
+
+def test_a_pending_retention_does_not_delay_the_replacement():
+    async def scenario(bench):
+        original = await delete_original(bench)
+        await bench.declare("orders")
+        await bench.patch("orders", "/spec/config", HOUR)
+        assert (await bench.served()).pending_retention
+        await bench.annotate("orders", {ANNOTATION_UNDELETE: "true"})
+        await asyncio.sleep(30)
+        served = await bench.served()
+        assert (served.topic_id, served.config) == (original, FOREVER)
+        assert "RetentionPending" in await bench.conditions("orders")
+        slices = map(PartitionSet.from_object, (await bench.store.list(PARTITION_SET))[0])
+        (replaced,) = (part for part in slices if part.deleting)
+        assert replaced.default_factor is not None
+
+    play(scenario, FORMAT_8, retentionGracePeriod="1h")
