@@ -49,6 +49,7 @@ from strandline_operator.controller.restore_as_of import retention_problem
 from strandline_operator.controller.slices import Placer, patch_slice, place, replication_factor
 from strandline_operator.controller.tenants import admission_problem, remove_superseded
 from strandline_operator.controller.undelete import (
+    awaits_replacement,
     delete_replaced,
     mark_replacement,
     parse_topic_id,
@@ -97,6 +98,8 @@ def decide_topic(world: World, topic: Topic, placer: Placer) -> Outcome:
         outcome.problems.append(Problem(Reason.CLUSTER_NOT_FOUND, message))
         return outcome
     sets = world.live_sets(topic.topic_name)
+    if sets is not None and (postponed := _postpone_adoption(world, topic, sets)) is not None:
+        return postponed
     if (preparation := prepare(world, topic, sets)) is not None:
         outcome.actions.append(preparation)
         outcome.problems.append(_creating())
@@ -123,6 +126,20 @@ def decide_topic(world: World, topic: Topic, placer: Placer) -> Outcome:
         if not topic.declares_replicas:
             outcome.factor = None
     return outcome
+
+
+def _postpone_adoption(world: World, topic: Topic, served: TopicSets) -> Outcome | None:
+    """Return the decision about a new Topic that must not adopt the topic `served` yet, or None.
+
+    If an undelete replaced an adopted topic, the adopted values would stay in the spec and apply to the undeleted records.
+    """
+    if TOPIC_FINALIZER in topic.meta.finalizers:
+        return None
+    if marks := [*mark_replacement(world, topic, served)]:
+        return Outcome(marks, [_creating()])
+    if awaits_replacement(world, topic, served):
+        return Outcome([*delete_replaced(world, topic, served)], undelete_problems(world, topic, served))
+    return None
 
 
 def _decide_conflict(world: World, topic: Topic, owner: Topic) -> Outcome:

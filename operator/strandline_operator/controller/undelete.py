@@ -96,6 +96,12 @@ def topics_to_replace(world: World) -> Iterator[TopicSets]:
             yield served
 
 
+def awaits_replacement(world: World, topic: Topic, served: TopicSets) -> bool:
+    """Return whether the topic `served` blocks an undelete, and is not known to have had records."""
+    check = world.record_checks.get(served.topic_id)
+    return (check is None or not check.has_records) and _blocks_undelete(world, topic, served)
+
+
 def mark_replacement(world: World, topic: Topic, served: TopicSets) -> Iterator[Action]:
     """Record which topic a request of "true" is to replace."""
     if _lacks_mark(topic, served) and _blocks_undelete(world, topic, served):

@@ -512,3 +512,32 @@ def test_a_pending_retention_does_not_delay_the_replacement():
         assert replaced.default_factor is not None
 
     play(scenario, FORMAT_8, retentionGracePeriod="1h")
+
+
+@pytest.mark.parametrize("way", ["true", "id"])
+def test_an_undeleted_topic_gets_no_settings_of_the_topic_that_it_replaces(way):
+    async def scenario(bench):
+        original = await delete_original(bench)
+        await bench.create_as_client(HOUR, partitions=6)
+        request = {ANNOTATION_UNDELETE: str(original) if way == "id" else "true"}
+        await bench.declare("orders", annotations=request)
+        await asyncio.sleep(30)
+        served = await bench.served()
+        assert (served.topic_id, len(served.partitions), served.config) == (original, 3, FOREVER)
+        assert await bench.names() == ["orders"]
+
+    play(scenario)
+
+
+def test_a_topic_that_cannot_be_replaced_is_adopted():
+    async def scenario(bench):
+        await delete_original(bench)
+        await bench.create_as_client(HOUR)
+        new_id, bench.log_end = await bench.served_id(), 1
+        await bench.declare("orders", annotations={ANNOTATION_UNDELETE: "true"})
+        await asyncio.sleep(30)
+        served = await bench.served()
+        assert (served.topic_id, served.config, await bench.names()) == (new_id, HOUR, ["orders"])
+        assert (await bench.conditions("orders"))["Stalled"]["reason"] == "NotUndeleted"
+
+    play(scenario)
