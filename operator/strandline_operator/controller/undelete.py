@@ -17,9 +17,9 @@ from typing import Final
 from uuid import UUID
 
 from strandline_cluster import transitions
-from strandline_cluster.json_patch import pointer
 from strandline_cluster.model import GROUP, TOPIC, Topic, derive_topic_id
 from strandline_cluster.model.declaration import is_tracked
+from strandline_cluster.patches import patch_annotation
 from strandline_cluster.reasons import Effect, Reason
 from strandline_cluster.validation.quantity import format_time
 from strandline_operator.controller.actions import Action, Notice, Patch
@@ -75,8 +75,13 @@ def _blocks_undelete(world: World, topic: Topic, served: TopicSets) -> bool:
     if _undelete_request(topic) not in _YES or _is_marked(topic, served):
         return True
     # "true" is fulfilled if the Topic has undeleted or inherited its topic, but not if it took a client's topic over.
-    creators = [other for other in world.inventory.topics_named[topic.topic_name] if other.is_from_client]
-    return any(_has_created(creator, served) for creator in (topic, *creators))
+    return _has_created(topic, served) or _takes_over_new_topic(world, topic, served)
+
+
+def _takes_over_new_topic(world: World, topic: Topic, served: TopicSets) -> bool:
+    """Return whether another Topic, which belongs to a Kafka client, has created the topic `served`."""
+    others = (other for other in world.inventory.topics_named[topic.topic_name] if other is not topic)
+    return any(other.is_from_client and _has_created(other, served) for other in others)
 
 
 def _has_created(topic: Topic, sets: TopicSets) -> bool:
@@ -103,14 +108,19 @@ def awaits_replacement(world: World, topic: Topic, served: TopicSets) -> bool:
 
 
 def mark_replacement(world: World, topic: Topic, served: TopicSets) -> Iterator[Action]:
-    """Record which topic a request of "true" is to replace."""
-    if _lacks_mark(topic, served) and _blocks_undelete(world, topic, served):
-        path = pointer("metadata", "annotations", ANNOTATION_REPLACES)
-        request = pointer("metadata", "annotations", ANNOTATION_UNDELETE)
-        tests = ((request, topic.meta.annotations[ANNOTATION_UNDELETE]),)
-        yield Patch(
-            TOPIC, topic.name, topic.uid, tests, ({"op": "add", "path": path, "value": str(served.topic_id)},)
+    """Record which topic a request of "true" is to replace.
+
+    A takeover records that before any request, because only the client's Topic shows that its topic is a new one.
+    """
+    if _is_marked(topic, served) or not _deleted_for(world, topic):
+        return
+    is_requested = _undelete_request(topic) in _YES and _blocks_undelete(world, topic, served)
+    if is_requested or _takes_over_new_topic(world, topic, served):
+        mark = patch_annotation(
+            ANNOTATION_REPLACES, "", str(served.topic_id), has_annotations=bool(topic.meta.annotations)
         )
+        unchanged = (("/metadata/resourceVersion", topic.resource_version),)
+        yield Patch(TOPIC, topic.name, topic.uid, unchanged, tuple(mark.operations))
 
 
 def _lacks_mark(topic: Topic, served: TopicSets) -> bool:
@@ -174,9 +184,10 @@ def _blocked_undelete(world: World, topic: Topic, served: TopicSets) -> Problem:
 
 
 def _predecessor_problems(world: World, topic: Topic, served: TopicSets) -> list[Problem]:
-    """Report that a Topic has created an empty topic, while an earlier topic of its name can still be undeleted."""
+    """Report that a Topic has a new topic, while an earlier topic of its name can still be undeleted."""
     deleted = _deleted_for(world, topic)
-    if not deleted or ANNOTATION_UNDELETE in topic.meta.annotations or not _has_created(topic, served):
+    is_new = _has_created(topic, served) or _is_marked(topic, served)
+    if not deleted or ANNOTATION_UNDELETE in topic.meta.annotations or not is_new:
         return []
     message = (
         f"this is a new topic without the earlier records; {describe_deleted(deleted)}. The annotation "

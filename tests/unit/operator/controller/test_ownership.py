@@ -541,3 +541,18 @@ def test_a_topic_that_cannot_be_replaced_is_adopted():
         assert (await bench.conditions("orders"))["Stalled"]["reason"] == "NotUndeleted"
 
     play(scenario)
+
+
+def test_a_topic_that_took_over_a_successor_offers_the_undelete():
+    async def scenario(bench):
+        original = await delete_original(bench)
+        await bench.create_as_client({})
+        await bench.declare("orders", annotations=ARGO_CD)
+        assert await bench.names() == ["orders"]
+        assert (await bench.conditions("orders"))["Ready"]["reason"] == "PredecessorDeleted"
+        await bench.annotate("orders", {ANNOTATION_UNDELETE: "true"})
+        await asyncio.sleep(30)
+        assert await bench.served_id() == original
+        assert (await bench.conditions("orders")).keys() == {"Ready"}
+
+    play(scenario)
