@@ -175,7 +175,8 @@ async def _plan(data_dir: Path, content: FolderContent, *, force: bool) -> _Plan
         accepted, rejections = await plan_checked(planner, content.documents)
     changes = [change for _, change in accepted]
     effects = planner.topic_changes(changes)
-    approvals = plan_approvals(changes, effects) if planner.has_grace_period else []
+    period_ms = planner.current_grace_period_ms
+    approvals = plan_approvals(changes, effects, period_ms) if planner.has_grace_period else []
     return _Plan(accepted, rejections, effects, approvals)
 
 

@@ -45,7 +45,7 @@ from strandline_cluster.model import (
     Topic,
 )
 from strandline_cluster.model.declaration import ANNOTATION_ADOPTED_CONFIG, ANNOTATION_LAST_APPLIED
-from strandline_cluster.retention_grace import PERIOD_FIELD
+from strandline_cluster.retention_grace import PERIOD_FIELD, grace_period_ms
 from strandline_cluster.sqlite_store import SqliteStore
 from strandline_cluster.store import AlreadyExists, Conflict, NotFound, Operation, retry_on_conflict
 from strandline_cluster.tenancy import DEFAULT_NAMESPACE
@@ -289,10 +289,15 @@ class ApplyPlanner:
         return cluster
 
     @property
+    def current_grace_period_ms(self) -> int:
+        """The `retentionGracePeriod` in effect, which is the former one while a shorter period waits."""
+        return grace_period_ms(self._world)
+
+    @property
     def has_grace_period(self) -> bool:
         """Whether a shorter retention waits for `spec.retentionGracePeriod`, before or after these manifests."""
-        versions = (self._world.cluster, self._future_cluster)
-        return any(cluster is not None and PERIOD_FIELD in cluster.spec for cluster in versions)
+        future = self._future_cluster
+        return self.current_grace_period_ms > 0 or (future is not None and PERIOD_FIELD in future.spec)
 
     @cached_property
     def _future_tenants(self) -> tenancy.Tenants:

@@ -29,8 +29,10 @@ class Approval(NamedTuple):
     value: str
 
 
-def plan_approvals(changes: Sequence[ObjectChange], effects: Sequence[TopicChange]) -> list[Approval]:
-    """Return the approvals that make the effects of these changes apply at once."""
+def plan_approvals(
+    changes: Sequence[ObjectChange], effects: Sequence[TopicChange], period_ms: int
+) -> list[Approval]:
+    """Return the approvals that make the effects of these changes apply at once. `period_ms` is the period in effect."""
     unapproved = {effect.topic: effect.after for effect in effects if deletions_of(effect)}
     approvals = []
     for change in changes:
@@ -41,17 +43,16 @@ def plan_approvals(changes: Sequence[ObjectChange], effects: Sequence[TopicChang
     cluster_changes = [change for change in changes if change.new["kind"] == CLUSTER]
     if cluster_changes:
         # All Cluster manifests change the same object, one after the other.
-        period = _shorter_period(cluster_changes[0].old, cluster_changes[-1].new)
+        period = _shorter_period(period_ms, cluster_changes[-1].new)
         if value := approval_for(*unapproved.values(), period=period):
             approvals.append(Approval(cluster_changes[-1], value))
     return approvals
 
 
-def _shorter_period(old: Object | None, new: Object) -> str | None:
-    """Return the new grace period of a Cluster if it is shorter than the old one."""
-    before = old["spec"].get(PERIOD_FIELD, _NO_PERIOD) if old is not None else _NO_PERIOD
+def _shorter_period(current_ms: int, new: Object) -> str | None:
+    """Return the new grace period of a Cluster if it is shorter than the one in effect."""
     after: str = new["spec"].get(PERIOD_FIELD, _NO_PERIOD)
-    return after if parse_duration_ms(after) < parse_duration_ms(before) else None
+    return after if parse_duration_ms(after) < current_ms else None
 
 
 async def write_approval(store: SqliteStore, approval: Approval) -> None:

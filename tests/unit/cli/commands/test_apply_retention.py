@@ -76,3 +76,15 @@ def test_a_shorter_retention_waits_until_it_is_confirmed(cluster, kind):
     apply(cluster, kind, name, shorter, "--yes")
     assert served_retention(cluster, "orders") == DAY_MS
     assert not any("approve" in key for key in cluster.get(kind, name)["metadata"].get("annotations", {}))
+
+
+def test_a_change_can_be_confirmed_while_a_removed_period_is_in_effect(cluster):
+    apply(cluster, CLUSTER, "demo", {"retentionGracePeriod": "1h", "config": {"retention.ms": "365d"}})
+    apply(cluster, TOPIC, "orders", {})
+    shorter = {"config": {"retention.ms": "1d"}}
+    assert "--yes applies it at once" in apply(cluster, CLUSTER, "demo", shorter).stderr
+    assert served_retention(cluster, "orders") == YEAR_MS
+    apply(cluster, CLUSTER, "demo", shorter, "--yes")
+    assert served_retention(cluster, "orders") == DAY_MS
+    apply(cluster, TOPIC, "orders", {"config": {"retention.ms": "1s"}})
+    assert served_retention(cluster, "orders") == "1000"
