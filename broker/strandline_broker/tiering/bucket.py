@@ -177,6 +177,11 @@ def bucket_of(config: BrokerConfig) -> tuple[ObjectStore, RequestCounts] | None:
 class Tiering:
     """The bucket, and an archiver for each tiered partition that this broker leads."""
 
+    _polls = 0
+    """The number of polls so far."""
+    _expires_unuploaded = False
+    """Whether the current poll lets records expire that are not uploaded yet."""
+
     def __init__(
         self,
         config: BrokerConfig,
@@ -227,9 +232,7 @@ class Tiering:
         self._scrub_at: dict[TopicIdPartition, float] = {}
         self._restart_at: dict[TopicIdPartition, float] = {}
         self._closing: dict[asyncio.Task[None], None] = {}
-        self._polls = 0
         self._next_expiry_at = clock.monotonic() + config.log_retention_check_interval_ms / 1000
-        self._expires_unuploaded = False
         self._restored_at_ms, self._is_temporary = restored_at_ms, is_temporary
         self._suspension = suspension
         self._protects_compacted = False
