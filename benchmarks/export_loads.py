@@ -15,6 +15,7 @@ import pyarrow as pa
 from confluent_kafka import Consumer, KafkaException, Message, TopicPartition
 
 import strandline
+from benchmarks import export_schemas
 
 Encode = Callable[[dict[str, Any]], bytes]
 Decode = Callable[[Sequence[bytes], pa.DataType], pa.Array]
@@ -48,8 +49,19 @@ def _encode_json(record: dict[str, Any]) -> bytes:
     return json.dumps(record, separators=(",", ":")).encode()
 
 
+def _decode_json(values: Sequence[bytes], data_type: pa.DataType) -> pa.Array:
+    return pa.array([json.loads(value) for value in values], data_type)
+
+
+def _registry_options(registry_url: str) -> Mapping[str, str]:
+    return {"schema_registry": registry_url}
+
+
 LOADS = {
     "raw": Load(lambda _: _encode_json, lambda _: pa.array, lambda _: {}),
+    "json": Load(lambda _: _encode_json, lambda _: _decode_json, lambda _: {"values": "json"}),
+    "avro": Load(export_schemas.avro_encoder, export_schemas.avro_decoder, _registry_options),
+    "protobuf": Load(export_schemas.protobuf_encoder, export_schemas.protobuf_decoder, _registry_options),
 }
 
 

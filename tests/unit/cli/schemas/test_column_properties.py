@@ -135,7 +135,8 @@ def is_same(found: Any, written: Any) -> bool:
 
 def is_same_message(found: Any, message: Any) -> bool:
     if isinstance(found, str):
-        return json_format.Parse(found, type(message)()) == message
+        options = {"always_print_fields_with_no_presence": True, "preserving_proto_field_name": True}
+        return json.loads(found) == json_format.MessageToDict(message, **options)
     if message.DESCRIPTOR.name in ("Timestamp", "Duration"):
         return found == message.seconds * 10**9 + message.nanos
     if message.DESCRIPTOR.file.name.endswith("wrappers.proto"):
