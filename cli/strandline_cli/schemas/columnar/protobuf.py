@@ -308,6 +308,9 @@ def _plan_map(entry: _Plan) -> _Plan:
 def _to_time(array: pa.Array, shape: Scalar) -> pa.Array:
     """Convert seconds and nanoseconds to nanoseconds."""
     seconds, nanos = array.flatten()
+    # The earliest time fits 64 bits, but its whole seconds alone do not. So one second moves into the nanoseconds.
+    moved = pc.less(seconds, 0).cast(pa.int64())
+    seconds, nanos = pc.add(seconds, moved), pc.subtract(nanos, pc.multiply(moved, _NANOS_PER_SECOND))
     try:
         return pc.add_checked(pc.multiply_checked(seconds, _NANOS_PER_SECOND), nanos).view(shape.type)
     except pa.ArrowInvalid:

@@ -162,6 +162,7 @@ def test_a_time_that_the_finer_unit_cannot_hold_is_an_error(registry):
         ("map<string, int32> a = 1;", "0a050a01411001 0a050a01411002 0a00", {"A": 2, "": 0}),
         ("map<int32, Refund> a = 1;", "0a020801", {1: {"id": 0}}),
         ("google.protobuf.Timestamp a = 1;", "0a0408011001", 10**9 + 1),
+        ("google.protobuf.Timestamp a = 1;", "0a1008fb85fad1ddffffffff011080e49f45", -(2**63)),
         ("google.protobuf.Value a = 1;", "0a031a0141", '"A"'),
         ("confluent.type.Decimal a = 1;", "0a060a0207c61802", "19.90"),
         ("repeated Order a = 1;", "0a020a00", ['{"a":[{"a":[]}]}']),
