@@ -58,4 +58,4 @@ jobs:
       - name: Run
         # Full volumes and network partitions need root.
         run: |
-          if [[ $COMMAND == *nemesis* ]]; then sudo env "PATH=$PATH" bash -c "$COMMAND"; else bash -c "$COMMAND"; fi
+          if [[ $COMMAND == *nemesis* || $COMMAND == *small-volume* ]]; then sudo env "PATH=$PATH" bash -c "$COMMAND"; else bash -c "$COMMAND"; fi
