@@ -506,7 +506,7 @@ class ApplyPlanner:
             return ObjectChange(None, wanted, warnings=tuple(config_losses(current, limited)))
         if old is not None:
             _keep_undeclared(old, wanted, document.given)
-        elif existing is not None:
+        elif existing is not None and not self._may_be_replaced(existing, topic):
             defaults, tiering = self._world.topic_defaults, has_tiering(self._world)
             wanted = apply_patch(wanted, adoption_patch(topic, existing, defaults, tiering=tiering))
         change = _change(old, wanted)
@@ -519,6 +519,10 @@ class ApplyPlanner:
         if existing is None:
             return change
         return replace(change, warnings=tuple(self._topic_losses(existing, Topic.from_object(change.new))))
+
+    def _may_be_replaced(self, existing: TopicSets, topic: Topic) -> bool:
+        """Return whether an undelete may replace a served topic. Its settings must not reach the undeleted records."""
+        return not existing.deleting and undelete_target(self._world, topic) is not None
 
     def _topic_losses(self, existing: TopicSets, topic: Topic) -> Iterator[str]:
         replicas = current_replicas(existing)

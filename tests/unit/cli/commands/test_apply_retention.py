@@ -88,3 +88,20 @@ def test_a_change_can_be_confirmed_while_a_removed_period_is_in_effect(cluster):
     assert served_retention(cluster, "orders") == DAY_MS
     apply(cluster, TOPIC, "orders", {"config": {"retention.ms": "1s"}})
     assert served_retention(cluster, "orders") == "1000"
+
+
+def test_an_undelete_adopts_no_retention_from_the_topic_that_has_taken_the_name(cluster):
+    cluster.add_topic("user-events", topicName="user_events", deletionPolicy="Delete")
+    cluster.delete_topic("user-events")
+    labels = {"strandline.io/created-by": "kafka-admin"}
+    cluster.add_topic("generated", labels, topicName="user_events", config={"retention.ms": "1h"})
+    manifest = {
+        "apiVersion": "strandline.io/v1alpha1",
+        "kind": TOPIC,
+        "metadata": {"name": "user-events", "annotations": {"strandline.io/undelete": "true"}},
+        "spec": {"clusterRef": {"name": "demo"}, "topicName": "user_events"},
+    }
+    assert (
+        invoke("apply", "-f", "-", "--data-dir", cluster.path, stdin=yaml.safe_dump(manifest)).exit_code == 0
+    )
+    assert "config" not in cluster.get(TOPIC, "user-events")["spec"]
