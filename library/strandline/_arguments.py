@@ -68,13 +68,20 @@ def selection(
     partitions: int | Iterable[int] | None,
 ) -> Selection:
     """Return the records that the arguments select."""
-    if not topic or not topic.isascii():
+    if not isinstance(topic, str) or not topic or not topic.isascii():
         raise ValueError(f"{topic!r} is not the name of a topic")
-    chosen = None
-    if partitions is not None:
-        chosen = list(map(operator.index, partitions if isinstance(partitions, Iterable) else [partitions]))
+    chosen = None if partitions is None else _partition_numbers(partitions)
     now_ms = time.time_ns() // 1_000_000
     return Selection(topic, _position(start, now_ms), _position(end, now_ms), chosen)
+
+
+def _partition_numbers(partitions: int | Iterable[int]) -> list[int]:
+    try:
+        return list(map(operator.index, partitions if isinstance(partitions, Iterable) else [partitions]))
+    except TypeError:
+        raise ValueError(
+            f"partitions must be an integer or several integers, but is {partitions!r}"
+        ) from None
 
 
 def _position(value: str | int | datetime | timedelta, now_ms: int) -> Position:
@@ -115,13 +122,15 @@ def source(brokers: Brokers, bucket: Bucket) -> OpenSource:
     path_style = None if bucket.path_style is None else str(bucket.path_style)
     choice = BucketChoice(
         # Later streams must find a directory even if the working directory has changed.
-        name if "://" in name else str(Path(name).absolute()),
+        name if "://" in name else str(Path(name).expanduser().absolute()),
         _or_variable(bucket.endpoint_url, "STRANDLINE_TIERING_ENDPOINT_URL"),
         _or_variable(bucket.region, "STRANDLINE_TIERING_REGION"),
         Path(DEFAULT_DATA_DIR),
         (_or_variable(path_style, "STRANDLINE_TIERING_PATH_STYLE") or "auto").lower(),
-        _or_variable(bucket.ca_file, "STRANDLINE_TIERING_CA_FILE"),
-        _or_variable(bucket.credentials_directory, "STRANDLINE_TIERING_CREDENTIALS_DIRECTORY"),
+        _or_variable(_optional_path(bucket.ca_file), "STRANDLINE_TIERING_CA_FILE"),
+        _or_variable(
+            _optional_path(bucket.credentials_directory), "STRANDLINE_TIERING_CREDENTIALS_DIRECTORY"
+        ),
     )
     return bucket_source(choice, None if bucket.cluster is None else UUID(str(bucket.cluster)))
 
@@ -132,13 +141,15 @@ def _target(brokers: Brokers) -> Target:
     typed = {name: _setting_text(value) for name, value in (brokers.settings or {}).items()}
     settings = client_settings.combine(properties, typed).values
     server = brokers.server
+    if not isinstance(server, str | None):
+        raise ValueError('server must be a string, such as "HOST:PORT" or "HOST:PORT,HOST:PORT"')
     if server is None and brokers.data_dir is None:
         client_settings.reject_misspelling(settings, _SERVERS)
         server = _or_variable(settings.get(_SERVERS), "STRANDLINE_SERVER")
     settings.pop(_SERVERS, None)
     if server is not None and not server.strip(", "):
         raise ValueError("the server is empty; give HOST:PORT, or omit it to read the cluster of data_dir")
-    return Target(server, Path(brokers.data_dir or DEFAULT_DATA_DIR), settings)
+    return Target(server, _optional_path(brokers.data_dir) or Path(DEFAULT_DATA_DIR), settings)
 
 
 def _setting_text(value: object) -> str:
@@ -156,4 +167,7 @@ def _or_variable(value: _Path | None, variable: str) -> str | None:
 
 
 def _optional_path(value: _Path | None) -> Path | None:
-    return None if value is None else Path(value)
+    """Expand `~`, as the shell does for the command."""
+    if value == "":
+        raise ValueError("a path is empty; name a file or a directory, or omit the argument")
+    return None if value is None else Path(value).expanduser()

@@ -98,13 +98,25 @@ def test_positions_work_inside_a_running_loop(bucket):
         ({"start": "yesterday"}, ValueError, "not a valid position"),
         ({"server": "localhost:1"}, ValueError, "cannot be combined with bucket"),
         ({"bucket": None, "region": "eu"}, ValueError, "region needs bucket"),
+        ({"bucket": None, "server": ["localhost:1"]}, ValueError, "server must be a string"),
+        ({"bucket": None, "data_dir": ""}, ValueError, "a path is empty"),
+        ({"topic": ["orders"]}, ValueError, "not the name of a topic"),
+        ({"partitions": "0"}, ValueError, "partitions must be an integer"),
         ({"partitions": [-1]}, strandline.ReadError, "no partition -1"),
         ({"cluster": uuid4()}, strandline.ReadError, "no topic orders"),
     ],
 )
 def test_wrong_arguments(bucket, arguments, kind, message):
     with pytest.raises(kind, match=message):
-        strandline.read("orders", **{"bucket": bucket} | arguments)
+        strandline.read(**{"topic": "orders", "bucket": bucket} | arguments)
+
+
+def test_a_path_may_begin_with_a_tilde(bucket, monkeypatch):
+    monkeypatch.setenv("HOME", str(bucket.parent))
+    assert len(pa.table(strandline.read("orders", bucket="~/bucket"))) == 5
+    for name in ("data_dir", "properties"):
+        with pytest.raises(strandline.ReadError, match=f"{bucket.parent}/absent"):
+            strandline.read("orders", **{name: "~/absent"})
 
 
 def test_an_export_has_the_same_rows_and_says_where_they_are_from(bucket, tmp_path):
