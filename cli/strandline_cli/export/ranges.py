@@ -54,9 +54,17 @@ async def make_plan(source: Source, selection: Selection) -> Plan:
         ranges[partition] = range(min(starts[partition], end), end)
         _require_records(snapshot, partition, ranges[partition])
     warnings = [*snapshot.warnings, *_warn_about_ends(snapshot, selection, ends)]
+    if _is_reversed(selection.start, selection.end):
+        warnings.append("the start is after the end, so there are no rows; swap them")
     if selection.end.kind is Kind.TIME:
         warnings += await _warn_about_older(source, snapshot, ranges, selection.end.number)
     return Plan(snapshot, ranges, warnings)
+
+
+def _is_reversed(start: Position, end: Position) -> bool:
+    """Return whether the start is after the end, whatever records the topic has."""
+    are_comparable = start.kind is end.kind and (start.number < 0) == (end.number < 0)
+    return are_comparable and start.number > end.number
 
 
 def _require_records(snapshot: Snapshot, partition: int, offsets: range) -> None:

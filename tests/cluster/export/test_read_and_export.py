@@ -191,3 +191,11 @@ def test_without_the_extra_both_name_the_install_command(monkeypatch):
     with pytest.raises(ModuleNotFoundError, match=r'-m pip install "\.\[arrow\]"'):
         strandline.read("orders")
     assert '-m pip install ".[arrow]"' in invoke("export", "orders", "out.parquet").stderr
+
+
+@pytest.mark.parametrize(("start", "end"), [("1h", "2h"), (3, 1), (-1, -3)])
+def test_swapped_positions_give_a_warning(bucket, start, end):
+    with pytest.warns(strandline.ReadWarning, match="the start is after the end"):
+        orders = strandline.read("orders", bucket=bucket, partitions=1, start=start, end=end)
+    assert not len(pa.table(orders))
+    assert len(pa.table(strandline.read("orders", bucket=bucket, partitions=1, start=1, end=-1))) == 3
