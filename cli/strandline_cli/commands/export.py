@@ -187,6 +187,8 @@ def export(
     from strandline_cli.export.ranges import Selection
     from strandline_cli.export.reader import TopicReader
 
+    if others[0].endswith("/"):  # Path would drop the slash.
+        raise click.UsageError(f"{others[0]} names a directory; name a file such as records.parquet")
     path = Path(others[0])
     parquet.check_destination(path)
     decoding = _choose_decoding(**decoding_options)

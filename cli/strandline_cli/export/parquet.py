@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import secrets
 import shutil
 from collections.abc import Iterable
@@ -19,10 +20,13 @@ _COMPRESSION: Final = "zstd"
 
 
 def check_destination(path: Path) -> None:
-    """Raise CommandError if a finished file could not take this name, or would replace a device or a pipe."""
+    """Raise CommandError if a finished file could not take this name, or would replace what it must not."""
     try:
         if str(path) == "-" or (path.exists() and not path.is_file()):
             raise CommandError(f"{path} is not a regular file; name a file such as records.parquet")
+        # A rename needs no permission on the file that it replaces.
+        if path.exists() and not os.access(path, os.W_OK):
+            raise CommandError(f"{path} is write-protected; remove it, or name another file")
         if not path.resolve().parent.is_dir():
             raise CommandError(f"there is no directory {path.resolve().parent}; create it first")
     except OSError as error:

@@ -3,6 +3,7 @@
 import asyncio
 import importlib.util
 import json
+import os
 import shutil
 from datetime import UTC, datetime, timedelta
 from uuid import uuid4
@@ -172,6 +173,7 @@ def test_a_bucket_with_unrelated_clusters_needs_an_id(bucket, tmp_path):
     [
         ([], 2, "name one topic and one file"),
         (["."], 1, "not a regular file"),
+        (["missing/"], 2, "names a directory"),
         (["missing/out.parquet"], 1, "there is no directory"),
         (["out.parquet", "--server", "localhost:1"], 2, "--server selects brokers"),
         (["out.parquet", "--schema", "old.parquet"], 2, "--schema needs --values json"),
@@ -199,3 +201,14 @@ def test_swapped_positions_give_a_warning(bucket, start, end):
         orders = strandline.read("orders", bucket=bucket, partitions=1, start=start, end=end)
     assert not len(pa.table(orders))
     assert len(pa.table(strandline.read("orders", bucket=bucket, partitions=1, start=1, end=-1))) == 3
+
+
+def test_a_write_protected_file_is_kept(bucket, tmp_path, monkeypatch):
+    path = tmp_path / "out.parquet"
+    path.write_text("yesterday")
+    path.chmod(0o444)
+    if os.geteuid() == 0:  # Root may write any file.
+        monkeypatch.setattr(os, "access", lambda name, _mode, **_: name != path)
+    result = invoke("export", "orders", path, "--bucket", bucket)
+    assert (result.exit_code, "is write-protected" in result.stderr) == (1, True)
+    assert path.read_text() == "yesterday"
