@@ -5,6 +5,7 @@ import importlib.util
 import json
 import os
 import shutil
+import threading
 from datetime import UTC, datetime, timedelta
 from uuid import uuid4
 
@@ -19,6 +20,7 @@ from tests.harness.mirrors import site
 
 import strandline
 from strandline_broker.wire.batch import Record, build_batch
+from strandline_cli.schemas import codec
 from strandline_tiered.directory_store import DirectoryStore
 
 NOON = datetime(2025, 1, 1, 12, tzinfo=UTC)
@@ -212,3 +214,19 @@ def test_a_write_protected_file_is_kept(bucket, tmp_path, monkeypatch):
     result = invoke("export", "orders", path, "--bucket", bucket)
     assert (result.exit_code, "is write-protected" in result.stderr) == (1, True)
     assert path.read_text() == "yesterday"
+
+
+def test_collecting_an_abandoned_stream_does_not_block_another_one(bucket, monkeypatch):
+    orders = strandline.read("orders", bucket=bucket, schema=pa.int64())
+    abandoned, counts, call = [orders.batches()], [], codec.Worker.call
+    next(abandoned[0])
+
+    def collect_and_call(*arguments):
+        abandoned.clear()
+        return call(*arguments)
+
+    monkeypatch.setattr(codec.Worker, "call", collect_and_call)
+    thread = threading.Thread(target=lambda: counts.extend(map(len, orders.batches())), daemon=True)
+    thread.start()
+    thread.join(60)
+    assert counts == [5]

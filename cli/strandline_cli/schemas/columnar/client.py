@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import pickle
 import threading
 import weakref
@@ -34,14 +35,19 @@ class ColumnWorker:
     """A worker process for columns. The methods block, are thread-safe, and raise SchemaError."""
 
     def __init__(self) -> None:
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()
+        self._is_busy = False
+        """Whether the thread that holds the lock is in a request."""
         self._worker = codec.Worker()
         weakref.finalize(self, self._worker.stop)
 
     def stop(self) -> None:
         """Stop the process. The next request starts another one."""
         with self._lock:
-            self._worker.stop()
+            # The garbage collector may close an abandoned stream during this thread's request for another stream.
+            # That other stream stops the process when it ends.
+            if not self._is_busy:
+                self._worker.stop()
 
     def infer_json(self, sample: pa.Array, schemas: list[Schema]) -> Shape:
         """Return the shape of a sample of JSON values, with what their schemas declare."""
@@ -73,8 +79,17 @@ class ColumnWorker:
             lambda block: self._call_format(schema, _cpu_s(block), "decode", pickled, to_ipc(block)),
         )
 
-    def _call(self, cpu_s: float, *request: Any) -> Any:
+    @contextlib.contextmanager
+    def _exclusive_use(self) -> Iterator[None]:
         with self._lock:
+            try:
+                self._is_busy = True
+                yield
+            finally:
+                self._is_busy = False
+
+    def _call(self, cpu_s: float, *request: Any) -> Any:
+        with self._exclusive_use():
             return self._request(cpu_s, *request)
 
     def _request(self, cpu_s: float, *request: Any) -> Any:
@@ -86,7 +101,7 @@ class ColumnWorker:
         return self._worker.call(cpu_s, "column", *request)
 
     def _call_format(self, schema: Schema, cpu_s: float, operation: str, *arguments: Any) -> Any:
-        with self._lock:
+        with self._exclusive_use():
             try:
                 handle = self._worker.load(schema)
             except SchemaError as error:
