@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Generator
 from contextlib import closing
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, NamedTuple
 
-from strandline._errors import public_errors
+from strandline._errors import ReadWarning, public_errors
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -24,6 +25,11 @@ class PartitionRange(NamedTuple):
     """The first offset that is not read."""
     uploaded_at: datetime | None
     """In a bucket, when the partition's manifest was written. Otherwise, and before its first upload, None."""
+
+
+def _warn(message: str) -> None:
+    # The caller's code is above this function, the reader's stream and `batches`.
+    warnings.warn(message, ReadWarning, stacklevel=4)
 
 
 class Records:
@@ -56,7 +62,7 @@ class Records:
 
         The rows of each partition are in offset order, and the partitions are interleaved.
         """
-        with public_errors(), closing(self._reader.stream()) as chunks:
+        with public_errors(), closing(self._reader.stream(_warn)) as chunks:
             for chunk in chunks:
                 yield chunk.rows
 

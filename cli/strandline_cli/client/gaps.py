@@ -10,6 +10,7 @@ offset after the loss, exactly as after a deletion. Only a *successful* fetch, o
                                        the offsets; UNAVAILABLE, if the read fails
 
 Only COMPACTED is harmless. It includes the empty batches of a mirror, and of a restore that was allowed to leave gaps.
+An export counts those batches, and warns about them unless the topic is compacted.
 """
 
 from __future__ import annotations

@@ -264,8 +264,9 @@ def _count_rows(reader: TopicReader, totals: _Totals) -> Generator[pa.RecordBatc
     """Yield the rows, add them to the totals, and show the progress on a terminal."""
     offset_count = sum(map(len, reader.plan.ranges.values()))
     progress = ProgressLine()
+    warnings: list[str] = []
     try:
-        with contextlib.closing(reader.stream()) as chunks:
+        with contextlib.closing(reader.stream(warnings.append)) as chunks:
             for batch, offsets_read in chunks:
                 yield batch
                 totals.add(batch)
@@ -273,6 +274,8 @@ def _count_rows(reader: TopicReader, totals: _Totals) -> Generator[pa.RecordBatc
                     progress.show(f"{100 * offsets_read // offset_count}% read, {totals.rows:,} rows written")
     finally:
         progress.clear()
+    for warning in warnings:
+        warn(warning)
 
 
 def _counted(count: int, noun: str) -> str:

@@ -121,6 +121,14 @@ class BucketSource:
 
         return await _gather(snapshot.partitions, search)
 
+    async def is_compacted(self, snapshot: Snapshot) -> bool:
+        """See `Source`."""
+        for partition in snapshot.partitions:
+            keys = PartitionKeys(UUID(snapshot.cluster_id), snapshot.topic, snapshot.topic_id, partition)
+            if (manifest := await _load_manifest(self._store, keys)) is not None:
+                return manifest.compacted
+        return False
+
     async def read(self, snapshot: Snapshot, ranges: Mapping[int, range]) -> AsyncGenerator[Slice]:
         """See `Source`. Only the partitions that have their turn keep a manifest in memory."""
         unread = {partition: offsets for partition, offsets in ranges.items() if offsets}

@@ -80,6 +80,10 @@ class Source(Protocol):
         """Return each partition's first offset with a timestamp at or after this time, or else at least its end."""
         ...
 
+    async def is_compacted(self, snapshot: Snapshot) -> bool:
+        """Return whether the topic is known to be compacted."""
+        ...
+
     def read(self, snapshot: Snapshot, ranges: Mapping[int, range]) -> AsyncGenerator[Slice]:
         """Yield slices that cover the ranges, or raise MissingRecordsError.
 

@@ -46,7 +46,10 @@ _VERSIONS: Final = {
     ApiKey.METADATA: range(8, 13),
     ApiKey.FETCH: range(11, 14),
     ApiKey.LIST_OFFSETS: range(4, 7),
+    ApiKey.DESCRIBE_CONFIGS: range(1, 5),
 }
+_TOPIC_RESOURCE: Final = 2
+_CLEANUP_POLICY: Final = "cleanup.policy"
 _ROUND_BYTES: Final = 8 << 20
 _LEADERS_PER_ROUND: Final = 8
 _PARTITIONS_PER_FETCH: Final = 256
@@ -141,6 +144,20 @@ class ProtocolSource:
             return await self._list_offsets(snapshot.topic, snapshot.partitions, time_ms)
 
         return await self._retry(snapshot.topic, attempt)
+
+    async def is_compacted(self, snapshot: Snapshot) -> bool:
+        """See `Source`. A user without the permission DescribeConfigs gets no settings, and therefore False."""
+        resource = {
+            "resource_type": _TOPIC_RESOURCE,
+            "resource_name": snapshot.topic,
+            "configuration_keys": [_CLEANUP_POLICY],
+        }
+        try:
+            response = await self._router.send(ApiKey.DESCRIBE_CONFIGS, {"resources": [resource]})
+        except RequestError:
+            return False
+        settings = {config.name: config.value for result in response.results for config in result.configs}
+        return "compact" in (settings.get(_CLEANUP_POLICY) or "")
 
     async def _list_offsets(
         self, topic: str, partitions: Collection[int], which: int, *, committed: bool = False

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Generator, Iterator
+from collections.abc import AsyncGenerator, Callable, Generator, Iterator
 from contextlib import aclosing, closing, contextmanager
 from functools import partial
 from typing import Literal, NamedTuple
@@ -68,7 +68,7 @@ class TopicReader:
         return decoder
 
     def _sample(self, part: Part) -> Generator[pa.Array]:
-        with closing(background.iterate(self._read_raw())) as chunks:
+        with closing(background.iterate(self._read_raw([]))) as chunks:
             for chunk in chunks:
                 yield chunk.rows[part]
 
@@ -90,20 +90,32 @@ class TopicReader:
         }
         return pa.schema(fields, metadata)
 
-    def stream(self) -> Generator[Chunk]:
-        """Read the ranges again. Nothing happens before the first chunk is requested, and any thread may request one."""
-        with self._key_decoder, self._value_decoder, closing(background.iterate(self._read_raw())) as chunks:
+    def stream(self, warn: Callable[[str], None]) -> Generator[Chunk]:
+        """Read the ranges again. Nothing happens before the first chunk is requested, and any thread may request one.
+
+        After the last chunk, `warn` receives a message if a restore or a mirror may have left out records.
+        """
+        warnings: list[str] = []
+        with (
+            self._key_decoder,
+            self._value_decoder,
+            closing(background.iterate(self._read_raw(warnings))) as chunks,
+        ):
             for raw_rows, offsets_read in chunks:
                 yield Chunk(background.call_outside_loop(partial(self._decode, raw_rows)), offsets_read)
+        for warning in warnings:
+            warn(warning)
 
-    async def _read_raw(self) -> AsyncGenerator[Chunk]:
-        snapshot = self.plan.snapshot
-        async with (
-            self._open_source() as source,
-            aclosing(rows.to_chunks(snapshot.topic, source.read(snapshot, self.plan.ranges))) as chunks,
-        ):
-            async for chunk in chunks:
-                yield chunk
+    async def _read_raw(self, warnings: list[str]) -> AsyncGenerator[Chunk]:
+        """Yield the rows before decoding, and then append to `warnings`."""
+        snapshot, fillers = self.plan.snapshot, rows.Fillers()
+        async with self._open_source() as source:
+            slices = source.read(snapshot, self.plan.ranges)
+            async with aclosing(rows.to_chunks(snapshot.topic, slices, fillers=fillers)) as chunks:
+                async for chunk in chunks:
+                    yield chunk
+            if fillers.offset_count and not await source.is_compacted(snapshot):
+                warnings.append(fillers.warning())
 
     def _decode(self, raw_rows: pa.RecordBatch) -> pa.RecordBatch:
         with _schema_errors():

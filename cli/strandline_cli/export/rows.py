@@ -15,6 +15,7 @@ import pyarrow.compute as pc
 from strandline_broker.errors import DecodeError
 from strandline_broker.wire.batch import (
     HEADER_SIZE,
+    NO_PRODUCER_ID,
     NO_TIMESTAMP,
     BatchHeader,
     crc_ok,
@@ -57,11 +58,34 @@ class Chunk(NamedTuple):
     """The number of offsets in all slices that are completely converted, including those of earlier chunks."""
 
 
+class Fillers:
+    """Counts the offsets in fillers, which are batches without records and without a producer.
+
+    A restore or a mirror writes a filler in place of the records that it leaves out. Compaction can leave one too.
+    """
+
+    def __init__(self) -> None:
+        self.offset_count = 0
+        self._first = ""
+
+    def add(self, topic: str, partition: int, offsets: range) -> None:
+        """Count the offsets of one filler."""
+        self.offset_count += len(offsets)
+        self._first = self._first or f"offsets {offsets.start} to {offsets.stop - 1} of {topic}-{partition}"
+
+    def warning(self) -> str:
+        """Describe the offsets for a user."""
+        return (
+            f"{self._first} have no records ({self.offset_count:,} such offsets in all); unless the topic was "
+            "compacted, a restore with allowGaps or a mirror has left them out"
+        )
+
+
 async def to_chunks(
-    topic: str, slices: AsyncGenerator[Slice], chunk_bytes: int = CHUNK_BYTES
+    topic: str, slices: AsyncGenerator[Slice], chunk_bytes: int = CHUNK_BYTES, fillers: Fillers | None = None
 ) -> AsyncGenerator[Chunk]:
     """Yield the committed records of the slices, in their order. No chunk is empty. Raises CommandError."""
-    builder = _ChunkBuilder(topic, chunk_bytes)
+    builder = _ChunkBuilder(topic, chunk_bytes, fillers or Fillers())
     async with aclosing(slices):
         async for slice_ in slices:
             for chunk in builder.add(slice_):
@@ -106,8 +130,9 @@ def _is_abort_marker(batch: memoryview) -> bool:
 class _ChunkBuilder:
     """Collects the records of many slices, and cuts them into chunks."""
 
-    def __init__(self, topic: str, chunk_bytes: int) -> None:
+    def __init__(self, topic: str, chunk_bytes: int, fillers: Fillers) -> None:
         self._topic = topic
+        self._fillers = fillers
         self._chunk_bytes = chunk_bytes
         self._offsets_read = 0
         self._begin_chunk()
@@ -126,6 +151,9 @@ class _ChunkBuilder:
         unread_offset = start
         try:
             for header, batch in committed_batches(slice_):
+                if not header.record_count and header.producer_id == NO_PRODUCER_ID:
+                    offsets = range(max(header.base_offset, start), min(header.next_offset, stop))
+                    self._fillers.add(self._topic, slice_.partition, offsets)
                 data = decompress(header.compression, batch[HEADER_SIZE:])
                 scanner = Scanner(data, 0, len(data), header.record_count, header.base_timestamp)
                 append_time = header.max_timestamp if header.is_log_append_time else NO_TIMESTAMP

@@ -28,6 +28,13 @@ RECORDS = [(b"a", b"one"), (None, b"\xff"), (b"\xfe", None), (b"\xfd", b"\xfc"),
 COLUMNS = ["partition", "offset", "timestamp", "key", "value", "headers", "error", "raw"]
 
 
+async def copy_to_directory(memory, directory):
+    store = DirectoryStore(directory)
+    for key, content in memory.objects.items():
+        await store.put(key, (content,))
+    await store.close()
+
+
 @pytest.fixture(scope="module")
 def bucket(tmp_path_factory):
     """A bucket with the topic `orders`, whose second partition has RECORDS, one in each second from NOON on."""
@@ -42,14 +49,8 @@ def bucket(tmp_path_factory):
                 assert not await cluster.produce_batch("orders", build_batch([record]), 1)
             await asyncio.sleep(10)
 
-    async def copy():
-        store = DirectoryStore(folder / "bucket")
-        for key, content in memory.objects.items():
-            await store.put(key, (content,))
-        await store.close()
-
     run(fill())
-    asyncio.run(copy())
+    asyncio.run(copy_to_directory(memory, folder / "bucket"))
     return folder / "bucket"
 
 
@@ -230,3 +231,35 @@ def test_collecting_an_abandoned_stream_does_not_block_another_one(bucket, monke
     thread.start()
     thread.join(60)
     assert counts == [5]
+
+
+def test_offsets_that_a_restore_has_left_out_give_a_warning(tmp_path):
+    async def fill():
+        async with site(tmp_path, "lost", bucket=memory, tiering_max_unuploaded_age_ms="1000") as cluster:
+            await cluster.create("orders", 1, {"retention.ms": "-1"})
+            for _ in range(3):
+                assert not await cluster.produce_batch(
+                    "orders", build_batch([Record(timestamp=1, value=b"v")]), 0
+                )
+                await asyncio.sleep(10)
+
+    memory = MemoryStore()
+    run(fill())
+    segments = sorted(key for key in memory.objects if "/orders-" in key and key.endswith(".seg"))
+    del memory.objects[segments[1]]
+    asyncio.run(copy_to_directory(memory, tmp_path / "bucket"))
+    cluster_id = segments[1].partition("/")[0]
+    buckets = ["--bucket", tmp_path / "bucket", "--from", cluster_id, "--data-dir", tmp_path / "new"]
+    result = invoke("tier", "restore", *buckets, "--brokers", 1, "--allow-gaps")
+    assert result.exit_code == 0, result.stderr
+
+    (new_id,) = {path.parent.name for path in tmp_path.glob("bucket/*/topics")} - {cluster_id}
+    restored = {"bucket": tmp_path / "bucket", "cluster": new_id}
+    message = "offsets 1 to 1 of orders-0 have no records"
+    with pytest.warns(strandline.ReadWarning, match=message):
+        assert pa.table(strandline.read("orders", **restored))["offset"].to_pylist() == [0, 2]
+    assert len(pa.table(strandline.read("orders", start=2, **restored))) == 1
+    result = invoke(
+        "export", "orders", "out.parquet", "--bucket", "bucket", "--cluster", new_id, folder=tmp_path
+    )
+    assert (result.exit_code, message in result.stderr) == (0, True)

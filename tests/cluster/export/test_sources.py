@@ -333,3 +333,16 @@ def test_a_bucket_serves_the_live_topic_and_a_deleted_one_by_its_id(play):
             await place.plan("orders-local")
 
     play(scenario, "bucket")
+
+
+@both_sources
+@pytest.mark.parametrize("policy", ["delete", "compact", "compact,delete"])
+def test_a_source_knows_whether_the_topic_is_compacted(play, kind, policy):
+    async def scenario(place):
+        await place.write([0], key=lambda number: b"key")
+        await place.uploaded(1)
+        async with place.open() as source:
+            snapshot = await source.take_snapshot(TOPIC, None)
+            assert await source.is_compacted(snapshot) == (policy != "delete")
+
+    play(scenario, kind, **{"cleanup.policy": policy})
