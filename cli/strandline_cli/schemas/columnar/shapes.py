@@ -154,9 +154,18 @@ def cast(array: pa.Array, data_type: pa.DataType) -> pa.Array:
         items = cast(array.values, data_type.value_type)
         return pa.ListArray.from_arrays(array.offsets, items, mask=array.is_null())
     if pa.types.is_struct(data_type):
-        fields = {field.name: cast(array.field(index), field.type) for index, field in enumerate(data_type)}
+        fields = {field.name: _cast_field(array, index, field.type) for index, field in enumerate(data_type)}
         return struct_array(fields, array.is_null())
     return array.cast(data_type)
+
+
+def _cast_field(array: pa.StructArray, index: int, data_type: pa.DataType) -> pa.Array:
+    import pyarrow.compute as pc
+
+    if array.type.field(index).type == data_type:
+        return array.field(index)
+    # Under a null struct, `pyarrow.array` stores empty strings, which are not dates. `struct_field` makes them null.
+    return cast(pc.struct_field(array, [index]), data_type)
 
 
 def merge(first: Shape, second: Shape, *, is_root: bool = True) -> Shape:

@@ -199,3 +199,17 @@ def test_json_schemas_declare_the_fields_that_the_sample_lacks():
 def test_wrong_options_are_rejected_before_any_record_is_read(format_name, schema, message):
     with pytest.raises(SchemaError, match=message):
         open_decoder(format_name, schema=schema)
+
+
+def test_an_absent_object_with_a_date_is_null_beside_a_bad_row():
+    delivery = pa.struct({"day": pa.date32(), "stops": pa.list_(pa.struct({"day": pa.date32()}))})
+    decoder = open_decoder(schema=pa.schema({"id": pa.int64(), "delivery": delivery}))
+    good = encoded({"id": 1}, None, {"delivery": {"stops": [None, {"day": "2026-12-24"}]}})
+    *found, bad = rows(decoder, [*good, b"{"])
+    stops = [None, {"day": date(2026, 12, 24)}]
+    assert found == [
+        Row({"id": 1, "delivery": None}),
+        Row(None),
+        Row({"id": None, "delivery": {"day": None, "stops": stops}}),
+    ]
+    assert "not valid JSON" in bad.error
