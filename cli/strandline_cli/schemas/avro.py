@@ -81,8 +81,35 @@ LOGICAL_READERS.update(dict.fromkeys(("int-time-millis", "long-time-micros"), _r
 LOGICAL_READERS.update({name: _or_stored_value(read) for name, read in LOGICAL_READERS.items()})
 
 
+class _Choices(list[Any]):
+    """The branches of a union or the symbols of an enum. fastavro would count a damaged, negative index from the end."""
+
+    def __getitem__(self, index: Any) -> Any:
+        if index < 0:
+            raise IndexError(index)
+        return list.__getitem__(self, index)
+
+    def __len__(self) -> int:
+        """Compiled code adds the length to a negative index before it calls `__getitem__`."""
+        return 0
+
+
+def _with_choices(schema: Any) -> Any:
+    """Return a copy of a parsed schema in which each union and enum has `_Choices`."""
+    if isinstance(schema, list):
+        return _Choices(map(_with_choices, schema))
+    if isinstance(schema, str):
+        return schema
+    copy = schema | {
+        key: _with_choices(schema[key]) for key in schema.keys() & {"items", "values", "symbols"}
+    }
+    if "fields" in schema:
+        copy["fields"] = [field | {"type": _with_choices(field["type"])} for field in schema["fields"]]
+    return copy
+
+
 def read_value(data: bytes, wrapper: Any, *, names_records: bool) -> Any:
-    """Read all of `data` with a schema from `Parser.parse`. `names_records` is needed for `to_json`."""
+    """Read all of `data` with a schema from `Avro.wrapper_for_reading`. `names_records` is needed for `to_json`."""
     stream = io.BytesIO(data)
     try:
         record: Any = fastavro.schemaless_reader(
@@ -105,13 +132,21 @@ class Avro:
         self.wrapper = parser.parse(schema.text)
         self.named = parser.named
         self.root: Any = self.resolve(self.wrapper["fields"][0]["type"])
+        self._read_schema = self.wrapper_for_reading(self.wrapper["fields"][0]["type"])
+
+    def wrapper_for_reading(self, root: Any) -> Any:
+        """Return the schema with which `read_value` reads the type `root`, and rejects negative indexes."""
+        return self.wrapper | {
+            "fields": [{"name": "value", "type": _with_choices(root)}],
+            "__named_schemas": {name: _with_choices(named) for name, named in self.named.items()},
+        }
 
     def decode(self, data: bytes) -> tuple[bytes, str]:
         """See `Format.decode`."""
         if self.is_raw:
             value = _read_decimal(data, self.root) if "logicalType" in self.root else data
             return exact_json.dumps(to_json(value)), ""
-        value = read_value(data, self.wrapper, names_records=True)
+        value = read_value(data, self._read_schema, names_records=True)
         name = self.root.get("name", "") if isinstance(self.root, dict) else ""
         return exact_json.dumps(to_json(value)), shown_name(name)
 

@@ -74,33 +74,6 @@ def _read_counted(value: Any, schema: Any, *_: Any) -> Any:
 LOGICAL_READERS["record-counted"] = _read_counted
 
 
-class _Choices(list[Any]):
-    """The branches of a union or the symbols of an enum. fastavro would count a damaged, negative index from the end."""
-
-    def __getitem__(self, index: Any) -> Any:
-        if index < 0:
-            raise IndexError(index)
-        return list.__getitem__(self, index)
-
-    def __len__(self) -> int:
-        """Compiled code adds the length to a negative index before it calls `__getitem__`."""
-        return 0
-
-
-def _with_choices(schema: Any) -> Any:
-    """Return a copy of a parsed schema in which each union and enum has `_Choices`."""
-    if isinstance(schema, list):
-        return _Choices(map(_with_choices, schema))
-    if isinstance(schema, str):
-        return schema
-    copy = schema | {
-        key: _with_choices(schema[key]) for key in schema.keys() & {"items", "values", "symbols"}
-    }
-    if "fields" in schema:
-        copy["fields"] = [field | {"type": _with_choices(field["type"])} for field in schema["fields"]]
-    return copy
-
-
 class _Plan(NamedTuple):
     """How the values of one Avro type are read."""
 
@@ -124,10 +97,7 @@ class AvroColumns:
         self._empty_items = 0
         """How many items without bytes the current record has so far."""
         self._root = self._plan(compiled.root, 0, is_root=True)
-        self._schema = compiled.wrapper | {
-            "fields": [{"name": "value", "type": _with_choices(self._root.schema)}],
-            "__named_schemas": {name: _with_choices(named) for name, named in compiled.named.items()},
-        }
+        self._schema = compiled.wrapper_for_reading(self._root.schema)
 
     def message_names(self, sample: pa.Array) -> list[str]:
         """See `ColumnFormat.message_names`."""

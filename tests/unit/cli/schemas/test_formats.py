@@ -223,3 +223,11 @@ def test_keys_of_a_chosen_type(key_type, typed, stored, shown):
         key_types.to_bytes("9223372036854775808", key_type)
     with pytest.raises(ValueError, match="this key has 3"):
         key_types.to_json(b"abc", key_type)
+
+
+@pytest.mark.parametrize("schema", [["int", "null"], {"type": "enum", "name": "E", "symbols": ["A", "B"]}])
+def test_avro_rejects_a_negative_index(schema):
+    compiled = avro(schema)
+    assert compiled.decode(b"\x02")[0] in (b"null", b'"B"')
+    with pytest.raises(SchemaError, match="written with another schema"):
+        compiled.decode(b"\x01")
