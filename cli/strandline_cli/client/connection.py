@@ -272,8 +272,9 @@ def target_of(ctx: click.Context) -> Target:
             f"{source} is empty; give HOST:PORT, or remove it to use the cluster of --data-dir"
         )
     if server and re.search(r"(?i)\bhttps?://", server):
+        shown = "the address" if "@" in server else server  # A URL may contain a password.
         raise click.UsageError(
-            f"{server} is a URL, but --server takes HOST:PORT without http://; {_KAFKA_PORT}"
+            f"{shown} is a URL, but --server takes HOST:PORT without http://; {_KAFKA_PORT}"
         )
     return Target(server, Path(data_dir or DEFAULT_DATA_DIR), settings, optional=optional)
 

@@ -59,6 +59,12 @@ class Endpoint:
         for server in re.findall(r"[^,\s]+", self.servers) or [""]:
             match = _ADDRESS.fullmatch(f"[{server}]" if _BARE_IPV6.fullmatch(server) else server)
             if match is None or int(match["port"] or 0) > _MAX_PORT:
+                # A password may contain a comma, so no part of the list is shown.
+                if "@" in self.servers:
+                    raise CommandError(
+                        f"{_SERVERS}: an address is not HOST:PORT; remove the part up to @, and put the user name "
+                        "and the password into the client's properties"
+                    )
                 raise CommandError(f"{_SERVERS}: {server!r} is not HOST:PORT")
             found.append((match["ipv6"] or match["host"], int(match["port"] or _DEFAULT_PORT)))
         return found
