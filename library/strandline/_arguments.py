@@ -22,6 +22,8 @@ from strandline_cli.commands.tier_bucket import BucketChoice
 from strandline_cli.export.model import OpenSource
 from strandline_cli.export.ranges import Selection
 from strandline_cli.export.reader import Decoding
+from strandline_cli.schemas.columns import check_options
+from strandline_cli.schemas.model import SchemaError
 from strandline_cli.schemas.options import open_registry
 from strandline_cli.store.layout import DEFAULT_DATA_DIR
 
@@ -77,11 +79,14 @@ def selection(
 
 def _partition_numbers(partitions: int | Iterable[int]) -> list[int]:
     try:
-        return list(map(operator.index, partitions if isinstance(partitions, Iterable) else [partitions]))
+        numbers = list(map(operator.index, partitions if isinstance(partitions, Iterable) else [partitions]))
     except TypeError:
         raise ValueError(
             f"partitions must be an integer or several integers, but is {partitions!r}"
         ) from None
+    if min(numbers, default=0) < 0:
+        raise ValueError(f"there is no partition {min(numbers)}; partitions are numbered from 0")
+    return numbers
 
 
 def _position(value: str | int | datetime | timedelta, now_ms: int) -> Position:
@@ -101,6 +106,11 @@ def decoding(formats: Formats) -> Decoding:
         raise ValueError(f"values must be one of {', '.join(VALUE_FORMATS)}, but is {formats.values!r}")
     if formats.keys not in (None, *KEY_FORMATS):
         raise ValueError(f"keys must be one of {', '.join(KEY_FORMATS)}, but is {formats.keys!r}")
+    try:
+        check_options("key", formats.keys, formats.key_schema)
+        check_options("value", formats.values, formats.schema)
+    except SchemaError as error:
+        raise ValueError(str(error)) from None
     properties = _optional_path(formats.schema_registry_properties)
     registry = None
     if formats.schema_registry is not None:

@@ -19,7 +19,7 @@ from strandline_cli.schemas.columnar.shapes import Shape, arrow_type
 from strandline_cli.schemas.model import SchemaError
 from strandline_cli.schemas.registry import Registry
 
-__all__ = ["FORMATS", "SAMPLE_RECORDS", "ColumnDecoder", "DecodedColumn", "Sample"]
+__all__ = ["FORMATS", "SAMPLE_RECORDS", "ColumnDecoder", "DecodedColumn", "Sample", "check_options"]
 
 JSON: Final = "json"
 FORMATS: Final = (*PLAIN_TYPES, JSON)
@@ -52,8 +52,7 @@ class ColumnDecoder:
         `schema` is the type of JSON. `sample` is called at most once, in this thread, and only if it is needed.
         The registry's client runs an event loop, so the calling thread must not have a running one.
         """
-        if format_name not in (None, *FORMATS):
-            raise SchemaError(f"{part}s can be read as {', '.join(FORMATS)}, but not as {format_name!r}")
+        check_options(part, format_name, schema)
         self._worker = ColumnWorker()
         self._plain_format = format_name or BYTES
         self._decode_typed: Callable[[pa.Array], DecodedColumn] | None = None
@@ -61,8 +60,6 @@ class ColumnDecoder:
         self.type: pa.DataType = PLAIN_TYPES.get(self._plain_format)
         """The type of every array of values that `decode` returns."""
         if format_name in PLAIN_TYPES:
-            if schema is not None:
-                raise SchemaError(f"`schema` is only for JSON, but the {part}s are read as {format_name}")
             return
         read_sample = functools.cache(lambda: _first_records(sample))
         try:
@@ -129,6 +126,17 @@ class ColumnDecoder:
     def _open_json(self, shape: Shape) -> None:
         self.type = arrow_type(shape)
         self._decode_typed = functools.partial(_decode_json, self._worker, shape)
+
+
+def check_options(part: str, format_name: str | None, schema: pa.Schema | pa.DataType | None) -> None:
+    """Raise SchemaError for options of `ColumnDecoder` that are wrong for every topic."""
+    if format_name not in (None, *FORMATS):
+        raise SchemaError(f"{part}s can be read as {', '.join(FORMATS)}, but not as {format_name!r}")
+    if schema is None:
+        return
+    if format_name in PLAIN_TYPES:
+        raise SchemaError(f"`schema` is only for JSON, but the {part}s are read as {format_name}")
+    _shape_of(schema)
 
 
 def _decode_json(worker: ColumnWorker, shape: Shape, column: pa.Array) -> DecodedColumn:

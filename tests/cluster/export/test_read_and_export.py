@@ -106,7 +106,11 @@ def test_positions_work_inside_a_running_loop(bucket):
         ({"bucket": None, "data_dir": ""}, ValueError, "a path is empty"),
         ({"topic": ["orders"]}, ValueError, "not the name of a topic"),
         ({"partitions": "0"}, ValueError, "partitions must be an integer"),
-        ({"partitions": [-1]}, strandline.ReadError, "no partition -1"),
+        ({"partitions": [-1]}, ValueError, "no partition -1"),
+        ({"partitions": [2]}, strandline.ReadError, "no partition 2"),
+        ({"schema": {"id": "int"}}, ValueError, "must be a pyarrow.Schema"),
+        ({"key_schema": pa.binary()}, ValueError, "JSON cannot be read as binary"),
+        ({"values": "text", "schema": pa.int64()}, ValueError, "only for JSON"),
         ({"cluster": uuid4()}, strandline.ReadError, "no topic orders"),
     ],
 )
