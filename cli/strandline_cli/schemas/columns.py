@@ -12,6 +12,7 @@ from typing import Final, Literal, Self
 import pyarrow as pa
 
 from strandline_cli.schemas.codec import MAX_RECORD_BYTES, schema_id_of
+from strandline_cli.schemas.columnar import field_names
 from strandline_cli.schemas.columnar.client import ColumnWorker
 from strandline_cli.schemas.columnar.model import DecodedColumn, Group, Sample
 from strandline_cli.schemas.columnar.plain import BYTES, PLAIN_TYPES, decode_plain
@@ -71,6 +72,7 @@ class ColumnDecoder:
         except BaseException:
             self.close()
             raise
+        self.type = field_names.with_distinct_names(self.type)
 
     @property
     def is_decoding(self) -> bool:
@@ -90,7 +92,8 @@ class ColumnDecoder:
             return decode_plain(column, self._plain_format)
         if column.null_count == len(column):
             return DecodedColumn.without_errors(pa.nulls(len(column), self.type))
-        return self._decode_typed(column)
+        values, errors = self._decode_typed(column)
+        return DecodedColumn(field_names.rename(values, self.type), errors)
 
     def close(self) -> None:
         """Stop the worker process, if it is running."""

@@ -19,6 +19,7 @@ import pyarrow.json
 from strandline_cli.client import exact_json
 from strandline_cli.client.exact_json import Number
 from strandline_cli.schemas.columnar import shapes
+from strandline_cli.schemas.columnar.field_names import original_name
 from strandline_cli.schemas.columnar.model import DecodedColumn, decode_each
 from strandline_cli.schemas.columnar.shapes import ListOf, MapOf, Record, Scalar, Shape, Union
 from strandline_cli.schemas.model import SchemaError
@@ -143,7 +144,7 @@ def shape_of(data_type: pa.DataType, depth: int = 0) -> Shape:
     if depth > shapes.MAX_DEPTH:
         raise SchemaError(f"the schema has more than {shapes.MAX_DEPTH} levels")
     if pa.types.is_struct(data_type):
-        fields = {field.name: shape_of(field.type, depth + 1) for field in data_type}
+        fields = {original_name(field): shape_of(field.type, depth + 1) for field in data_type}
         if len(fields) < data_type.num_fields:
             raise SchemaError(f"the schema has two fields with the same name in {data_type}")
         return Record("object", fields)

@@ -6,7 +6,9 @@ import json
 from datetime import UTC, date, datetime
 from decimal import Decimal
 
+import duckdb
 import pyarrow as pa
+import pyarrow.parquet as pq
 import pytest
 from tests.harness.columns import SUBJECT, MemoryRegistry, Row, open_decoder, rows
 from tests.harness.schema_registry import framed, reference
@@ -213,3 +215,17 @@ def test_an_absent_object_with_a_date_is_null_beside_a_bad_row():
         Row({"id": None, "delivery": {"day": None, "stops": stops}}),
     ]
     assert "not valid JSON" in bad.error
+
+
+def test_duckdb_tells_apart_names_that_differ_only_in_case(tmp_path):
+    records = [*encoded({"id": 1, "ID": 2, "id_1": 3, "lines": [{"n": 4, "N": 5}, None]}), None, b"{"]
+    decoder = open_decoder("json", records)
+    expected = {"id": 1, "ID_2": 2, "id_1": 3, "lines": [{"n": 4, "N_1": 5}, None]}
+    assert [row.value for row in rows(decoder, records)] == [expected, None, None]
+    table = pa.table({"value": decoder.decode(pa.array(records[:1])).values})
+    with duckdb.connect() as database:
+        assert database.from_arrow(table).project("value.id, value.ID_2").fetchall() == [(1, 2)]
+
+    pq.write_table(table, tmp_path / "earlier.parquet")
+    earlier_type = pq.read_schema(tmp_path / "earlier.parquet").field("value").type
+    assert rows(open_decoder(schema=earlier_type), records[:1]) == [Row(expected)]

@@ -279,3 +279,17 @@ def test_a_column_that_the_registry_does_not_know_has_its_plain_format(registry)
         SchemaError, match=r"has no schema for the values of orders .*no schema 7.*check the URL"
     ):
         open_decoder(None, [framed(7, b"")], registry=registry)
+
+
+def test_a_field_whose_case_has_changed_gets_a_number(registry):
+    versions = [
+        record(users={"type": "map", "values": record("User", **{name: "int"}, nothing="null")})
+        for name in ("userId", "userid")
+    ]
+    user = {"userId": 1, "userid": 2, "nothing": None}
+    records = [avro(registry, version, {"users": {"a": user}}) for version in versions]
+    assert rows(open_decoder(None, records, registry=registry), [None, *records]) == [
+        Row(None),
+        Row({"users": {"a": {"userId": 1, "nothing": None, "userid_1": None}}}),
+        Row({"users": {"a": {"userId": None, "nothing": None, "userid_1": 2}}}),
+    ]

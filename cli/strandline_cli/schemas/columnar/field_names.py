@@ -1,0 +1,62 @@
+"""Renames the fields of a struct whose names differ only in case, such as `id` and `ID`.
+
+DuckDB ignores case, and would return the values of the first field for both names. So the later field becomes `ID_1`, as in
+DuckDB's own Parquet reader. Its metadata keeps the original name, so that the type can be the `schema` of another read.
+"""
+
+from __future__ import annotations
+
+import itertools
+from typing import Final
+
+import pyarrow as pa
+
+_ORIGINAL_NAME: Final = b"strandline.name"
+
+
+def original_name(field: pa.Field) -> str:
+    """Return the name that a field has in the records."""
+    name = (field.metadata or {}).get(_ORIGINAL_NAME)
+    return str(field.name if name is None else name.decode())
+
+
+def with_distinct_names(data_type: pa.DataType) -> pa.DataType:
+    """Return a type with the same layout, in which no struct has two names that differ only in case."""
+    if pa.types.is_map(data_type):
+        return pa.map_(data_type.key_type, with_distinct_names(data_type.item_type))
+    if pa.types.is_list(data_type):
+        return pa.list_(with_distinct_names(data_type.value_type))
+    if not pa.types.is_struct(data_type):
+        return data_type
+    reserved = {_folded(field.name) for field in data_type}
+    used: set[bytes] = set()
+    fields = []
+    for field in data_type:
+        name, metadata = field.name, None
+        if _folded(name) in used:
+            candidates = (f"{field.name}_{number}" for number in itertools.count(1))
+            name = next(candidate for candidate in candidates if _folded(candidate) not in reserved)
+            metadata = {_ORIGINAL_NAME: field.name}
+            reserved.add(_folded(name))
+        used.add(_folded(name))
+        fields.append(pa.field(name, with_distinct_names(field.type), metadata=metadata))
+    return pa.struct(fields)
+
+
+def rename(array: pa.Array, data_type: pa.DataType) -> pa.Array:
+    """Give an array that is not a slice the names of `data_type`, without copying its values."""
+    if array.type == data_type:
+        return array
+    nulls = array.is_null()
+    if pa.types.is_map(data_type):
+        items = rename(array.items, data_type.item_type)
+        return pa.MapArray.from_arrays(array.offsets, array.keys, items, mask=nulls)
+    if pa.types.is_list(data_type):
+        return pa.ListArray.from_arrays(array.offsets, rename(array.values, data_type.value_type), mask=nulls)
+    children = [rename(array.field(index), field.type) for index, field in enumerate(data_type)]
+    return pa.StructArray.from_arrays(children, fields=list(data_type), mask=nulls)
+
+
+def _folded(name: str) -> bytes:
+    """DuckDB ignores the case of ASCII letters only."""
+    return name.encode().lower()
