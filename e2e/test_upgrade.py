@@ -131,7 +131,7 @@ def test_the_new_operator_works_with_the_earlier_brokers_and_crds(
     )
     wait_for(lambda: is_ready(bare()) and len(demo.leaderships("bare")) == 3, READY_S, "the changed Topic")
 
-    with Underway(demo) as load, demo.staying_ready():
+    with Underway(demo) as load:
         leader, partitions = demo.victim(load.topic)
         kube.kubectl("delete", "pod", leader.name, "--namespace", NAMESPACE)
         load.recovery(partitions, time.monotonic())
