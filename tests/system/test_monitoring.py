@@ -26,6 +26,7 @@ from strandline_broker.monitoring.http import HttpServer
 from strandline_broker.replica.transaction_watch import HangingTransaction
 from strandline_broker.wire.apis import ApiKey
 from strandline_cluster.restore_points import points_of
+from strandline_operator.controller.pending_retention import Delay
 from strandline_operator.kopf_app.metrics import OperatorMetrics
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -99,6 +100,7 @@ async def scrape(directory: Path) -> dict[str, set[str]]:
                     text = await response.text()
             finally:
                 await server.stop()
+            made.controller.retention_delays = lambda: {"t": Delay("retention.ms changes", until_ms=1_000)}
             operator = OperatorMetrics()
             operator.add_cluster("shop", "demo")
             operator.track_brokers("shop", "demo", made.controller)

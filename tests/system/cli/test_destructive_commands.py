@@ -203,7 +203,7 @@ def test_an_undelete_replaces_only_a_new_topic_without_records(data_dir, new_rec
     result = invoke("topics", "undelete", name, "--data-dir", data_dir)
     assert ("has taken the name" in result.stderr, result.exit_code) == (
         (True, 1) if new_records else (False, 0)
-    )
+    ), result.stderr
     wait_for(lambda: invoke("consume", name, "--data-dir", data_dir).stdout == (new_records or TEXT))
     assert ("strandline.io/undelete" in annotations_of(name, data_dir)) != bool(new_records)
 
