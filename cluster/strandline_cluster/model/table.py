@@ -320,7 +320,7 @@ class TableStatus:
     error_rows: int | None = None
     """How many of `rows` have an error."""
     last_commit_ms: int | None = None
-    """The time of the last commit. It is also None before the first commit, and does not advance while the topic is idle."""
+    """Also None before the first commit. It does not advance while the topic is idle."""
     open_transactions: tuple[OpenTransaction, ...] = ()
     problem: TableProblem | None = None
     warning: str | None = None
