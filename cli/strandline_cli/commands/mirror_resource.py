@@ -3,10 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import logging
-import signal
-import sys
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
@@ -18,15 +14,16 @@ import click
 from strandline_cli.client.protocol.endpoint import Endpoint
 from strandline_cli.mirror import resource
 from strandline_cli.mirror.copier import Copier
-from strandline_cli.mirror.pod import MirrorPod, mounted_endpoint
+from strandline_cli.mirror.pod import MirrorPod
 from strandline_cli.mirror.report import render
 from strandline_cli.mirror.spec import MirrorSpec
 from strandline_cli.output import WIDE, confirm, print_object, printable, warn
+from strandline_cli.worker import mounted_endpoint, serve_in_pod
 from strandline_cluster.model import MIRROR, Object
 from strandline_cluster.store import ClusterStore, NotFound, StoreError
 from strandline_cluster.validation.quantity import parse_time_ms
-from strandline_operator.controller.mirror_status import STALE_AFTER_S
-from strandline_operator.kubernetes.mirror_pod import SECRETS_DIRECTORY
+from strandline_operator.controller.worker_status import STALE_AFTER_S
+from strandline_operator.kubernetes.worker_pod import SECRETS_DIRECTORY
 
 T = TypeVar("T")
 
@@ -38,10 +35,6 @@ T = TypeVar("T")
 @click.option("--server", help="The target's address, if the Mirror has no Secret for it.")
 def serve(name: str, uid: str, cluster_id: str, server: str | None) -> None:
     """Run the copier of a Mirror until SIGTERM. Only the operator starts this command."""
-    logging.basicConfig(
-        level=logging.WARNING, format="%(asctime)s %(levelname)s %(message)s", stream=sys.stderr
-    )
-    logging.getLogger("strandline_cli").setLevel(logging.INFO)
     secrets = Path(SECRETS_DIRECTORY)
 
     def make_copier(spec: MirrorSpec) -> Copier:
@@ -52,16 +45,7 @@ def serve(name: str, uid: str, cluster_id: str, server: str | None) -> None:
             target_cluster_id=cluster_id,
         )
 
-    async def run(store: ClusterStore) -> None:
-        task = asyncio.current_task()
-        assert task is not None
-        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
-        await MirrorPod(store, name, uid, make_copier).run()
-        # The kubelet would restart a process that exits. Kubernetes deletes the pod with the Mirror.
-        await asyncio.Event().wait()
-
-    with contextlib.suppress(asyncio.CancelledError):
-        _with_store(None, run)
+    serve_in_pod(lambda store: MirrorPod(store, name, uid, make_copier).run())
 
 
 @dataclass(frozen=True)

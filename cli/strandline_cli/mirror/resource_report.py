@@ -15,7 +15,8 @@ from strandline_cli.mirror.spec import MirrorSpec, selects
 from strandline_cli.mirror.status import MirrorStatus, Reason, TopicState, TopicStatus, format_time
 from strandline_cli.text import plural
 from strandline_operator.controller.conditions import first_names
-from strandline_operator.controller.mirror_status import NOTE, PROMOTED, STALLED, WAITING
+from strandline_operator.controller.mirror_status import PROMOTED
+from strandline_operator.controller.worker_status import NOTE, STALLED, WAITING, finding
 
 # A mirror that is further behind is not ready.
 MAX_LAG_S: Final = 60
@@ -25,7 +26,6 @@ _PARTITION_BYTES: Final = 400_000
 # The number of listed partitions in topics that have no problem and were not promoted with `force`.
 _ORDINARY_PARTITIONS: Final = 100
 _MAX_LIST: Final = 20
-_MAX_MESSAGE: Final = 1000
 # The copier retries these, and they may end without a user. Other problems are reported as stalled.
 _TRANSIENT: Final = (
     Reason.SOURCE_UNAVAILABLE,
@@ -106,11 +106,6 @@ def build_report(
     if len(topics) < len(status.topics):
         report["omittedTopics"] = len(status.topics) - len(topics)
     return report
-
-
-def finding(reason: str, message: str, severity: str) -> dict[str, str]:
-    """Return an entry of the report's `findings`."""
-    return {"reason": str(reason), "message": message[:_MAX_MESSAGE], "severity": severity}
 
 
 def _findings(

@@ -11,7 +11,7 @@ from tests.harness.mirror_reports import FULL_STATUS, NOW_MS
 
 from strandline_cli.errors import CommandError
 from strandline_cli.mirror import resource
-from strandline_cli.mirror.pod import MirrorPod, mounted_endpoint
+from strandline_cli.mirror.pod import MirrorPod
 from strandline_cli.mirror.report import render
 from strandline_cli.mirror.resource_report import LagClock, build_report
 from strandline_cli.mirror.spec import MirrorSpec, Selector, selects
@@ -23,6 +23,7 @@ from strandline_cli.mirror.status import (
     TopicState,
     TopicStatus,
 )
+from strandline_cli.worker import mounted_endpoint
 from strandline_cluster.model import MIRROR, new_object
 from strandline_cluster.sqlite_store import SqliteStore
 from strandline_cluster.store import Unavailable

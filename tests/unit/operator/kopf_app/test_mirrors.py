@@ -19,7 +19,7 @@ from strandline_operator.kopf_app.metrics import OperatorMetrics
 from strandline_operator.kopf_app.mirrors import Mirrors
 from strandline_operator.kubernetes.blueprint import OperatorSettings
 from strandline_operator.kubernetes.client import KubernetesClient
-from strandline_operator.kubernetes.mirror_pod import mirror_children
+from strandline_operator.kubernetes.worker_pod import worker_children
 
 SPEC = {"clusterRef": {"name": "demo"}, "source": {"secretName": "old"}, "topics": [{"prefix": "shop."}]}
 CORE = "/api/v1/namespaces/shop"
@@ -280,7 +280,8 @@ def children_of(settings=SETTINGS):
     mirror = Resource.from_object(
         new_object(MIRROR, "move", SPEC | {"target": {"secretName": "new"}}, uid="u")
     )
-    return mirror_children(mirror, cluster, "shop", settings)
+    pod = Mirrors(None, None, settings, random.Random(1)).pod(mirror, cluster, "shop")
+    return worker_children(pod, mirror.meta, "shop", settings, is_stopped=False)
 
 
 def test_the_pod_has_only_its_two_secrets_and_its_own_mirror():

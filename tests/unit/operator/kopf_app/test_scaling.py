@@ -108,11 +108,11 @@ def test_no_other_code_removes_pods_volumes_or_stateful_sets() -> None:
         "deletion._remove": "the whole Cluster is erased (deletionPolicy: Delete), the one exception",
         "handlers.delete": "the same",
         "issuer.issue_certificates": "applies only a ConfigMap",
-        "mirrors._execute": "the objects of a Mirror, whose pod has no state",
         "resources._apply_stateful_set": "as many places as `broker_count` says",
         "resources._execute": "kinds of `plan.REMOVABLE`",
         "rolling._restart": "a pod whose place stays, so that it comes back",
         "volumes._reconcile_unbound": "a claim that never got a volume",
+        "workers._execute": "the objects of a Mirror or a Table, whose pod has no state",
     }
     found = set()
     for path in Path(resources.__file__).parent.glob("*.py"):

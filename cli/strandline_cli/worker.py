@@ -1,0 +1,130 @@
+"""What the pods of Mirrors and Tables share: they read their resource and its Secrets, and report to its status.
+
+The work does not depend on the API server. While that is unavailable, a worker continues with the last spec.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import signal
+import sys
+from collections.abc import Awaitable, Callable, Sequence
+from pathlib import Path
+from typing import Any, Final
+
+from strandline_cli.client.protocol.endpoint import Endpoint
+from strandline_cli.errors import CommandError
+from strandline_cluster.model import Object
+from strandline_cluster.store import ClusterStore, NotFound, StoreError
+from strandline_operator.controller.worker_status import REPORT_INTERVAL_S, WorkerKind
+
+logger = logging.getLogger(__name__)
+
+POLL_S: Final = 2.0
+
+
+def mounted_file(directory: Path, field: str, key: str) -> Path:
+    """Return the file with a key of the Secret of `spec.<field>`, which the kubelet keeps current. Raises CommandError."""
+    path = directory / field / key
+    if not path.exists():
+        raise CommandError(f"the Secret of spec.{field} does not exist, or has no key {key}")
+    return path
+
+
+def mounted_endpoint(directory: Path, field: str) -> Endpoint:
+    """Read the client settings in the Secret of `spec.<field>`. Raises CommandError."""
+    return Endpoint.from_file(mounted_file(directory, field, "client.properties"))
+
+
+def serve_in_pod(work: Callable[[ClusterStore], Awaitable[None]]) -> None:
+    """Run `work` with the store of the pod's namespace, and return at SIGTERM. Raises CommandError."""
+    from strandline_cluster.kubernetes_store import open_kubernetes_store
+
+    logging.basicConfig(
+        level=logging.WARNING, format="%(asctime)s %(levelname)s %(message)s", stream=sys.stderr
+    )
+    logging.getLogger("strandline_cli").setLevel(logging.INFO)
+
+    async def run() -> None:
+        task = asyncio.current_task()
+        assert task is not None
+        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
+        store = await open_kubernetes_store(None)
+        try:
+            await work(store)
+            # The kubelet would restart a process that exits. Kubernetes deletes the pod with its resource.
+            await asyncio.Event().wait()
+        finally:
+            await store.close()
+
+    try:
+        with contextlib.suppress(asyncio.CancelledError):
+            asyncio.run(run())
+    except StoreError as error:
+        raise CommandError(str(error)) from None
+
+
+class ServedResource:
+    """The resource with one name and UID. A later resource of that name gets a pod of its own."""
+
+    def __init__(
+        self, store: ClusterStore, worker: WorkerKind, name: str, uid: str, urgent_fields: Sequence[str]
+    ) -> None:
+        """A report is stored at once if its generation, its phase, its reasons or one of `urgent_fields` changed."""
+        self.name = name
+        self._store = store
+        self._worker = worker
+        self._uid = uid
+        self._urgent_fields = ("observedGeneration", "phase", *urgent_fields)
+        # The urgent parts of the last stored report, and its time on the event loop's clock.
+        self._published: object = None
+        self._published_at = 0.0
+        self._is_store_failing = False
+
+    async def first_read(self) -> Object:
+        """Return the resource as soon as the API server responds. Raises NotFound."""
+        while (resource := await self.read()) is None:  # noqa: ASYNC110 - polls the API server
+            await asyncio.sleep(POLL_S)
+        return resource
+
+    async def read(self) -> Object | None:
+        """Return the resource, or None if the API server is unavailable. Raises NotFound."""
+        try:
+            resource = await self._store.get(self._worker.kind, self.name)
+        except NotFound:
+            raise
+        except StoreError as error:
+            self._log_failure(error)
+            return None
+        if resource["metadata"]["uid"] != self._uid or resource["metadata"].get("deletionTimestamp"):
+            raise NotFound(self.name)
+        return resource
+
+    async def publish(self, report: dict[str, Any]) -> None:
+        """Store the report if an urgent part changed, or if it is due."""
+        now = asyncio.get_running_loop().time()
+        reasons = [entry["reason"] for entry in report["findings"]]
+        essence = ([report.get(name) for name in self._urgent_fields], reasons)
+        if essence == self._published and now - self._published_at < REPORT_INTERVAL_S - POLL_S:
+            return
+        operations = [{"op": "add", "path": f"/status/{self._worker.role}", "value": report}]
+        try:
+            await self._store.patch_if(
+                self._worker.kind,
+                self.name,
+                uid=self._uid,
+                tests=[],
+                operations=operations,
+                subresource="status",
+            )
+        except StoreError as error:
+            self._log_failure(error)
+        else:
+            self._published, self._published_at, self._is_store_failing = essence, now, False
+
+    def _log_failure(self, error: StoreError) -> None:
+        if not self._is_store_failing:
+            logger.warning("cannot read or update %s %s; retrying: %s", self._worker.kind, self.name, error)
+        self._is_store_failing = True
