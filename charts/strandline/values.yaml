@@ -81,6 +81,11 @@ brokers:
     # Capabilities that sidecars and init containers may add, such as [NET_BIND_SERVICE].
     allowedCapabilities: []
 
+tables:
+  # The image of the Tables' writers, which has the extra `iceberg` and the operator's version. Empty means `image` with
+  # `-iceberg` after its tag, as `make image-iceberg` names it. Set it if `image.digest` is set.
+  image: ""
+
 monitoring:
   # A ConfigMap with a dashboard, which Grafana's sidecar finds by its label `grafana_dashboard`.
   dashboard: true

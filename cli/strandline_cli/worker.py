@@ -72,7 +72,7 @@ class ServedResource:
     def __init__(
         self, store: ClusterStore, worker: WorkerKind, name: str, uid: str, urgent_fields: Sequence[str]
     ) -> None:
-        """A report is stored at once if its generation, its phase, its reasons or one of `urgent_fields` changed."""
+        """Treat a change of `urgent_fields` as urgent, like one of a report's generation, phase or reasons."""
         self.name = name
         self._store = store
         self._worker = worker

@@ -340,6 +340,16 @@ class Reason(StrEnum):
         "Check the events and the log of the Mirror's pod.",
         Effect.UNCONFIRMED,
     )
+    WRITER_NOT_REPORTING = (
+        "WriterNotReporting",
+        "Check the events and the log of the Table's pod.",
+        Effect.UNCONFIRMED,
+    )
+    TEMPORARY_CLUSTER = (
+        "TemporaryCluster",
+        "Delete the Table, or create it for the original Cluster.",
+        Effect.BLOCKED,
+    )
     # Brokers report these (`strandline_broker.problems.Kind`).
     PARTITION_UNAVAILABLE = (
         "PartitionUnavailable",

@@ -1,11 +1,12 @@
-# Argo CD health checks for Clusters, Topics, Users and Mirrors. Without them, a sync completes as soon as they are applied.
+# Argo CD health checks for Clusters, Topics, Users, Mirrors and Tables. Without them, a sync completes as soon as they are
+# applied.
 #
 #   kubectl patch configmap argocd-cm --namespace argocd --type merge --patch-file manifests/gitops/argocd-cm.yaml
 #
 # Each check is a copy of health.lua. Argo CD loads the change within seconds, without a restart.
 data:
   resource.customizations.health.strandline.io_Cluster: |
-    -- Argo CD health check for Clusters, Topics, Users and Mirrors, based on their status conditions.
+    -- Argo CD health check for Clusters, Topics, Users, Mirrors and Tables, based on their status conditions.
     -- Argo CD passes the resource as `obj` (Lua 5.1 with only the string, table and math libraries).
     local health = {status = "Progressing", message = "waiting for the operator"}
     local status = obj.status
@@ -40,7 +41,7 @@ data:
     end
     return health
   resource.customizations.health.strandline.io_Topic: |
-    -- Argo CD health check for Clusters, Topics, Users and Mirrors, based on their status conditions.
+    -- Argo CD health check for Clusters, Topics, Users, Mirrors and Tables, based on their status conditions.
     -- Argo CD passes the resource as `obj` (Lua 5.1 with only the string, table and math libraries).
     local health = {status = "Progressing", message = "waiting for the operator"}
     local status = obj.status
@@ -75,7 +76,7 @@ data:
     end
     return health
   resource.customizations.health.strandline.io_User: |
-    -- Argo CD health check for Clusters, Topics, Users and Mirrors, based on their status conditions.
+    -- Argo CD health check for Clusters, Topics, Users, Mirrors and Tables, based on their status conditions.
     -- Argo CD passes the resource as `obj` (Lua 5.1 with only the string, table and math libraries).
     local health = {status = "Progressing", message = "waiting for the operator"}
     local status = obj.status
@@ -110,7 +111,42 @@ data:
     end
     return health
   resource.customizations.health.strandline.io_Mirror: |
-    -- Argo CD health check for Clusters, Topics, Users and Mirrors, based on their status conditions.
+    -- Argo CD health check for Clusters, Topics, Users, Mirrors and Tables, based on their status conditions.
+    -- Argo CD passes the resource as `obj` (Lua 5.1 with only the string, table and math libraries).
+    local health = {status = "Progressing", message = "waiting for the operator"}
+    local status = obj.status
+    if obj.metadata.deletionTimestamp ~= nil then
+      health.message = "is being deleted"
+      return health
+    end
+    if status == nil or status.conditions == nil or status.observedGeneration ~= obj.metadata.generation then
+      return health
+    end
+    local found = {}
+    for _, condition in ipairs(status.conditions) do
+      found[condition.type] = condition
+    end
+    local ready, reconciling, stalled = found["Ready"], found["Reconciling"], found["Stalled"]
+    if stalled ~= nil and stalled.status == "True" then
+      -- This state persists until a user intervenes.
+      health.status = "Degraded"
+      health.message = stalled.message
+    elseif ready ~= nil and ready.reason == "Suspended" then
+      health.status = "Suspended"
+      health.message = ready.message
+    elseif ready ~= nil and ready.status == "True" then
+      -- Clients are also served during rolling restarts and partition moves.
+      health.status = "Healthy"
+      health.message = ready.message
+    elseif ready ~= nil and ready.status == "False" and (reconciling == nil or reconciling.status ~= "True") then
+      health.status = "Degraded"
+      health.message = ready.message
+    elseif ready ~= nil then
+      health.message = ready.message
+    end
+    return health
+  resource.customizations.health.strandline.io_Table: |
+    -- Argo CD health check for Clusters, Topics, Users, Mirrors and Tables, based on their status conditions.
     -- Argo CD passes the resource as `obj` (Lua 5.1 with only the string, table and math libraries).
     local health = {status = "Progressing", message = "waiting for the operator"}
     local status = obj.status

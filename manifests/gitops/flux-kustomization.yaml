@@ -2,7 +2,7 @@
 #
 # A change then completes when every broker runs it, because Reconciling is true during a rolling update. The optional
 # `healthCheckExprs` (Flux 2.5 or newer) report a Cluster as healthy as soon as it serves clients. They are needed for
-# `spec.suspended`, because Flux would otherwise wait for the Cluster and its Topics to become ready.
+# `spec.suspended`, because Flux would otherwise wait for the Cluster, its Topics and its Tables to become ready.
 apiVersion: kustomize.toolkit.fluxcd.io/v1
 kind: Kustomization
 metadata:
@@ -32,6 +32,11 @@ spec:
         && status.conditions.exists(c, c.type == 'Ready' && (c.status == 'True' || c.reason == 'Suspended'))
     - apiVersion: strandline.io/v1alpha1
       kind: Topic
+      inProgress: *inProgress
+      failed: *failed
+      current: *current
+    - apiVersion: strandline.io/v1alpha1
+      kind: Table
       inProgress: *inProgress
       failed: *failed
       current: *current

@@ -1,4 +1,4 @@
--- Argo CD health check for Clusters, Topics, Users and Mirrors, based on their status conditions.
+-- Argo CD health check for Clusters, Topics, Users, Mirrors and Tables, based on their status conditions.
 -- Argo CD passes the resource as `obj` (Lua 5.1 with only the string, table and math libraries).
 local health = {status = "Progressing", message = "waiting for the operator"}
 local status = obj.status

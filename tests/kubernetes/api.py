@@ -92,3 +92,13 @@ async def delete_namespace(api: KubernetesApi, name: str) -> None:
                 content_type=MERGE_PATCH,
             )
     await api.request("DELETE", f"/api/v1/namespaces/{name}")
+
+
+async def add(store, obj, path, value):
+    """Set one field of a stored object, or of its status."""
+    subresource = "status" if path.startswith("/status") else None
+    operations = [{"op": "add", "path": path, "value": value}]
+    name, uid = obj["metadata"]["name"], obj["metadata"]["uid"]
+    return await store.patch_if(
+        obj["kind"], name, uid=uid, tests=[], operations=operations, subresource=subresource
+    )

@@ -11,7 +11,7 @@ import pytest
 from tests.harness.kubernetes.accounts import as_account
 from tests.harness.mirror_reports import FULL_STATUS
 from tests.harness.operator.kubernetes.builders import SETTINGS
-from tests.kubernetes.api import MERGE_PATCH, open_api, post, when_served
+from tests.kubernetes.api import MERGE_PATCH, add, open_api, post, when_served
 
 from strandline_cli.mirror.resource import request_promotion
 from strandline_cli.mirror.resource_report import build_report
@@ -27,15 +27,6 @@ from strandline_operator.kubernetes.client import KubernetesClient
 pytestmark = pytest.mark.kubernetes
 
 SPEC = {"clusterRef": {"name": "demo"}, "source": {"secretName": "old"}, "topics": [{"prefix": ""}]}
-
-
-async def add(store, obj, path, value):
-    subresource = "status" if path.startswith("/status") else None
-    operations = [{"op": "add", "path": path, "value": value}]
-    name, uid = obj["metadata"]["name"], obj["metadata"]["uid"]
-    return await store.patch_if(
-        obj["kind"], name, uid=uid, tests=[], operations=operations, subresource=subresource
-    )
 
 
 @pytest.mark.parametrize(

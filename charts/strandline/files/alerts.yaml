@@ -99,6 +99,18 @@ groups:
           summary: "Mirror {{ $labels.object_namespace }}/{{ $labels.name }} does not keep up with its source"
           description: "A forced promotion would lose records. The Mirror's condition Ready has the cause."
           runbook_url: https://github.com/strandline/strandline/blob/main/docs/guides/troubleshooting.md#a-resource-is-not-ready
+      # Covers a stall, an unreachable catalog, an overdue commit, and a writer that is down.
+      - alert: StrandlineTableNotWritten
+        expr: >-
+          max by (object_namespace, name)
+          (strandline_operator_condition{kind="Table", type="Ready", status!="True", reason!="Suspended"}) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Table {{ $labels.object_namespace }}/{{ $labels.name }} gets no new rows"
+          description: "The topic's retention may delete records that the table lacks. The Table's condition Ready has the cause."
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/guides/troubleshooting.md#a-resource-is-not-ready
       - alert: StrandlineBrokersNotReporting
         expr: strandline_operator_condition{kind="Cluster", type="Ready", reason="BrokersNotReporting"} > 0
         for: 2m

@@ -69,12 +69,12 @@ a subject grant only the permissions that it holds. OpenShift requires `delete` 
   resources: [topics, partitionsets, clusterstates, rebalances, accessrules]
   verbs: [get, list, watch, create, patch, delete]
 - apiGroups: [strandline.io]
-  resources: [clusters/status, topics/status, rebalances/status, mirrors/status]
+  resources: [clusters/status, topics/status, rebalances/status, mirrors/status, tables/status]
   verbs: [get, patch]
 - apiGroups: [strandline.io]
-  resources: [mirrors]
+  resources: [mirrors, tables]
   verbs: [get, list, watch]
-- apiGroups: [apps] # for Mirrors
+- apiGroups: [apps] # for Mirrors and Tables
   resources: [deployments]
   verbs: [get, create, patch, delete]
 - apiGroups: [coordination.k8s.io]

@@ -52,6 +52,10 @@ spec:
           env:
             - name: STRANDLINE_OPERATOR_IMAGE
               value: {{ include "strandline.image" . | quote }}
+            {{- with dig "image" "" (.Values.tables | default dict) }}
+            - name: STRANDLINE_OPERATOR_TABLE_IMAGE
+              value: {{ . | quote }}
+            {{- end }}
             - name: STRANDLINE_OPERATOR_IMAGE_PULL_POLICY
               value: {{ .Values.image.pullPolicy }}
             - name: STRANDLINE_OPERATOR_IMAGE_PULL_SECRETS

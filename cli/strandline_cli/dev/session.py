@@ -49,8 +49,10 @@ from strandline_cluster.model import (
     ANNOTATION_STATE,
     CLUSTER,
     CLUSTER_STATE,
+    KINDS,
     LEASE,
     MIRROR,
+    TABLE,
     BrokerPhase,
     http_endpoint,
     new_object,
@@ -61,12 +63,12 @@ from strandline_cluster.sqlite_store import SqliteStore
 from strandline_cluster.store import AlreadyExists, Conflict, NotFound, StoreError
 from strandline_cluster.suspension import suspension_of
 from strandline_cluster.view import Change, ClusterView
+from strandline_operator.controller import mirror_status, table_status
 from strandline_operator.controller.actions import Notice
 from strandline_operator.controller.conditions import Problem
 from strandline_operator.controller.loop import Controller
 from strandline_operator.controller.losses import ambiguous_settings
 from strandline_operator.controller.manager import Environment, build_controllers
-from strandline_operator.controller.mirror_status import reject_without_kubernetes
 from strandline_operator.controller.objects import run_objects
 from strandline_operator.controller.scaling import broker_count, may_remove
 from strandline_operator.controller.user_writes import in_background
@@ -131,14 +133,13 @@ class DevSession:
             has_volumes=self._has_volumes,
         )
         self.controller, self._controller_tasks = build_controllers(options.cluster, environment)
-        self._controller_tasks["mirrors"] = partial(
-            run_objects,
-            self.store,
-            options.cluster,
-            MIRROR,
-            reject_without_kubernetes,
-            lambda: time.time_ns() // 1_000_000,
-        )
+        for kind, reject in (
+            (MIRROR, mirror_status.reject_without_kubernetes),
+            (TABLE, table_status.reject_without_kubernetes),
+        ):
+            self._controller_tasks[KINDS[kind].plural] = partial(
+                run_objects, self.store, options.cluster, kind, reject, lambda: time.time_ns() // 1_000_000
+            )
         self.supervisor = Supervisor(processes, self._loop, self._broker_ended, self._broker_gone)
         # The live table replaces this function, so that lines appear above the table.
         self.note: Callable[[str], None] = _to_standard_error

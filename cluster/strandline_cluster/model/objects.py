@@ -16,6 +16,7 @@ LEASE: Final = "Lease"
 CLUSTER_STATE: Final = "ClusterState"
 REBALANCE: Final = "Rebalance"
 MIRROR: Final = "Mirror"
+TABLE: Final = "Table"
 ACCESS_RULES: Final = "AccessRules"
 USER: Final = "User"
 SECRET: Final = "Secret"  # noqa: S105 - the name of a kind
@@ -58,6 +59,7 @@ KINDS: Final[dict[str, KindInfo]] = {
     CLUSTER_STATE: KindInfo(API_VERSION, "clusterstates", generation=True, status=False),
     REBALANCE: KindInfo(API_VERSION, "rebalances", generation=True, status=True, declared=True),
     MIRROR: KindInfo(API_VERSION, "mirrors", generation=True, status=True, declared=True),
+    TABLE: KindInfo(API_VERSION, "tables", generation=True, status=True, declared=True),
     ACCESS_RULES: KindInfo(API_VERSION, "accessrules", generation=True, status=False),
     # Accessed by name only. No component has permission to list or watch Secrets.
     SECRET: KindInfo("v1", "secrets", generation=False, status=False),

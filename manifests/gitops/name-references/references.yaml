@@ -6,12 +6,16 @@ nameReference:
       - {group: strandline.io, kind: User, path: spec/clusterRef/name}
       - {group: strandline.io, kind: Rebalance, path: spec/clusterRef/name}
       - {group: strandline.io, kind: Mirror, path: spec/clusterRef/name}
+      - {group: strandline.io, kind: Table, path: spec/clusterRef/name}
   - kind: Secret
     version: v1
     fieldSpecs:
       - {group: strandline.io, kind: User, path: spec/authentication/password/valueFrom/secretKeyRef/name}
       - {group: strandline.io, kind: Mirror, path: spec/source/secretName}
       - {group: strandline.io, kind: Mirror, path: spec/target/secretName}
+      - {group: strandline.io, kind: Table, path: spec/source/secretName}
+      - {group: strandline.io, kind: Table, path: spec/catalog/secretName}
+      - {group: strandline.io, kind: Table, path: spec/values/schemaRegistry/secretName}
       - {group: strandline.io, kind: Cluster, path: spec/listeners/tls/secretName}
       - {group: strandline.io, kind: Cluster, path: spec/certificateAuthority/secretName}
       - {group: strandline.io, kind: Cluster, path: spec/listeners/authentication/clientCa/secretName}

@@ -25,7 +25,7 @@ NOTE: Final = "Note"
 _EFFECTS: Final = {STALLED: Effect.BLOCKED, WAITING: Effect.WAITING, NOTE: Effect.WARNING}
 _MAX_MESSAGE: Final = 1000
 # With one of these problems, the worker does not run, however recent its report is.
-_DOWN: Final = (Reason.PODS_NOT_RUNNING, Reason.SUSPENDED)
+_DOWN: Final = (Reason.PODS_NOT_RUNNING, Reason.SUSPENDED, Reason.RESTORING, Reason.TEMPORARY_CLUSTER)
 
 
 @dataclass(frozen=True, slots=True)

@@ -38,6 +38,7 @@ from strandline_operator.kopf_app.orphans import ClusterKey, Orphans
 from strandline_operator.kopf_app.resources import ResourceLoop
 from strandline_operator.kopf_app.rolling import Turns
 from strandline_operator.kopf_app.standby import MAX_CLUSTERS, Standby
+from strandline_operator.kopf_app.tables import Tables
 from strandline_operator.kopf_app.volumes import has_claims
 from strandline_operator.kubernetes.blueprint import OperatorSettings
 from strandline_operator.kubernetes.client import KubernetesClient
@@ -76,6 +77,8 @@ class Application:
         self.metrics.track_orphans(self.orphans.rejected)
         self._mirrors = Mirrors(self._client, partial(KubernetesStore, self._api), settings, self._rng)
         self.metrics.track_mirrors(self._mirrors.observed)
+        self._tables = Tables(self._client, partial(KubernetesStore, self._api), settings, self._rng)
+        self.metrics.track_tables(self._tables.observed)
         self._active = asyncio.Event()
         self._stopping = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
@@ -106,6 +109,8 @@ class Application:
         self._spawn(self._supervise(self.orphans.run, "the reconciler of objects without a Cluster"))
         self._spawn(self._supervise(self._mirrors.watch, "the watch of Mirrors"))
         self._spawn(self._supervise(self._mirrors.run, "the reconciler of Mirrors"))
+        self._spawn(self._supervise(self._tables.watch, "the watch of Tables"))
+        self._spawn(self._supervise(self._tables.run, "the reconciler of Tables"))
 
     async def stop(self) -> None:
         """Cancel the tasks, release the lock, and close the connections."""

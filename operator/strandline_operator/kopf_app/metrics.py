@@ -10,6 +10,7 @@ from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.registry import Collector
 
 from strandline_cluster.model import CLUSTER, REBALANCE, TOPIC, USER, ObjectMeta
+from strandline_cluster.validation.quantity import parse_time_ms
 from strandline_operator.controller.loop import Controller
 from strandline_operator.controller.users import UserController
 from strandline_operator.kopf_app.retention_metrics import RetentionCollector
@@ -69,17 +70,18 @@ class _ConditionCollector(Collector):
         self.users: dict[tuple[str, str], UserController] = {}
         self.orphans: Callable[[], ObservedByCluster] = tuple
         self.mirrors: Callable[[], ObservedByCluster] = tuple
+        self.tables: Callable[[], ObservedByCluster] = tuple
 
     def collect(self) -> Iterator[GaugeMetricFamily]:
         """Yield one family. It has no series for the statuses that a condition does not have."""
         family = GaugeMetricFamily(
             "strandline_operator_condition",
-            "1 for each condition of each Cluster, Topic, User, Rebalance and Mirror, with its current status and reason.",
+            "1 for each condition of each Cluster, Topic, User, Rebalance, Mirror and Table, with its status and reason.",
             labels=(*_CLUSTER_LABELS, "kind", "object_namespace", "name", "type", "status", "reason"),
         )
         managed = ((cluster, self._objects_of(cluster)) for cluster in self._controllers)
         seen = set()
-        for cluster, objects in (*managed, *self.orphans(), *self.mirrors()):
+        for cluster, objects in (*managed, *self.orphans(), *self.mirrors(), *self.tables()):
             for kind, meta, status in objects:
                 identity = (kind, meta.namespace or cluster[0], meta.name)
                 # An orphan that a controller has just adopted is in both lists.
@@ -98,28 +100,52 @@ class _ConditionCollector(Collector):
         yield from (Observed(USER, user.meta, user.status) for user in (users.objects() if users else ()))
 
 
-class _MirrorCollector(Collector):
-    """Reads the lag of Mirrors at every scrape. An unknown lag has no series."""
+class _StatusGauge(NamedTuple):
+    """A gauge that shows one field of a status."""
 
-    def __init__(self) -> None:
-        self.mirrors: Callable[[], ObservedByCluster] = tuple
+    name: str
+    field: str
+    text: str
+    convert: Callable[[Any], float] = float
+
+
+_MIRROR_GAUGES: Final = (
+    _StatusGauge("mirror_lag_offsets", "lag", "Offsets that a Mirror has not copied yet."),
+    _StatusGauge(
+        "mirror_lag_seconds",
+        "lagSeconds",
+        "A Mirror has copied every record that its source had this long ago.",
+    ),
+)
+_TABLE_GAUGES: Final = (
+    _StatusGauge("table_lag_offsets", "lag", "Offsets that a Table has not committed yet."),
+    _StatusGauge("table_rows", "rows", "Rows that a Table has committed."),
+    _StatusGauge("table_error_rows", "errorRows", "Committed rows whose record could not be decoded."),
+    _StatusGauge(
+        "table_last_commit_timestamp_seconds",
+        "lastCommitTime",
+        "Time of a Table's last commit. An idle topic causes no commits.",
+        lambda text: parse_time_ms(text) / 1000,
+    ),
+)
+
+
+class _StatusCollector(Collector):
+    """Reads the statuses of one kind at every scrape. An unknown value has no series."""
+
+    def __init__(self, gauges: Iterable[_StatusGauge]) -> None:
+        self._gauges = gauges
+        self.read: Callable[[], ObservedByCluster] = tuple
 
     def collect(self) -> Iterator[GaugeMetricFamily]:
-        """Yield the lag in offsets and in seconds."""
-        for field, unit, text in (
-            ("lag", "offsets", "Offsets that a Mirror has not copied yet. Absent while unknown."),
-            (
-                "lagSeconds",
-                "seconds",
-                "A Mirror has copied every record that its source had this long ago. Absent while unknown.",
-            ),
-        ):
-            name = f"strandline_operator_mirror_lag_{unit}"
+        """Yield one family for each gauge."""
+        for gauge in self._gauges:
+            name, text = f"strandline_operator_{gauge.name}", f"{gauge.text} Absent while unknown."
             family = GaugeMetricFamily(name, text, labels=(*_CLUSTER_LABELS, "name"))
-            for cluster, mirrors in self.mirrors():
-                for _, meta, status in mirrors:
-                    if field in status:
-                        family.add_metric((*cluster, meta.name), status[field])
+            for cluster, objects in self.read():
+                for _, meta, status in objects:
+                    if gauge.field in status:
+                        family.add_metric((*cluster, meta.name), gauge.convert(status[gauge.field]))
             yield family
 
 
@@ -134,8 +160,10 @@ class OperatorMetrics:
         self._conditions = _ConditionCollector(self._tenants.controllers)
         registry.register(self._conditions)
         registry.register(RetentionCollector(self._tenants.controllers, _CLUSTER_LABELS))
-        self._mirrors = _MirrorCollector()
+        self._mirrors = _StatusCollector(_MIRROR_GAUGES)
         registry.register(self._mirrors)
+        self._tables = _StatusCollector(_TABLE_GAUGES)
+        registry.register(self._tables)
         self.leader = Gauge(
             "strandline_operator_leader", "1 in the active operator, 0 in a standby.", registry=registry
         )
@@ -189,7 +217,11 @@ class OperatorMetrics:
 
     def track_mirrors(self, read: Callable[[], ObservedByCluster]) -> None:
         """Read the conditions and the lag of Mirrors at every scrape."""
-        self._conditions.mirrors = self._mirrors.mirrors = read
+        self._conditions.mirrors = self._mirrors.read = read
+
+    def track_tables(self, read: Callable[[], ObservedByCluster]) -> None:
+        """Read the conditions and the progress of Tables at every scrape."""
+        self._conditions.tables = self._tables.read = read
 
     def add_cluster(self, namespace: str, name: str) -> None:
         """Create a Cluster's series with the value 0, so that rate() counts their first increase."""

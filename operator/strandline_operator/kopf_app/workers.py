@@ -195,7 +195,10 @@ class WorkerController(ABC):
         try:
             cluster = Cluster.from_object(await store.get(CLUSTER, resource.cluster))
         except NotFound:
-            message = f"there is no Cluster {resource.cluster} in this namespace; a {kind} must be in its Cluster's namespace"
+            message = (
+                f"there is no Cluster {resource.cluster} in this namespace; a {kind} must be in its Cluster's "
+                "namespace"
+            )
             return [Problem(Reason.CLUSTER_NOT_FOUND, message)]
         if problem := self.spec_problem(resource, cluster, namespace):
             return [problem]

@@ -141,10 +141,12 @@ class OperatorSettings:
     and fsGroup of pods unset. `rack_keys` are the node labels that Clusters may use as racks. `clusters_at_once` limits
     how many Clusters restart brokers concurrently after the operator or its settings change. `tls_routes` means that the
     operator has permissions for TLSRoutes. The `allow` fields make up `pod_permissions`. `certificate_lifetime_s` applies
-    to the listener certificates that the operator issues.
+    to the listener certificates that the operator issues. `table_image` runs the writers of Tables; if it is empty,
+    they use `image` with `-iceberg` after its tag.
     """
 
     image: str = "ghcr.io/strandline/strandline:0.3.0"
+    table_image: str = ""
     image_pull_policy: str = "IfNotPresent"
     image_pull_secrets: tuple[str, ...] = ()
     namespace: str = ""

@@ -82,6 +82,8 @@ ANNOTATION_IDENTITY: Final = "strandline.io/identity-checksum"
 LABEL_AZURE_IDENTITY: Final = "azure.workload.identity/use"
 # The Cluster of a Mirror's pod.
 LABEL_MIRRORS_INTO: Final = f"{GROUP}/mirrors-into"
+# The Cluster of a Table's pod.
+LABEL_READS_FROM: Final = f"{GROUP}/reads-from"
 # The cluster autoscaler removes no node with an emptyDir that this annotation does not list.
 ANNOTATION_EVICTABLE_VOLUMES: Final = "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes"
 USER_ID: Final = 10001
@@ -244,13 +246,14 @@ def network_policy(blueprint: Blueprint) -> Object:
     """Return the NetworkPolicy. Only this Cluster's brokers may reach the inter-broker port.
 
     `spec.networkPolicy` controls the listeners and the HTTP port. The operator and brokers can always reach the HTTP
-    port, and the Cluster's Mirrors can always reach the listeners.
+    port, and the Cluster's Mirrors and Tables can always reach the listeners.
     """
     allowed = blueprint.cluster.spec.get("networkPolicy") or {}
     clients, monitoring = allowed.get("clients"), allowed.get("monitoring")
     brokers = {"podSelector": {"matchLabels": blueprint.selector()}}
     if clients is not None:
-        clients = [*clients, {"podSelector": {"matchLabels": {LABEL_MIRRORS_INTO: blueprint.name}}}]
+        labels = (LABEL_MIRRORS_INTO, LABEL_READS_FROM)
+        clients = [*clients, *({"podSelector": {"matchLabels": {label: blueprint.name}}} for label in labels)]
     if monitoring is None and blueprint.cluster.spec.get("tenants"):
         monitoring = []  # The HTTP port shows the names of all tenants' topics and groups.
     if monitoring is not None:

@@ -26,7 +26,7 @@ from strandline_operator.kubernetes.blueprint import (
     OperatorSettings,
 )
 
-# Each Secret is mounted in a subdirectory that is named after its field of the spec, such as `source`.
+# Each Secret is mounted in the subdirectory that `volume_name` returns.
 SECRETS_DIRECTORY: Final = "/etc/strandline"
 _RBAC: Final = "rbac.authorization.k8s.io"
 
@@ -51,8 +51,20 @@ def owner_label(worker: WorkerKind) -> str:
 
 
 def secret_names(spec: Mapping[str, Any], fields: Sequence[str]) -> dict[str, str]:
-    """Return the `secretName` of each of these fields that the spec has."""
-    return {field: spec[field]["secretName"] for field in fields if spec.get(field)}
+    """Return the `secretName` of each field that has one. A field is a path such as `values.schemaRegistry`."""
+    names = {}
+    for field in fields:
+        value = spec
+        for part in field.split("."):
+            value = value.get(part) or {}
+        if "secretName" in value:
+            names[field] = value["secretName"]
+    return names
+
+
+def volume_name(field: str) -> str:
+    """Return the name of the volume with the Secret of a field of the spec."""
+    return field.rpartition(".")[2].lower()
 
 
 def open_address(cluster: Cluster, namespace: str, settings: OperatorSettings) -> str | None:
@@ -132,6 +144,7 @@ def worker_children(
 
 
 def _pod_spec(pod: WorkerPod, owner: ObjectMeta, settings: OperatorSettings) -> dict[str, Any]:
+    secrets = {volume_name(field): name for field, name in pod.secrets.items()}
     identity = [f"--name={owner.name}", f"--uid={owner.uid}"]
     container = {
         "name": pod.worker.role,
@@ -144,8 +157,8 @@ def _pod_spec(pod: WorkerPod, owner: ObjectMeta, settings: OperatorSettings) -> 
         "volumeMounts": [
             {"name": TMP_VOLUME, "mountPath": "/tmp"},  # noqa: S108 - a volume of this pod
             *(
-                {"name": field, "mountPath": f"{SECRETS_DIRECTORY}/{field}", "readOnly": True}
-                for field in pod.secrets
+                {"name": volume, "mountPath": f"{SECRETS_DIRECTORY}/{volume}", "readOnly": True}
+                for volume in secrets
             ),
         ],
     }
@@ -160,8 +173,8 @@ def _pod_spec(pod: WorkerPod, owner: ObjectMeta, settings: OperatorSettings) -> 
             # The Secrets are optional, so that a worker starts without them and reports what it lacks. A Mirror's
             # forced promotion must even work after the source's Secret is gone.
             *(
-                {"name": field, "secret": {"secretName": name, "defaultMode": 0o440, "optional": True}}
-                for field, name in pod.secrets.items()
+                {"name": volume, "secret": {"secretName": name, "defaultMode": 0o440, "optional": True}}
+                for volume, name in secrets.items()
             ),
         ],
     }

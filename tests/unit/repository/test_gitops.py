@@ -82,7 +82,7 @@ def test_argo_cds_configuration_holds_that_script_for_both_kinds() -> None:
     assert patch == {
         "data": {
             f"resource.customizations.health.strandline.io_{kind}": SCRIPT
-            for kind in ("Cluster", "Topic", "User", "Mirror")
+            for kind in ("Cluster", "Topic", "User", "Mirror", "Table")
         }
     }
 
@@ -90,8 +90,9 @@ def test_argo_cds_configuration_holds_that_script_for_both_kinds() -> None:
 @pytest.mark.parametrize(("obj", "status", "_message"), CASES)
 def test_flux_calls_the_same_clusters_healthy(obj: dict[str, Any], status: str, _message: str) -> None:
     flux = yaml.safe_load((GITOPS / "flux-kustomization.yaml").read_text(encoding="utf-8"))
-    expressions, for_topics = flux["spec"]["healthCheckExprs"]
+    expressions, for_topics, for_tables = flux["spec"]["healthCheckExprs"]
     assert for_topics == {**expressions, "kind": "Topic"}
+    assert for_tables == {**expressions, "kind": "Table"}
     context = {"metadata": obj["metadata"], "status": obj.get("status", {})}
 
     def holds(name: str) -> bool:

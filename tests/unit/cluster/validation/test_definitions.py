@@ -111,7 +111,7 @@ def test_only_user_written_kinds_have_rules(kind: str) -> None:
         for _, schema in nodes(definitions()[kind].schema)
         for rule in schema.get("x-kubernetes-validations", ())
     ]
-    assert bool(rules) == (kind in ("Cluster", "Topic", "User", "Rebalance", "Mirror"))
+    assert bool(rules) == (kind in ("Cluster", "Topic", "User", "Rebalance", "Mirror", "Table"))
     for rule in rules:
         assert len(rule["message"]) > 40, "says what is wrong and what to do"
         assert "\n" not in rule["message"], "the API server refuses line breaks in messages"

@@ -250,7 +250,7 @@ GOOD = "apiVersion: strandline.io/v1alpha1\nkind: Topic\nmetadata:\n  name: %s\n
         ("apiVersion: strandline.io/v1alpha1\n", "", "line 1: Topic one: apiVersion: missing; add apiVersion: strandline"),
         ("strandline.io/", "", 'line 1: Topic one: apiVersion: "v1alpha1" is not served'),
         ("strandline.io/", "strandlin.io/", 'line 1: Topic one: apiVersion: "strandlin.io/v1alpha1" is not served'),
-        ("kind: Topic\n", "", "line 1: object one: kind: missing; add kind: Cluster, Topic, User, Rebalance or Mirror"),
+        ("kind: Topic\n", "", "line 1: object one: kind: missing; add kind: Cluster, Topic, User, Rebalance, Mirror or"),
         ("{name: demo}\n", "{name: demo}\n  partitions: x\n", "line 7: Topic one: spec.partitions: must be a whole number"),
         ("{name: demo}\n", "{name: demo}\n  partitons: 1\n", "line 7: Topic one: spec.partitons: unknown field"),
         ("  name: one", "\tname: one", "line 4 is indented with a tab"),

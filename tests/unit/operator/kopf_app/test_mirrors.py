@@ -6,102 +6,19 @@ import asyncio
 import random
 
 import pytest
-from tests.harness import virtual_run
-from tests.harness.operator.kopf_app.fake_api import FakeApi
+from tests.harness.operator.kopf_app.worker_stage import CORE, RUNNING, staging
 from tests.harness.operator.kubernetes.builders import SETTINGS, cluster_of, named
 
 from strandline_cluster.kubernetes_api import Denied
 from strandline_cluster.model import API_VERSION, CLUSTER, LABEL_CLUSTER, MIRROR, Resource, new_object
-from strandline_cluster.sqlite_store import SqliteStore
-from strandline_cluster.validation.quantity import format_time
 from strandline_operator.controller.work_queue import Key
-from strandline_operator.kopf_app.metrics import OperatorMetrics
 from strandline_operator.kopf_app.mirrors import Mirrors
 from strandline_operator.kubernetes.blueprint import OperatorSettings
-from strandline_operator.kubernetes.client import KubernetesClient
 from strandline_operator.kubernetes.worker_pod import worker_children
 
 SPEC = {"clusterRef": {"name": "demo"}, "source": {"secretName": "old"}, "topics": [{"prefix": "shop."}]}
-CORE = "/api/v1/namespaces/shop"
 DEPLOYMENT = "/apis/apps/v1/namespaces/shop/deployments/move-mirror"
-RUNNING = {"conditions": [{"type": "Ready", "status": "True"}]}
-
-
-class Stage:
-    def __init__(self):
-        self.api, self.store, self.now_s = FakeApi(), SqliteStore(":memory:"), 1_700_000_000
-        self.restart_operator()
-
-    def restart_operator(self):
-        self.mirrors = Mirrors(
-            KubernetesClient(self.api),
-            lambda _: self.store,
-            SETTINGS,
-            random.Random(1),
-            monotonic=lambda: self.now_s,
-            now_ms=lambda: self.now_s * 1000,
-        )
-
-    async def patch(self, kind, name, path, value):
-        uid = (await self.store.get(kind, name))["metadata"]["uid"]
-        operations = [{"op": "add", "path": path, "value": value}]
-        subresource = "status" if path.startswith("/status") else None
-        await self.store.patch_if(
-            kind, name, uid=uid, tests=[], operations=operations, subresource=subresource
-        )
-
-    async def add_cluster(self, **spec):
-        await self.store.create(CLUSTER, new_object(CLUSTER, "demo", spec))
-        await self.patch(CLUSTER, "demo", "/status", {"clusterId": "id"})
-
-    async def add_secret(self):
-        await self.api.put(f"{CORE}/secrets/old", {"metadata": {"name": "old"}})
-
-    async def set_pod(self, status):
-        metadata = {"name": "pod", "labels": {"strandline.io/mirror": "move"}}
-        await self.api.put(f"{CORE}/pods/pod", {"metadata": metadata, "status": status})
-
-    async def report(self, **fields):
-        report = {"observedGeneration": 1, "observedAt": format_time(self.now_s * 1000), "phase": "Following"}
-        report |= {"topicCount": 2, "lag": 7, "lagSeconds": 1}
-        await self.patch(MIRROR, "move", "/status/copier", report | fields)
-
-    async def start(self):
-        await self.add_cluster()
-        await self.add_secret()
-        assert await self.ready() == ("False", "PodsNotRunning")
-        await self.set_pod(RUNNING)
-        assert await self.ready() == ("False", "Creating")
-        await self.report()
-        assert await self.ready() == ("True", "Ready")
-
-    async def ready(self):
-        assert not (await self.mirrors.reconcile(Key(MIRROR, "shop", "move"))).retry
-        self.status = (await self.store.get(MIRROR, "move"))["status"]
-        self.conditions = {entry["type"]: entry for entry in self.status["conditions"]}
-        return self.conditions["Ready"]["status"], self.conditions["Ready"]["reason"]
-
-    def metric(self, name, **labels):
-        metrics = OperatorMetrics()
-        metrics.track_mirrors(self.mirrors.observed)
-        labels |= {"cluster_namespace": "shop", "cluster_name": "demo", "name": "move"}
-        return metrics.registry.get_sample_value(f"strandline_operator_{name}", labels)
-
-
-def staged(scenario):
-    async def run():
-        stage = Stage()
-        await stage.store.create(MIRROR, new_object(MIRROR, "move", SPEC))
-        try:
-            await scenario(stage)
-        finally:
-            await stage.store.close()
-
-    def test():
-        virtual_run.run(run())
-
-    test.__doc__ = scenario.__doc__
-    return test
+staged = staging(Mirrors, SPEC, {"phase": "Following", "topicCount": 2, "lag": 7, "lagSeconds": 1})
 
 
 @staged
@@ -248,14 +165,14 @@ async def test_findings_become_conditions_and_metrics_until_the_mirror_is_delete
     await stage.store.delete_if(
         MIRROR, "move", uid=(await stage.store.get(MIRROR, "move"))["metadata"]["uid"]
     )
-    await stage.mirrors.reconcile(Key(MIRROR, "shop", "move"))
+    await stage.controller.reconcile(Key(MIRROR, "shop", "move"))
     assert stage.metric("condition", **labels) is None
 
 
 @staged
 async def test_the_watch_waits_for_the_crd(stage):
     stage.api.unserved.add(API_VERSION)
-    tasks = [asyncio.create_task(stage.mirrors.watch()), asyncio.create_task(stage.mirrors.run())]
+    tasks = [asyncio.create_task(stage.controller.watch()), asyncio.create_task(stage.controller.run())]
     await asyncio.sleep(300)
     stage.api.unserved.clear()
     await stage.api.put(

@@ -213,13 +213,14 @@ def test_the_network_policy_admits_the_configured_peers() -> None:
     assert ingress({}) == {9092: None, 10092: None, 9091: brokers}
     clients = [{"namespaceSelector": {"matchLabels": {"team": "shop"}}}]
     mirrors = {"podSelector": {"matchLabels": {"strandline.io/mirrors-into": "demo"}}}
+    tables = {"podSelector": {"matchLabels": {"strandline.io/reads-from": "demo"}}}
     found = ingress({"networkPolicy": {"clients": clients, "monitoring": []}})
-    assert (found[9092], found[9091]) == ([*clients, mirrors], brokers)
+    assert (found[9092], found[9091]) == ([*clients, mirrors, tables], brokers)
     operator, *others = found[10092]
     assert others == brokers, "one asks the others for what its page shows"
     assert operator["podSelector"]["matchLabels"]["app.kubernetes.io/component"] == "operator"
     assert ingress({"tenants": [{"namespace": "shop"}]})[10092] == found[10092]
-    assert ingress({"networkPolicy": {"clients": []}})[9092] == [mirrors]
+    assert ingress({"networkPolicy": {"clients": []}})[9092] == [mirrors, tables]
 
 
 def test_pod_variables_are_not_expanded_in_user_input() -> None:

@@ -1,0 +1,108 @@
+"""Runs the writer of each Table (see `workers`).
+
+A second writer on a lost node is safe, because the catalog rejects a commit that builds on an outdated snapshot. Deleting a
+Table leaves its Iceberg table as it is.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from strandline_cluster.bucket_spec import url_of
+from strandline_cluster.model import CLUSTER_STATE, TABLE, Cluster, ClusterState, Resource, cluster_state_name
+from strandline_cluster.model.table import TableSpec, TableSpecError
+from strandline_cluster.reasons import Reason
+from strandline_cluster.store import ClusterStore, NotFound
+from strandline_operator.controller.conditions import Problem
+from strandline_operator.controller.table_status import WRITER
+from strandline_operator.kopf_app.workers import WorkerController, no_open_listener
+from strandline_operator.kubernetes.blueprint import OperatorSettings
+from strandline_operator.kubernetes.objects import LABEL_READS_FROM
+from strandline_operator.kubernetes.worker_pod import WorkerPod, open_address, secret_names
+
+_SECRET_FIELDS: Final = ("source", "catalog", "values.schemaRegistry")
+# `make image-iceberg` and the release append this to the tag of the brokers' image.
+_TAG_SUFFIX: Final = "-iceberg"
+
+
+class Tables(WorkerController):
+    """The controller of all Tables that the operator watches."""
+
+    worker = WRITER
+
+    def spec_problem(self, resource: Resource, cluster: Cluster, namespace: str) -> Problem | None:
+        """Require a valid spec, an image, a catalog, and a way to reach the Cluster."""
+        if message := _spec_mistake(resource, cluster):
+            return Problem(Reason.INVALID_CONFIG, message)
+        if writer_image(self.settings) is None:
+            message = (
+                "the operator's image is pinned by its digest, so the writer's image is unknown; set the chart's "
+                "value tables.image to the image with the extra `iceberg`"
+            )
+            return Problem(Reason.INVALID_CONFIG, message)
+        if not resource.spec.get("source") and open_address(cluster, namespace, self.settings) is None:
+            return no_open_listener(cluster, "source")
+        return None
+
+    def pod(self, resource: Resource, cluster: Cluster, namespace: str) -> WorkerPod:
+        """Return the writer's pod. It gets the location of the Cluster's bucket, only to keep the table out of it."""
+        arguments = []
+        if not resource.spec.get("source"):
+            arguments.append(f"--server={open_address(cluster, namespace, self.settings)}")
+        if tiering := cluster.spec.get("tiering"):
+            arguments.append(f"--reserved-location={url_of(tiering)}")
+        image = writer_image(self.settings)
+        assert image is not None
+        return WorkerPod(
+            worker=WRITER,
+            image=image,
+            arguments=arguments,
+            secrets=secret_names(resource.spec, _SECRET_FIELDS),
+            cluster_labels={LABEL_READS_FROM: cluster.name},
+        )
+
+    async def stop_reason(self, cluster: Cluster, store: ClusterStore) -> Problem | None:
+        """Also stop the writers of a temporary cluster, which has the topic ids of the cluster that it copies."""
+        try:
+            state = ClusterState.from_object(await store.get(CLUSTER_STATE, cluster_state_name(cluster.name)))
+        except NotFound:
+            return await super().stop_reason(cluster, store)
+        if state.is_temporary:
+            message = (
+                f"Cluster {cluster.name} is a temporary copy, so it runs no writer; delete this Table, or create "
+                "it for the original Cluster"
+            )
+            return Problem(Reason.TEMPORARY_CLUSTER, message)
+        # A restore marks its cluster as temporary only at its end, just before the brokers start.
+        if state.restore is not None and not state.restore.is_finished:
+            message = f"Cluster {cluster.name} is being restored; the writer starts afterwards"
+            return Problem(Reason.RESTORING, message)
+        return await super().stop_reason(cluster, store)
+
+
+def writer_image(settings: OperatorSettings) -> str | None:
+    """Return the image with the extra `iceberg`, or None if it is not set and the operator's image has a digest."""
+    if settings.table_image:
+        return settings.table_image
+    if "@" in settings.image:
+        return None
+    has_tag = ":" in settings.image.rpartition("/")[2]
+    return f"{settings.image}{'' if has_tag else ':latest'}{_TAG_SUFFIX}"
+
+
+def _spec_mistake(table: Resource, cluster: Cluster) -> str | None:
+    """Return what is wrong with a spec that the CRD accepts, or None."""
+    try:
+        TableSpec.from_manifest({"kind": TABLE, "spec": table.spec})
+    except TableSpecError as error:
+        return str(error)
+    if not table.spec.get("catalog"):
+        return "spec.catalog is missing; set catalog.secretName to a Secret with the key catalog.properties"
+    bucket_secret = ((cluster.spec.get("tiering") or {}).get("credentialsSecret") or {}).get("name")
+    for field, secret in secret_names(table.spec, _SECRET_FIELDS).items():
+        if secret == bucket_secret:
+            return (
+                f"spec.{field} names the Secret of the Cluster's bucket, whose keys open all topics; give the "
+                "writer a Secret of its own"
+            )
+    return None

@@ -1,0 +1,92 @@
+"""The API server validates a Table, accepts its objects and its whole status, and the writer's Role allows nothing else."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import random
+
+import pytest
+from tests.harness.kubernetes.accounts import as_account
+from tests.harness.operator.kubernetes.builders import SETTINGS
+from tests.kubernetes.api import add, open_api, when_served
+
+from strandline_cli.table.resource_report import Reporter
+from strandline_cluster.kubernetes_api import Denied
+from strandline_cluster.kubernetes_store import KubernetesStore
+from strandline_cluster.model import CLUSTER, SECRET, TABLE, new_object, new_secret
+from strandline_cluster.model.table import OpenTransaction, TableSpec, TableStatus
+from strandline_cluster.store import Invalid
+from strandline_operator.controller.work_queue import Key
+from strandline_operator.kopf_app.tables import Tables
+from strandline_operator.kubernetes.client import KubernetesClient
+
+pytestmark = pytest.mark.kubernetes
+
+SPEC = {
+    "clusterRef": {"name": "demo"},
+    "topic": "orders",
+    "table": "shop.orders",
+    "catalog": {"secretName": "lake"},
+}
+REGISTRY = {"url": "http://registry:8081", "secretName": "lake"}
+COLUMNS = [{"name": "id", "type": "long"}]
+MISTAKES = (
+    ({"table": "orders"}, "should match"),
+    ({"values": {"format": "json"}}, "needs the JSON's fields"),
+    ({"values": {"format": "text", "columns": COLUMNS}}, "columns needs format json"),
+    ({"values": {"format": "text", "schemaRegistry": REGISTRY}}, "either format or schemaRegistry"),
+    ({"values": {"schemaRegistry": {"url": "http://user:password@registry"}}}, "should match"),
+    ({"acceptedLosses": [{"partition": 0, "firstOffset": 2, "lastOffset": 1}]}, "below firstOffset"),
+)
+
+
+def test_an_invalid_table_is_rejected(kubeconfig, namespace):
+    async def scenario():
+        store = KubernetesStore(open_api(kubeconfig), namespace)
+        for change, message in MISTAKES:
+            with pytest.raises(Invalid, match=message):
+                await store.create(TABLE, new_object(TABLE, "orders", SPEC | change))
+        await store.close()
+
+    asyncio.run(scenario())
+
+
+def test_the_objects_are_stable_and_the_writer_can_only_report(kubeconfig, namespace, caplog):
+    async def scenario(stack):
+        api = open_api(kubeconfig)
+        stack.push_async_callback(api.close)
+        store = KubernetesStore(api, namespace)
+        cluster = await store.create(CLUSTER, new_object(CLUSTER, "demo", {}))
+        await add(store, cluster, "/status", {"clusterId": "id"})
+        await store.create(SECRET, new_secret("lake", {}))
+        spec = SPEC | {"values": {"schemaRegistry": REGISTRY, "columns": COLUMNS}}
+        table = await store.create(TABLE, new_object(TABLE, "orders", spec))
+        assert TableSpec.from_manifest(table).commit_interval_ms == TableSpec("", "").commit_interval_ms
+        await store.create(TABLE, new_object(TABLE, "other", SPEC))
+        tables = Tables(KubernetesClient(api), lambda _: store, SETTINGS, random.Random(1))
+        with caplog.at_level("INFO"):
+            for _ in range(2):
+                assert not (await tables.reconcile(Key(TABLE, namespace, "orders"))).retry
+        assert caplog.text.count("applied ") == 5, "the second pass writes nothing"
+
+        async with as_account(api, namespace, "orders-table") as own_api:
+            own = KubernetesStore(own_api, namespace)
+            status = TableStatus(1, 2, 3, 4, (OpenTransaction(0, 5),), warning="denied")
+            report = Reporter(1, 1000).observe(status, 0)
+            await when_served(lambda: add(own, table, "/status/writer", report))
+            assert (await own.get(TABLE, "orders"))["status"]["writer"] == report
+            for forbidden in (
+                lambda: own.get(TABLE, "other"),
+                lambda: own.get(SECRET, "lake"),
+                lambda: own.get(CLUSTER, "demo"),
+                lambda: add(own, table, "/spec/topic", "salaries"),
+            ):
+                with pytest.raises(Denied):
+                    await forbidden()
+
+    async def run():
+        async with contextlib.AsyncExitStack() as stack:
+            await scenario(stack)
+
+    asyncio.run(run())
