@@ -13,6 +13,7 @@ metadata:
   annotations:
     helm.sh/resource-policy: keep
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    argocd.argoproj.io/sync-wave: "-2"
     kustomize.toolkit.fluxcd.io/prune: disabled
 spec:
   group: strandline.io
@@ -167,6 +168,7 @@ metadata:
   annotations:
     helm.sh/resource-policy: keep
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    argocd.argoproj.io/sync-wave: "-2"
     kustomize.toolkit.fluxcd.io/prune: disabled
 spec:
   group: strandline.io
@@ -2826,6 +2828,7 @@ metadata:
   annotations:
     helm.sh/resource-policy: keep
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    argocd.argoproj.io/sync-wave: "-2"
     kustomize.toolkit.fluxcd.io/prune: disabled
 spec:
   group: strandline.io
@@ -2943,6 +2946,7 @@ metadata:
   annotations:
     helm.sh/resource-policy: keep
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    argocd.argoproj.io/sync-wave: "-2"
     kustomize.toolkit.fluxcd.io/prune: disabled
 spec:
   group: strandline.io
@@ -3413,6 +3417,7 @@ metadata:
   annotations:
     helm.sh/resource-policy: keep
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    argocd.argoproj.io/sync-wave: "-2"
     kustomize.toolkit.fluxcd.io/prune: disabled
 spec:
   group: strandline.io
@@ -3670,6 +3675,7 @@ metadata:
   annotations:
     helm.sh/resource-policy: keep
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    argocd.argoproj.io/sync-wave: "-2"
     kustomize.toolkit.fluxcd.io/prune: disabled
 spec:
   group: strandline.io
@@ -3949,6 +3955,7 @@ metadata:
   annotations:
     helm.sh/resource-policy: keep
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    argocd.argoproj.io/sync-wave: "-2"
     kustomize.toolkit.fluxcd.io/prune: disabled
 spec:
   group: strandline.io
@@ -4336,6 +4343,7 @@ metadata:
   annotations:
     helm.sh/resource-policy: keep
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    argocd.argoproj.io/sync-wave: "-2"
     kustomize.toolkit.fluxcd.io/prune: disabled
 spec:
   group: strandline.io
@@ -5266,6 +5274,7 @@ metadata:
   annotations:
     helm.sh/resource-policy: keep
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    argocd.argoproj.io/sync-wave: "-2"
     kustomize.toolkit.fluxcd.io/prune: disabled
 spec:
   group: strandline.io
@@ -5672,6 +5681,8 @@ metadata:
     app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: "strandline-0.3.0"
+  annotations:
+    argocd.argoproj.io/sync-wave: "-2"
 automountServiceAccountToken: false
 ---
 # Source: strandline/templates/monitoring.yaml
@@ -5985,6 +5996,8 @@ metadata:
     app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: "strandline-0.3.0"
+  annotations:
+    argocd.argoproj.io/sync-wave: "-2"
 rules:
 - apiGroups: [""]
   resources: [nodes]
@@ -6066,6 +6079,8 @@ metadata:
     app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: "strandline-0.3.0"
+  annotations:
+    argocd.argoproj.io/sync-wave: "-2"
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
@@ -6076,7 +6091,7 @@ subjects:
     namespace: strandline-system
 ---
 # Source: strandline/templates/rbac.yaml
-# Permissions for the operator's leader election Lease.
+# Permissions for the operator's leader election Lease, and to notice an uninstall.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -6090,6 +6105,8 @@ metadata:
     app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: "strandline-0.3.0"
+  annotations:
+    argocd.argoproj.io/sync-wave: "-2"
 rules:
 - apiGroups: [coordination.k8s.io]
   resources: [leases]
@@ -6098,6 +6115,10 @@ rules:
   resources: [leases]
   resourceNames: [strandline-operator]
   verbs: [get, patch]
+- apiGroups: [apps]
+  resources: [deployments]
+  resourceNames: [strandline-operator]
+  verbs: [get]
 ---
 # Source: strandline/templates/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -6113,6 +6134,8 @@ metadata:
     app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: "strandline-0.3.0"
+  annotations:
+    argocd.argoproj.io/sync-wave: "-2"
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -6137,6 +6160,8 @@ metadata:
     app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: "strandline-0.3.0"
+  annotations:
+    argocd.argoproj.io/sync-wave: "-1"
 spec:
   replicas: 2
   # One operator always runs during a rollout. Without a surge, an old pod does not keep two new ones on the same node.
@@ -6179,6 +6204,8 @@ spec:
           imagePullPolicy: IfNotPresent
           command: [strandline, operator, --log-level, INFO]
           env:
+            - name: DEPLOYMENT_NAME
+              value: strandline-operator
             - name: STRANDLINE_OPERATOR_IMAGE
               value: "ghcr.io/strandline/strandline:0.3.0"
             - name: STRANDLINE_OPERATOR_IMAGE_PULL_POLICY

@@ -205,6 +205,12 @@ class Reason(StrEnum):
         "Check that the operator may list the namespaces that the message names.",
         Effect.WARNING,
     )
+    OPERATOR_REMOVED = (
+        "OperatorRemoved",
+        "Install the operator again. Until then no leader fails over, and deletions wait.",
+        Effect.CHANGE_BLOCKED,
+        Listing.SUMMARY,
+    )
     SCALE_DOWN_REFUSED = (
         "ScaleDownRefused",
         "Lower the number of replicas of the topics that the message names, or keep the brokers.",

@@ -6,6 +6,7 @@ metadata:
   annotations:
     helm.sh/resource-policy: keep
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    argocd.argoproj.io/sync-wave: "-2"
     kustomize.toolkit.fluxcd.io/prune: disabled
 spec:
   group: strandline.io

@@ -32,6 +32,24 @@ helm.sh/chart: {{ include "strandline.labelValue" (printf "%s-%s" .Chart.Name .C
 {{- end -}}
 {{- end }}
 
+{{/* An annotation that puts an object into an early sync wave of Argo CD, which deletes the waves in reverse order. If one
+Application has the chart and a Cluster, the operator thus outlives the Cluster, and its permissions outlive the operator. Takes
+the wave. */}}
+{{- define "strandline.syncWave" -}}
+annotations:
+  argocd.argoproj.io/sync-wave: {{ . | quote }}
+{{- end }}
+
+{{/* The Deployment's wave. Argo CD starts a wave only when the earlier ones are healthy, so an operator that may need a
+Secret or ConfigMap of the default wave stays in that wave. */}}
+{{- define "strandline.operatorWave" -}}
+{{- $wave := empty .Values.imagePullSecrets | ternary -1 0 }}
+{{- range (.Values.operator | default dict).env }}
+{{- if .valueFrom }}{{ $wave = 0 }}{{ end }}
+{{- end }}
+{{- $wave }}
+{{- end }}
+
 {{/* The default affinity of the operator's pods. */}}
 {{- define "strandline.affinity" -}}
 podAntiAffinity:

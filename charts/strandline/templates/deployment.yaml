@@ -11,6 +11,7 @@ metadata:
   name: {{ include "strandline.name" . }}
   namespace: {{ .Release.Namespace }}
   labels: {{- include "strandline.labels" . | nindent 4 }}
+  {{- include "strandline.syncWave" (include "strandline.operatorWave" .) | nindent 2 }}
 spec:
   replicas: {{ $replicas }}
   # One operator always runs during a rollout. Without a surge, an old pod does not keep two new ones on the same node.
@@ -50,6 +51,8 @@ spec:
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           command: [strandline, operator, --log-level, {{ $operator.logLevel | default "INFO" }}]
           env:
+            - name: DEPLOYMENT_NAME
+              value: {{ include "strandline.name" . }}
             - name: STRANDLINE_OPERATOR_IMAGE
               value: {{ include "strandline.image" . | quote }}
             {{- with dig "image" "" (.Values.tables | default dict) }}

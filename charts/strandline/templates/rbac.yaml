@@ -5,6 +5,7 @@ metadata:
   name: {{ $name }}
   namespace: {{ .Release.Namespace }}
   labels: {{- include "strandline.labels" . | nindent 4 }}
+  {{- include "strandline.syncWave" -2 | nindent 2 }}
 automountServiceAccountToken: false
 ---
 {{- if .Values.watchNamespace }}
@@ -14,6 +15,7 @@ metadata:
   name: {{ $name }}
   namespace: {{ .Values.watchNamespace }}
   labels: {{- include "strandline.labels" . | nindent 4 }}
+  {{- include "strandline.syncWave" -2 | nindent 2 }}
 rules:
 {{ include "strandline.namespaceRules" . }}
 ---
@@ -23,6 +25,7 @@ metadata:
   name: {{ $name }}
   namespace: {{ .Values.watchNamespace }}
   labels: {{- include "strandline.labels" . | nindent 4 }}
+  {{- include "strandline.syncWave" -2 | nindent 2 }}
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -42,6 +45,7 @@ metadata:
   name: {{ $name }}-users
   namespace: {{ . }}
   labels: {{- include "strandline.labels" $ | nindent 4 }}
+  {{- include "strandline.syncWave" -2 | nindent 2 }}
 rules:
 {{ include "strandline.userRules" $ }}
 ---
@@ -51,6 +55,7 @@ metadata:
   name: {{ $name }}-users
   namespace: {{ . }}
   labels: {{- include "strandline.labels" $ | nindent 4 }}
+  {{- include "strandline.syncWave" -2 | nindent 2 }}
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -68,6 +73,7 @@ kind: ClusterRole
 metadata:
   name: {{ $name }}{{ if .Values.watchNamespace }}-{{ .Release.Namespace }}{{ end }}
   labels: {{- include "strandline.labels" . | nindent 4 }}
+  {{- include "strandline.syncWave" -2 | nindent 2 }}
 rules:
 - apiGroups: [""]
   resources: [nodes]
@@ -105,6 +111,7 @@ kind: ClusterRoleBinding
 metadata:
   name: {{ $name }}{{ if .Values.watchNamespace }}-{{ .Release.Namespace }}{{ end }}
   labels: {{- include "strandline.labels" . | nindent 4 }}
+  {{- include "strandline.syncWave" -2 | nindent 2 }}
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
@@ -114,13 +121,14 @@ subjects:
     name: {{ $name }}
     namespace: {{ .Release.Namespace }}
 ---
-# Permissions for the operator's leader election Lease.
+# Permissions for the operator's leader election Lease, and to notice an uninstall.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
   name: {{ $name }}-lock
   namespace: {{ .Release.Namespace }}
   labels: {{- include "strandline.labels" . | nindent 4 }}
+  {{- include "strandline.syncWave" -2 | nindent 2 }}
 rules:
 - apiGroups: [coordination.k8s.io]
   resources: [leases]
@@ -129,6 +137,10 @@ rules:
   resources: [leases]
   resourceNames: [strandline-operator]
   verbs: [get, patch]
+- apiGroups: [apps]
+  resources: [deployments]
+  resourceNames: [{{ $name }}]
+  verbs: [get]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -136,6 +148,7 @@ metadata:
   name: {{ $name }}-lock
   namespace: {{ .Release.Namespace }}
   labels: {{- include "strandline.labels" . | nindent 4 }}
+  {{- include "strandline.syncWave" -2 | nindent 2 }}
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role

@@ -202,7 +202,7 @@ class Attempt:
                 warnings += passed_over(self._cluster, chosen, own_bucket)
             else:
                 await self._check_spec_unchanged()
-                message = f"started empty, because {nothing_found(self._cluster, clusters)}"
+                message = f"started empty when it was first created, because {nothing_found(self._cluster, clusters)}"
                 await self._write(RestorePhase.SKIPPED, message=message)
                 return
             copy = Copy(

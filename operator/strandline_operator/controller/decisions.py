@@ -456,7 +456,7 @@ def _decide_cluster_status(
         cluster = world.cluster
         findings = bucket_findings(world, tally.bucket.known)
         notices = bucket_notices(cluster.name, cluster.status.get("conditions") or (), findings)
-        notices += restore.notices(cluster, status)
+        notices += restore.notices(cluster, status, has_leases=bool(world.leases))
         patch = status_patch(CLUSTER, cluster.meta, status, notices)
         decision.statuses.append(StatusWrite(patch, flipped(cluster.status, status)))
 

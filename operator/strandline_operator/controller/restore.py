@@ -145,9 +145,11 @@ def findings(world: World) -> list[Finding]:
     return [Finding(RESTORED, reason, str(fields.get("message", "")), holds=True)]
 
 
-def notices(cluster: Cluster, status: Mapping[str, Any]) -> tuple[Notice, ...]:
+def notices(cluster: Cluster, status: Mapping[str, Any], *, has_leases: bool = False) -> tuple[Notice, ...]:
     """Return the Events for a new phase, or for a new reason to stall."""
     old, new = cluster.status.get("restore") or {}, status.get("restore") or {}
+    if has_leases and not cluster.status.get("clusterId"):
+        return ()  # The Cluster resumes with the state of a deleted one, whose restore is long past.
     phase = new.get("phase")
     if phase not in _EVENTS or (phase, new.get("reason")) == (old.get("phase"), old.get("reason")):
         return ()

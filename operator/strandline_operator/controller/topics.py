@@ -528,7 +528,8 @@ def _decide_deletion(world: World, topic: Topic, *, is_owner: bool) -> Outcome:
     if TOPIC_FINALIZER not in topic.meta.finalizers:
         return outcome
     sets = world.live_sets(topic.topic_name)
-    if world.cluster is None:
+    if world.cluster is None or world.cluster.meta.deletion_timestamp is not None:
+        # The Cluster's own deletionPolicy decides about the records, even if the controller runs for a last flush.
         message = (
             f"its Cluster {topic.cluster} is gone; nothing was done to the records of {topic.topic_name}"
         )

@@ -39,6 +39,7 @@ from strandline_operator.kopf_app.resources import ResourceLoop
 from strandline_operator.kopf_app.rolling import Turns
 from strandline_operator.kopf_app.standby import MAX_CLUSTERS, Standby
 from strandline_operator.kopf_app.tables import Tables
+from strandline_operator.kopf_app.uninstall import DEPLOYMENT_VARIABLE, report_uninstall
 from strandline_operator.kopf_app.volumes import has_claims
 from strandline_operator.kubernetes.blueprint import OperatorSettings
 from strandline_operator.kubernetes.client import KubernetesClient
@@ -119,12 +120,18 @@ class Application:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
         self.metrics.leader.set(0)
+        deployment_name = os.environ.get(DEPLOYMENT_VARIABLE)
+        if deployment_name and self._active.is_set():
+            open_store, now_ms = partial(KubernetesStore, self._api), time.time_ns() // 1_000_000
+            await report_uninstall(self._client, open_store, self.settings, deployment_name, now_ms)
         await self._lock.release()
         await self._standby_api.close()
         await self._client.close()
 
-    async def operate(self, namespace: str, name: str, stopped: Callable[[], Awaitable[object]]) -> None:
-        """Run one Cluster until `stopped()` returns."""
+    async def operate(
+        self, namespace: str, name: str, stopped: Callable[[], Awaitable[object]], *, is_deleted: bool = False
+    ) -> None:
+        """Run one Cluster until `stopped()` returns. With `is_deleted`, its objects are created despite its deletion."""
         ended = self._ended[namespace, name] = asyncio.Event()
         # Each Cluster has its own connections, so that its watches cannot exhaust those of other Clusters.
         api = KubernetesApi(self._access, ApiLimits(watches=_WATCHES))
@@ -140,6 +147,7 @@ class Application:
                 self.orphans.enqueue,
                 metrics=self.metrics,
                 observed=self._standby.hand_over(namespace, name),
+                is_deleted=is_deleted,
             )
             await operation.run(stopped)
         finally:
@@ -153,14 +161,17 @@ class Application:
 
         Kopf calls this again for every event of the object until shortly after the daemon has ended.
         """
-        if cluster["metadata"]["uid"] in self._deleted:
+        metadata = cluster["metadata"]
+        namespace, name, uid = metadata["namespace"], metadata["name"], metadata["uid"]
+        if uid in self._deleted:
             return
-        ended = self._ended.get((cluster["metadata"]["namespace"], cluster["metadata"]["name"]))
+        ended = self._ended.get((namespace, name))
         if ended is not None:
             await ended.wait()
-        store = KubernetesStore(self._api, cluster["metadata"]["namespace"])
-        await delete_cluster(self._client, store, cluster, self.events)
-        self._deleted.add(cluster["metadata"]["uid"])
+        operate = partial(self.operate, namespace, name, is_deleted=True)
+        store = KubernetesStore(self._api, namespace)
+        await delete_cluster(self._client, store, cluster, self.events, operate)
+        self._deleted.add(uid)
 
     def gone(self, namespace: str, name: str, uid: str, other_namespaces: Iterable[str]) -> None:
         """Hand the Topics and Users of a deleted Cluster to `Orphans`."""
@@ -229,10 +240,12 @@ class ClusterOperation:
         *,
         metrics: OperatorMetrics,
         observed: Observation | None,
+        is_deleted: bool = False,
     ) -> None:
         """`enqueue` enqueues in `Orphans`. Only the first controller resumes from `observed` (see `Standby`)."""
         self._metrics = metrics
         self._observed = observed
+        self._is_deleted = is_deleted
         self._enqueue_orphans = enqueue
         self._turns = turns
         self._api = api
@@ -288,6 +301,7 @@ class ClusterOperation:
             notify=notify,
             rng=self._rng,
             turns=self._turns,
+            serves_deleted=self._is_deleted,
             on_pass=partial(record_pass, RESOURCE_LOOP),
         )
         tasks |= {"resources": resources.run, "pods": resources.pods.run}

@@ -6,6 +6,7 @@ finalizer is released regardless, and an Event says what may be left.
 
 The brokers run until the finalizer is released. If the Cluster has a bucket, they first flush for `Retain`, or mark the
 cluster as deleted in the bucket for `Delete` (design 7.6). A suspended Cluster is not woken for that.
+A foreground deletion stops the brokers early, so they are started again for the flush (see `foreground`).
 
 The deletion or its policy may come from an old backup, and no recovery can bring a volume back. So nothing is deleted if a
 broker finds that the store is older.
@@ -17,6 +18,7 @@ import asyncio
 import contextlib
 import logging
 import secrets
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 from strandline_cluster.flush import ANNOTATION_DELETION_MARKED
@@ -47,6 +49,7 @@ from strandline_operator.controller.flush import request_flush
 from strandline_operator.controller.suspension import describe_flush, is_flushed
 from strandline_operator.controller.user_writes import in_background
 from strandline_operator.kopf_app.events import EventPoster
+from strandline_operator.kopf_app.foreground import RESTART_TIMEOUT_S, needs_restart_to_flush
 from strandline_operator.kubernetes.client import KubernetesClient
 
 logger = logging.getLogger(__name__)
@@ -64,9 +67,16 @@ _MAX_EVENT_LENGTH: Final = 1000
 # The StatefulSet comes first, because it would recreate the volume claims.
 _REMOVED: Final = ("StatefulSet", PARTITION_SET, CLUSTER_STATE, "PersistentVolumeClaim", ACCESS_RULES)
 
+Operate = Callable[[Callable[[], Awaitable[object]]], Awaitable[None]]
+"""Runs the deleted Cluster's daemon again, until the given function returns."""
+
 
 async def delete_cluster(
-    client: KubernetesClient, store: ClusterStore, cluster: Object, events: EventPoster
+    client: KubernetesClient,
+    store: ClusterStore,
+    cluster: Object,
+    events: EventPoster,
+    operate: Operate,
 ) -> None:
     """Apply the Cluster's deletionPolicy after its daemon has ended. Never raises because of the API server."""
     metadata = cluster["metadata"]
@@ -76,11 +86,10 @@ async def delete_cluster(
     has_bucket = bool(cluster["spec"].get("tiering")) and not (state is not None and state.restoring)
     is_stopped = suspension_of(state).is_stopped
     if cluster["spec"].get("deletionPolicy", "Retain") != "Delete":
-        if has_bucket:
-            flushed = (
-                _flush_of_suspension(state, name) if is_stopped else await flush_before_deletion(store, name)
-            )
-            events.post(namespace, flushed, uid)
+        if has_bucket and is_stopped:
+            events.post(namespace, _flush_of_suspension(state, name), uid)
+        elif has_bucket:
+            await _flush(client, store, cluster, events, operate)
         if await _is_namespace_deleted(client, namespace):
             message = (
                 "the namespace is being deleted, and with it the PersistentVolumeClaims and the cluster's state, "
@@ -121,6 +130,29 @@ async def delete_cluster(
     else:
         message = "volumes, partitions and their records are deleted (deletionPolicy Delete)"
         events.post(namespace, Notice(CLUSTER, name, "Erased", message), uid)
+
+
+async def _flush(
+    client: KubernetesClient, store: ClusterStore, cluster: Object, events: EventPoster, operate: Operate
+) -> None:
+    """Flush the Cluster and post the result. Start its brokers again if the deletion has already stopped them."""
+    metadata = cluster["metadata"]
+    namespace, name, uid = metadata["namespace"], metadata["name"], metadata["uid"]
+    result = await flush_before_deletion(store, name)
+    is_interrupted = result.warning and await needs_restart_to_flush(client, cluster)
+    if is_interrupted and not await _is_namespace_deleted(client, namespace):
+        message = (
+            "a foreground deletion has stopped the brokers, so they start once more to flush; the deletion finishes "
+            f"within {RESTART_TIMEOUT_S:.0f} s"
+        )
+        events.post(namespace, Notice(CLUSTER, name, "RestartingToFlush", message), uid)
+
+        async def flush_again() -> None:
+            nonlocal result
+            result = await flush_before_deletion(store, name, RESTART_TIMEOUT_S, RESTART_TIMEOUT_S)
+
+        await operate(flush_again)
+    events.post(namespace, result, uid)
 
 
 def _advice_for_retained(name: str) -> str:
@@ -170,15 +202,20 @@ def _flush_of_suspension(state: ClusterState | None, name: str) -> Notice:
     return Notice(CLUSTER, name, reason, describe_flush(state, suspension), warning=not is_complete)
 
 
-async def flush_before_deletion(store: ClusterStore, name: str) -> Notice:
-    """Flush a Cluster for at most `FLUSH_TIMEOUT_S`, and return the Event that reports the result."""
+async def flush_before_deletion(
+    store: ClusterStore,
+    name: str,
+    timeout_s: float = FLUSH_TIMEOUT_S,
+    blocked_timeout_s: float = FLUSH_BLOCKED_TIMEOUT_S,
+) -> Notice:
+    """Flush a Cluster, and return the Event that reports the result. The limits are those of `request_flush`."""
     try:
         status = await request_flush(
             store,
             name,
             f"deletion-{secrets.token_hex(4)}",
-            timeout_s=FLUSH_TIMEOUT_S,
-            blocked_timeout_s=FLUSH_BLOCKED_TIMEOUT_S,
+            timeout_s=timeout_s,
+            blocked_timeout_s=blocked_timeout_s,
         )
     except StoreError as error:
         reasons: tuple[str, ...] = (str(error),)

@@ -177,9 +177,14 @@ class ResourceLoop:
         notify: Callable[[Notice], None],
         rng: random.Random,
         turns: Turns | None = None,
+        serves_deleted: bool = False,
         on_pass: Callable[[float, bool], None] = lambda duration_s, failed: None,
     ) -> None:
-        """`on_pass` is called after every pass with its duration in seconds and whether it failed."""
+        """`on_pass` is called after every pass with its duration in seconds and whether it failed.
+
+        With `serves_deleted`, the loop also creates the objects of a deleted Cluster, which needs its brokers to flush.
+        """
+        self._serves_deleted = serves_deleted
         self._on_pass = on_pass
         self._client = client
         self._controller = controller
@@ -270,7 +275,9 @@ class ResourceLoop:
         """Reconcile once, and return the seconds until the next pass unless a watch reports a change."""
         self._rejected, self._issuance = [], Issuance()
         cluster = self._controller.view.cluster
-        if cluster is None or cluster.meta.deletion_timestamp is not None or self._namespace_terminating:
+        if cluster is None or self._namespace_terminating:
+            return RESYNC_S
+        if cluster.meta.deletion_timestamp is not None and not self._serves_deleted:
             return RESYNC_S
         observed = await self._observe(cluster.uid)
         state = await self._read_state()

@@ -128,7 +128,7 @@ def test_the_flush_of_a_suspension_also_serves_a_deletion_and_a_restore(tmp_path
             assert "a restore returns to" in (await cluster.status())["message"]
             obj, events, began = await cluster.store.get(CLUSTER, "test"), Events(), now()
             obj["metadata"]["namespace"] = "shop"
-            await delete_cluster(NoNamespaces(), cluster.store, obj, events)
+            await delete_cluster(NoNamespaces(), cluster.store, obj, events, operate=None)
             assert (events, now() - began < 1) == (["Flushed", "Retained"], True)
             assert (await cluster.restore()).values("t") == [FIRST, SECOND]
 
@@ -160,7 +160,7 @@ def test_a_deletion_while_the_brokers_stop_does_not_count_as_flushed(tmp_path):
             await cluster.write("t", FIRST)
             obj, events = await cluster.store.get(CLUSTER, "test"), Events()
             obj["metadata"]["namespace"] = "shop"
-            await delete_cluster(NoNamespaces(), cluster.store, obj, events)
+            await delete_cluster(NoNamespaces(), cluster.store, obj, events, operate=None)
             assert events == ["FlushIncomplete", "Retained"]
 
     run(test())

@@ -72,6 +72,7 @@ def test_the_plain_manifests_hold_the_definitions_of_this_repository() -> None:
         assert expected["metadata"]["annotations"] == {
             "helm.sh/resource-policy": "keep",
             "argocd.argoproj.io/sync-options": "Prune=false,Delete=false",
+            "argocd.argoproj.io/sync-wave": "-2",
             "kustomize.toolkit.fluxcd.io/prune": "disabled",
         }, "deleting a CRD deletes the state of all clusters"
     assert not definitions
@@ -374,3 +375,32 @@ def test_labels_are_valid_with_build_metadata_in_the_versions(tmp_path: Path) ->
     for obj in rendered(chart=chart):
         for value in obj["metadata"]["labels"].values():
             assert re.fullmatch(r"[A-Za-z0-9]([-\w.]{0,61}[A-Za-z0-9])?", value)
+
+
+@needs_helm
+@pytest.mark.parametrize(
+    ("value", "operator_wave"),
+    [
+        ("watchNamespace=shop,userNamespaces={apps}", -1),
+        ("operator.env[0].name=TZ,operator.env[0].value=UTC", -1),
+        ("imagePullSecrets={registry}", 0),
+        ("operator.env[0].name=TZ,operator.env[0].valueFrom.configMapKeyRef.name=zone", 0),
+    ],
+)
+def test_argo_cd_deletes_the_operator_after_a_cluster_and_before_its_permissions(
+    value, operator_wave
+) -> None:
+    waves: dict[str, set[int]] = {}
+    for obj in rendered("--include-crds", f"--set=exampleCluster.enabled=true,{value}"):
+        wave = obj["metadata"].get("annotations", {}).get("argocd.argoproj.io/sync-wave", "0")
+        waves.setdefault(obj["kind"], set()).add(int(wave))
+    assert (waves["Deployment"], waves["Cluster"]) == ({operator_wave}, {0})
+    needed = (
+        "CustomResourceDefinition",
+        "ServiceAccount",
+        "Role",
+        "RoleBinding",
+        "ClusterRole",
+        "ClusterRoleBinding",
+    )
+    assert all(waves[kind] == {-2} for kind in needed)

@@ -556,3 +556,18 @@ def test_a_topic_that_took_over_a_successor_offers_the_undelete():
         assert (await bench.conditions("orders")).keys() == {"Ready"}
 
     play(scenario)
+
+
+def test_a_controller_that_runs_for_a_deleted_cluster_deletes_no_topic():
+    async def scenario(bench):
+        await bench.declare("old", deletionPolicy="Delete")
+        uid = (await bench.store.get(CLUSTER, "demo"))["metadata"]["uid"]
+        finalizer = {"op": "add", "path": "/metadata/finalizers", "value": ["strandline.io/cluster"]}
+        await bench.store.patch_if(CLUSTER, "demo", uid=uid, tests=[], operations=[finalizer])
+        await bench.store.delete_if(CLUSTER, "demo", uid=uid)
+        await asyncio.sleep(2)
+        await bench.delete("old")
+        assert await bench.names() == []
+        assert await bench.served() is not None
+
+    play(scenario)

@@ -7,6 +7,7 @@ import random
 from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any, cast
+from unittest.mock import AsyncMock
 
 import pytest
 from tests.harness import virtual_run
@@ -150,7 +151,7 @@ def delete(api: FakeApi, cluster: Object) -> list[str]:
     async def scenario() -> list[str]:
         poster = EventPoster(client_of(api), lambda: NOW)
         store = SqliteStore(":memory:")
-        await delete_cluster(client_of(api), store, cluster, poster)
+        await delete_cluster(client_of(api), store, cluster, poster, AsyncMock())
         await store.close()
         return [poster._queue.get_nowait().notice.reason for _ in range(poster._queue.qsize())]
 
@@ -378,7 +379,7 @@ def test_volumes_are_deleted_only_after_the_brokers_renew_without_objection(froz
         cluster, poster = await cluster_with_parts(api, "Delete"), EventPoster(client_of(api), lambda: NOW)
         before, lease = remaining(api), BrokerLease(0, "a", 1, {}, cluster="demo", format_version=FORMAT_7)
         uid = (await store.create(LEASE, lease.to_object()))["metadata"]["uid"]
-        deleting = asyncio.create_task(delete_cluster(client_of(api), store, cluster, poster))
+        deleting = asyncio.create_task(delete_cluster(client_of(api), store, cluster, poster, AsyncMock()))
         await asyncio.sleep(3)
         assert remaining(api) == before
         renewal = [
