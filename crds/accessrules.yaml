@@ -31,8 +31,8 @@ spec:
       schema:
         openAPIV3Schema:
           description: >-
-            AccessRules stores ACLs and quotas of a Cluster. Do not edit it. Use Kafka's tools for the rules of
-            kafka-admin, and a User object for the rules of that user.
+            AccessRules stores ACLs, quotas and declared group configs of a Cluster. Do not edit it. Use Kafka's tools
+            for the rules of kafka-admin, and a User object for the rules of that user.
           type: object
           required: [spec]
           properties:
@@ -50,7 +50,8 @@ spec:
                 managedBy:
                   description: >-
                     The only writer of this object: kafka-admin for rules from Kafka clients, or User/ followed by the
-                    name of a User object (preceded by its namespace, if that differs).
+                    name of a User object (preceded by its namespace, if that differs). Restored/ and such a name marks
+                    the group configs that a restore keeps in effect until that User is applied again.
                   type: string
                   pattern: ^(kafka-admin|[A-Z][A-Za-z]*/.+)$
                   maxLength: 330
@@ -115,6 +116,31 @@ spec:
                         type: string
                         minLength: 1
                         maxLength: 64
+                groups:
+                  description: The group configs that a User declares. They replace those that Kafka clients have stored.
+                  type: array
+                  maxItems: 500
+                  x-kubernetes-list-type: atomic
+                  items:
+                    type: object
+                    required: [name, principal]
+                    properties:
+                      name:
+                        description: The group id.
+                        type: string
+                        minLength: 1
+                        maxLength: 249
+                      principal:
+                        description: The principal with whose permissions the group's dead letters are written.
+                        type: string
+                        maxLength: 512
+                      config:
+                        description: The configs that the group sets, with Kafka's names.
+                        type: object
+                        maxProperties: 32
+                        additionalProperties:
+                          type: string
+                          maxLength: 1024
                 quotas:
                   description: >-
                     Per-broker limits above which clients are throttled. The most specific matching quota applies.

@@ -1,4 +1,4 @@
-# A user of a Cluster, with its authentication, ACLs and quotas.
+# A user of a Cluster, with its authentication, ACLs, quotas and group configs.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
@@ -295,6 +295,34 @@ spec:
                             minLength: 1
                             maxLength: 64
                             default: "*"
+                groups:
+                  description: >-
+                    Configs of consumer, share and streams groups. An entry replaces all configs that Kafka clients have
+                    stored for the group. It never creates, resets or deletes the group. Dead letters are written with
+                    this user's permissions.
+                  type: array
+                  maxItems: 20
+                  x-kubernetes-list-type: map
+                  x-kubernetes-list-map-keys: [name]
+                  items:
+                    description: The configs of one group, which only one User may declare.
+                    type: object
+                    required: [name]
+                    properties:
+                      name:
+                        description: The group id.
+                        type: string
+                        minLength: 1
+                        maxLength: 249
+                      config:
+                        description: >-
+                          Group configuration, with Kafka's names, such as share.auto.offset.reset. Quote true and
+                          false. Unset keys have their defaults.
+                        type: object
+                        maxProperties: 32
+                        additionalProperties:
+                          x-kubernetes-int-or-string: true
+                          maxLength: 1024
                 quotas:
                   description: >-
                     Per-broker limits for all of the user's clients together, above which they are throttled. Same

@@ -1,6 +1,6 @@
 """Group configs (KIP-848, KIP-932, KIP-1071): names, types, defaults, valid values and documentation. Pure.
 
-They are stored in `ClusterState.groupConfigs` by group id. The Kafka admin API describes and alters them.
+The Kafka admin API stores them in `ClusterState.groupConfigs`, and Users declare them (`effective_group_configs`).
 
 Source: Apache Kafka 4.2, `GroupConfig`, `GroupCoordinatorConfig`, `ShareGroupConfig`; Kafka 4.3 for `FORMAT_6_CONFIGS`,
 and 4.4 for dead letters. The limits are the defaults of Kafka's broker settings, such as
@@ -18,6 +18,11 @@ from strandline_cluster.topic_config import TopicConfig as ConfigKey
 
 DEAD_LETTER_TOPIC = "errors.deadletterqueue.topic.name"
 DEAD_LETTER_COPY = "errors.deadletterqueue.copy.record.enable"
+DEAD_LETTER_PRINCIPAL = "strandline.deadletterqueue.principal"
+DEAD_LETTER_HOST = "strandline.deadletterqueue.host"
+"""These two are kept among a group's configs. Clients and Users can neither describe nor set them."""
+MAX_GROUP_NAME_BYTES = 249
+"""The longest id of a group that has configs."""
 LOST_KEY = "strandline.lost"
 """The key under which DescribeConfigs reports the records that were deleted before a consumer group read them."""
 SHARE_LOST_KEY = "strandline.share.lost"
@@ -179,6 +184,15 @@ def validate(configs: Mapping[str, str], lock_range_ms: tuple[int, int] | None =
         if name == _AUTO_OFFSET_RESET:
             _check_auto_offset_reset(definition, checked[name])
     return checked
+
+
+def clamp_lock_duration(configs: Mapping[str, str], lock_range_ms: tuple[int, int]) -> Mapping[str, str]:
+    """Return the configs with the nearest lock duration that is within a range."""
+    text = configs.get(_LOCK_DURATION, "")
+    if not text.isdecimal():
+        return configs
+    minimum_ms, maximum_ms = lock_range_ms
+    return {**configs, _LOCK_DURATION: str(min(max(int(text), minimum_ms), maximum_ms))}
 
 
 def effective(configs: Mapping[str, str]) -> dict[str, str]:

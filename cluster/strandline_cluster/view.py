@@ -33,6 +33,7 @@ import orjson
 
 from strandline_cluster.backoff import Backoff
 from strandline_cluster.cluster_settings import count_replicas
+from strandline_cluster.effective_group_configs import EffectiveGroupConfigs, resolve
 from strandline_cluster.formats import FORMAT_7
 from strandline_cluster.internal_topics import CONSUMER_OFFSETS
 from strandline_cluster.joined_json import Document, join_json
@@ -135,6 +136,8 @@ _details: Final = operator.attrgetter(
 
 BROKER_KINDS: Final = (LEASE, CLUSTER, CLUSTER_STATE, PARTITION_SET, ACCESS_RULES)
 CONTROLLER_KINDS: Final = (LEASE, CLUSTER, CLUSTER_STATE, PARTITION_SET, TOPIC, REBALANCE)
+GROUP_CONFIG_KINDS: Final = (CLUSTER_STATE, ACCESS_RULES)
+"""The kinds from which `ClusterCache.group_configs` is derived."""
 # Elections do not need these kinds, so a missing CRD for one of them must not make the view stale.
 _OPTIONAL_KINDS: Final = frozenset({REBALANCE, ACCESS_RULES})
 
@@ -269,6 +272,8 @@ class ClusterCache:
         self._hidden: dict[UUID, TopicView] = {}
         self.purged_ids: frozenset[UUID] = frozenset()
         """The topic ids that `ClusterState` lists as purged."""
+        # The result of `group_configs`, until the ClusterState or an AccessRules object changes.
+        self._group_configs: EffectiveGroupConfigs | None = None
         self.provenance = Provenance()
         # Totals over all visible topics.
         self.partition_count = self.replica_count = 0
@@ -432,6 +437,15 @@ class ClusterCache:
             found for found in self._objects[ACCESS_RULES].values() if isinstance(found, AccessRules)
         )
 
+    def group_configs(self) -> EffectiveGroupConfigs:
+        """Return the configs in effect for all groups. Declarations are missing until the view `knows` the AccessRules."""
+        if self._group_configs is None:
+            sources = self._objects[ACCESS_RULES].values()
+            self._group_configs = resolve(
+                self.state, (source for source in sources if isinstance(source, AccessRules))
+            )
+        return self._group_configs
+
     # -- input --
 
     def confirm_format_version(self) -> None:
@@ -547,6 +561,8 @@ class ClusterCache:
         """Update the lookup tables and the record of changes for one changed object."""
         if change.substantial and change.kind in _SAVED_KINDS:
             self._record_change(change)
+        if change.kind in GROUP_CONFIG_KINDS:
+            self._group_configs = None
         if change.kind == LEASE:
             for lease in (change.old, change.new):
                 if isinstance(lease, BrokerLease):

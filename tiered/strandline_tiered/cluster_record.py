@@ -55,7 +55,8 @@ class BlockedFlush(NamedTuple):
 class Contents:
     """The state that Kafka clients created and that no manifest declares.
 
-    `access_rules` has the specs of the clients' AccessRules objects by object name. `users` has the names of the SCRAM
+    `access_rules` has the specs of the clients' AccessRules objects by object name, and of those that restore the group
+    configs of Users. `users` has the names of the SCRAM
     users that clients created. `credentials` has their entries of the credentials Secret by key, and is empty unless the
     Cluster opts in. `client_topics` has the names of the topics that clients created.
     """

@@ -49,6 +49,7 @@ from strandline_cluster import transitions
 from strandline_cluster.acl import AclRule
 from strandline_cluster.cluster_settings import PartitionCapacity, config_defaults
 from strandline_cluster.default_replicas import may_omit_replicas
+from strandline_cluster.group_config import MAX_GROUP_NAME_BYTES
 from strandline_cluster.json_patch import pointer
 from strandline_cluster.model import (
     ACCESS_RULES,
@@ -102,7 +103,7 @@ BROKER_SECTION, GROUP_SECTION = "brokerConfigs", "groupConfigs"
 """The fields of a ClusterState's spec that hold broker and group configurations."""
 MAX_GROUPS = 500
 """Most groups with their own configuration. All of them are stored in a single object."""
-MAX_NAME_BYTES = 249
+MAX_NAME_BYTES = MAX_GROUP_NAME_BYTES
 """Longest name of such a group, the same as for topics."""
 
 MAX_RULES_OF_CLIENTS = 10_000

@@ -430,6 +430,8 @@ async def _alter_state(
     *,
     validate_only: bool,
 ) -> None:
+    if section == GROUP_SECTION:
+        _check_not_declared(broker, key)
     topics.check_admin(broker.view, "change configurations")
     check_group_name(section, key)
 
@@ -451,6 +453,20 @@ async def _alter_state(
         check_group_limit(broker.view.state, section, key, new)
     else:
         await write_configs(broker, section, key, decide)
+
+
+def _check_not_declared(broker: BrokerApi, group_id: str) -> None:
+    """Raise KafkaError(POLICY_VIOLATION) if a User declares the group's configs."""
+    source = broker.view.group_configs().declared_in.get(group_id)
+    if source is None:
+        return
+    message = f"User {source.owner} declares the configs of this group; change its spec.groups instead."
+    if source.is_restored:
+        message = (
+            f"The configs of this group were restored from User {source.owner}; apply that User again, or delete "
+            f"AccessRules {source.name}."
+        )
+    raise KafkaError(ErrorCode.POLICY_VIOLATION, message)
 
 
 def _group_configs(broker: BrokerApi, change: ConfigChange, old: Mapping[str, str]) -> dict[str, str]:

@@ -9,21 +9,29 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
-from strandline_cluster.group_config import DEAD_LETTER_COPY, DEAD_LETTER_TOPIC
+from strandline_cluster.group_config import (
+    DEAD_LETTER_COPY,
+    DEAD_LETTER_HOST,
+    DEAD_LETTER_PRINCIPAL,
+    DEAD_LETTER_TOPIC,
+)
 from strandline_cluster.mirroring import is_following
 from strandline_cluster.tenancy import Tenants, tenant_of_topic
 from strandline_cluster.topic_config import is_compacted
 
 ACCEPTS_DEAD_LETTERS: Final = "errors.deadletterqueue.group.enable"
 """The topic config with which a target consents."""
-PRINCIPAL: Final = "strandline.deadletterqueue.principal"
-HOST: Final = "strandline.deadletterqueue.host"
+PRINCIPAL: Final = DEAD_LETTER_PRINCIPAL
+HOST: Final = DEAD_LETTER_HOST
 """These two are stored among the group's configs. Clients can neither describe nor set them."""
 _PREFIX: Final = "dlq."
 
 
 class DeadLetterSettings(NamedTuple):
-    """A group's settings. Letters have the permissions of `principal`, which made the settings from the address `host`."""
+    """A group's settings. Letters have the permissions of `principal`, which made the settings from the address `host`.
+
+    The settings that a User declares have no address. Their `host` is `*`, as `Authorizer.allows` defines it.
+    """
 
     topic: str
     copies_records: bool

@@ -268,6 +268,7 @@ class GroupCoordinator:
             return
         if change.kind in (ACCESS_RULES, CLUSTER):
             self._cluster.permissions_changed()
+            self._copy_metadata(())
         elif change.kind in (CLUSTER_STATE, PARTITION_SET):
             parts, version = (change.old, change.new), self._cluster.version
             self._copy_metadata({part.topic_name for part in parts if isinstance(part, PartitionSet)})
@@ -289,7 +290,7 @@ class GroupCoordinator:
     def _copy_metadata(self, topic_names: Iterable[str]) -> None:
         """Copy the group configs and the named topics from the view to the shards' metadata."""
         if self._view.state is not None:
-            self._cluster.group_configs = self._view.state.group_configs
+            self._cluster.group_configs = self._view.group_configs().by_group
         self._cluster.purged_ids = self._view.purged_ids
         for name in topic_names:
             topic = self._view.topic_by_name(name)

@@ -24,8 +24,8 @@ from strandline_broker.problems import Kind
 from strandline_broker.share.letters import LetterBatch, LetterBuilder
 from strandline_cluster.acl import Operation
 from strandline_cluster.backoff import Backoff
-from strandline_cluster.model import CLUSTER_STATE
 from strandline_cluster.tenancy import recorded_tenants
+from strandline_cluster.view import GROUP_CONFIG_KINDS
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -144,8 +144,9 @@ class DeadLetterWriter:
         This broker's view may be older than that of the leader which stored ARCHIVING.
         """
         offsets = list(state.due_letters(state.archiving_count))
-        if not await self._env.view.refresh(CLUSTER_STATE):
-            raise _BlockedError("the group's configs cannot be read from the cluster store")
+        for kind in GROUP_CONFIG_KINDS:
+            if not await self._env.view.refresh(kind):
+                raise _BlockedError("the group's configs cannot be read from the cluster store")
         if self._target() is None:
             self._leader.finish_archiving(offsets, has_letters=False)
 

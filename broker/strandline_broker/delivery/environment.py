@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from strandline_broker.delivery.turns import TurnQueue, Turns
 from strandline_broker.share.partition import DeliveryCounters
@@ -23,8 +23,6 @@ if TYPE_CHECKING:
     from strandline_broker.share.state import ShareStateStore
     from strandline_cluster.acl import Operation
     from strandline_cluster.view import ClusterView
-
-_NO_CONFIGS: Final[Mapping[str, str]] = {}
 
 
 @dataclass(slots=True)
@@ -53,8 +51,7 @@ class Environment:
 
     def group_configs(self, group_id: str) -> Mapping[str, str]:
         """Return the configs that a group sets."""
-        state = self.view.state
-        return state.group_configs.get(group_id, _NO_CONFIGS) if state is not None else _NO_CONFIGS
+        return self.view.group_configs().of(group_id, self.config.share_lock_range_ms)
 
     def limits(self, group_id: str) -> tuple[int, int]:
         """Return a group's delivery limit, and the number of records that it may have in flight in a partition."""

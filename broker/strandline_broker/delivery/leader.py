@@ -32,6 +32,7 @@ from strandline_broker.share.lineage import epochs_below
 from strandline_broker.share.partition import Demand, SharePartition
 from strandline_broker.share.state import UNSET
 from strandline_cluster.backoff import Backoff
+from strandline_cluster.model import ACCESS_RULES
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -386,6 +387,9 @@ class SharePartitionLeader:
     async def _load(self) -> None:
         env, key, partition, epoch = self._env, self.key, self.partition, self._leader_epoch
         started_at, added_sessions = env.loop.time(), self._added_sessions
+        if not env.view.knows(ACCESS_RULES):
+            # Without the declared configs, the group could start at the wrong offset or drop failed records.
+            raise KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE, "The group's configs are not loaded yet.")
         stored = await env.store.read(key, epoch)
         if stored.start_offset == UNSET:
             strategy = env.group_configs(key.group_id).get("share.auto.offset.reset", "latest")

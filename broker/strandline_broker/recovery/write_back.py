@@ -166,7 +166,7 @@ class WriteBack:
         for name in sorted(stored.keys() - _specs(known).keys()):
             unknown = AccessRules.fail_closed(stored[name])
             denials = tuple(rule for rule in unknown.rules if rule.permission is Permission.DENY)
-            yield {**stored[name], "spec": replace(unknown, rules=denials).spec_object()}
+            yield {**stored[name], "spec": replace(unknown, rules=denials, groups=()).spec_object()}
 
     def _recovered_state(self, stored: ClusterState) -> Object:
         """Return the view's ClusterState in a new era, with the hold."""

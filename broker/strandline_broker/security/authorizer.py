@@ -92,7 +92,10 @@ class Authorizer:
     def allows(
         self, principal: str, host: str, operation: Operation, resource_type: ResourceType, name: str
     ) -> bool:
-        """Return whether `principal` may perform the operation. `host` must be normalized with `normal_host`."""
+        """Return whether `principal` may perform the operation. `host` must be normalized with `normal_host`.
+
+        The host `*` asks whether the operation is allowed from every address, so the Deny rules of all hosts apply.
+        """
         if self.is_super_user(principal):
             return True
         patterns = self._by_type[resource_type].matching(name)
@@ -104,7 +107,9 @@ class Authorizer:
         for by_principal in patterns:
             for grantee in (*deny_spellings(principal), WILDCARD_PRINCIPAL):
                 for rule in by_principal.get(grantee, ()):
-                    if rule.host not in (WILDCARD, host):
+                    if rule.host not in (WILDCARD, host) and (
+                        host != WILDCARD or rule.permission is Permission.ALLOW
+                    ):
                         continue
                     if rule.permission is Permission.DENY:
                         if rule.operation in (operation, Operation.ALL):

@@ -39,7 +39,10 @@ from strandline_cluster.model import (
     LABEL_CREATED_BY,
     LEASE,
     PARTITION_SET,
+    RESTORED_MANAGER,
     TOPIC,
+    AccessRules,
+    GroupDeclaration,
     PartitionSet,
     Topic,
 )
@@ -331,6 +334,7 @@ class ClusterRecorder:
             for source in sources
             if source.managed_by in (CREATED_BY_KAFKA_ADMIN, CLIENT_QUOTAS_MANAGER)
         }
+        rules |= {source.name: source.spec_object() for source in _declarations_to_restore(view)}
         entries = {
             key: entry for key, entry in entries_of(secret).items() if key.startswith(CLIENT_KEY_PREFIX)
         }
@@ -387,6 +391,18 @@ class ClusterRecorder:
             return names
         self._absent_since = {name: self._absent_since.get(name, now) for name in names}
         return {name for name, since in self._absent_since.items() if now < since + ABSENCE_S}
+
+
+def _declarations_to_restore(view: ClusterView) -> list[AccessRules]:
+    """Return the declared group configs in effect, as the objects that a restore creates until the Users return."""
+    by_owner: dict[str, list[GroupDeclaration]] = {}
+    for group_id, source in sorted(view.group_configs().declared_in.items()):
+        declaration = next(group for group in source.groups if group.name == group_id)
+        by_owner.setdefault(source.owner, []).append(declaration)
+    return [
+        AccessRules(view.cluster_name, f"{RESTORED_MANAGER}{owner}", (), groups=tuple(groups))
+        for owner, groups in by_owner.items()
+    ]
 
 
 def _users_without_password(record: ClusterRecord | None) -> set[str]:

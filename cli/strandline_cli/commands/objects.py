@@ -264,10 +264,13 @@ def _print_undeclared_logins(users: _Users) -> None:
 
 
 def _warn_about_deleting(obj: Object) -> None:
-    from strandline_cli.store.apply_plan import manifest_warning
+    from strandline_cli.store.apply_plan import declared_groups_warning, manifest_warning
 
     if consequence := _DELETION_WARNINGS.get(obj["kind"]):
         warn(f"{_resource_name(obj)}: {consequence}")
+    groups = obj["spec"].get("groups") if obj["kind"] == USER else None
+    if warning := declared_groups_warning(obj["metadata"]["name"], groups or ()):
+        warn(warning)
     if warning := manifest_warning(obj["metadata"]["name"], obj["metadata"].get("annotations") or {}):
         warn(warning)
 

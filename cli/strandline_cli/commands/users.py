@@ -335,9 +335,11 @@ async def _write_entry(store: SqliteStore, name: str, entry: UserEntry | None) -
 
 
 def _warn_about_deleting(user: User) -> None:
-    from strandline_cli.store.apply_plan import manifest_warning
+    from strandline_cli.store.apply_plan import declared_groups_warning, manifest_warning
 
     warn(f"deleting user/{user.name} also deletes its ACLs, including Deny rules")
+    if warning := declared_groups_warning(user.name, user.groups):
+        warn(warning)
     if warning := manifest_warning(user.name, user.meta.annotations):
         warn(warning)
 

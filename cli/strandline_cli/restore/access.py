@@ -14,6 +14,7 @@ from strandline_cluster.model import (
     LABEL_CLUSTER,
     MALFORMED,
     AccessRules,
+    GroupDeclaration,
     new_object,
 )
 from strandline_cluster.store import ClusterStore
@@ -59,6 +60,12 @@ def _access_rules(contents: Contents, cluster: str) -> list[AccessRules]:
         raise FormatError(f"the cluster record has an invalid ACL or quota: {error!r}") from error
 
 
+def declared_groups(contents: Contents) -> dict[str, GroupDeclaration]:
+    """Return the group configs that Users had declared, by group id, from the result of `inherited_contents`."""
+    entries = (entry for spec in contents.access_rules.values() for entry in spec.get("groups", ()))
+    return {group.name: group for group in map(GroupDeclaration.from_object, entries)}
+
+
 def count(contents: Contents) -> RestoredAccess:
     """Return what `restore_access` restores from the result of `inherited_contents`."""
     specs, with_password = contents.access_rules.values(), entries_of(contents.credentials).values()
@@ -72,10 +79,11 @@ def count(contents: Contents) -> RestoredAccess:
 
 
 async def restore_access(store: ClusterStore, cluster: str, contents: Contents) -> None:
-    """Make the clients' AccessRules equal to those of `contents`, and add its users. Raises StoreError."""
+    """Make the clients' and the restored AccessRules equal to those of `contents`, and add its users. Raises StoreError."""
     for obj in (await store.list(ACCESS_RULES, (LABEL_CLUSTER, cluster)))[0]:
         # An earlier attempt may have restored a rule that the source has revoked since.
-        if AccessRules.fail_closed(obj).managed_by in (CREATED_BY_KAFKA_ADMIN, CLIENT_QUOTAS_MANAGER):
+        stored = AccessRules.fail_closed(obj)
+        if stored.is_restored or stored.managed_by in (CREATED_BY_KAFKA_ADMIN, CLIENT_QUOTAS_MANAGER):
             await store.delete_if(ACCESS_RULES, obj["metadata"]["name"], uid=obj["metadata"]["uid"])
     for rules in _access_rules(contents, cluster):
         await store.create(ACCESS_RULES, rules.to_object())

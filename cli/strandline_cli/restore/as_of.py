@@ -173,6 +173,7 @@ def _access_changes(earlier: Contents, newest: Contents) -> Iterator[str]:
     for noun, before, after in (
         ("ACL", _entries(earlier, "rules"), _entries(newest, "rules")),
         ("quota", _entries(earlier, "quotas"), _entries(newest, "quotas")),
+        ("group declaration", _entries(earlier, "groups"), _entries(newest, "groups")),
         ("user", set(earlier.users), set(newest.users)),
     ):
         if removed := before - after:
@@ -184,7 +185,7 @@ def _access_changes(earlier: Contents, newest: Contents) -> Iterator[str]:
 
 
 def _entries(contents: Contents, field: str) -> set[str]:
-    """Return the ACLs or the quotas in a form that can be compared."""
+    """Return the ACLs, the quotas or the declared group configs in a form that can be compared."""
     return {
         orjson.dumps(entry, option=orjson.OPT_SORT_KEYS).decode()
         for spec in contents.access_rules.values()

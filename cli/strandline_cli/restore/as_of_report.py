@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from strandline_cli.restore.access import declared_groups
 from strandline_cli.restore.copy import Copy
 from strandline_cluster import topic_config
 from strandline_cluster.suspension import RETENTION_PAUSE_MS
@@ -33,7 +34,13 @@ def as_of_warnings(copy: Copy, *, is_temporary: bool) -> Iterator[str]:
         times = [f"{name} at {format_time(expiry_ms)}" for expiry_ms, name in expiries]
         yield f"retention.ms begins to delete the restored records of {first_names(times)}"
     restored = {topic.keys.topic for topic in topics}
-    configs = copy.source.contents.group_configs
+    declared = declared_groups(copy.source.contents)
+    if declared:
+        yield f"these groups have the newest configs that their Users declared: {first_names(sorted(declared))}"
+    configs = {
+        **copy.source.contents.group_configs,
+        **{name: group.config for name, group in declared.items()},
+    }
     blocked = []
     for group in copy.offsets.share_groups:
         letters = configs.get(group.group, {}).get(_DEAD_LETTER_TOPIC)

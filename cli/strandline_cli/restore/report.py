@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import asdict
 from typing import Any
 
-from strandline_cli.restore.access import RestoredAccess
+from strandline_cli.restore.access import RestoredAccess, declared_groups
 from strandline_cli.restore.as_of_report import as_of_warnings
 from strandline_cli.restore.copy import Copy
 from strandline_cli.restore.gap_report import GapReport
@@ -304,6 +304,8 @@ class Report:
         if any(access):
             counts = f"{plural(access.acls, 'ACL')}, {plural(access.quotas, 'quota')} and {plural(access.users, 'user')}"
             yield f"{counts} that Kafka clients had created"
+        if groups := declared_groups(self.copy.source.contents):
+            yield f"the declared configs of {plural(len(groups), 'group')}, which apply until their Users are applied again"
         if self.is_done:
             yield (
                 f"{plural(progress.objects, 'segment')}, {size(progress.bytes)}; {progress.objects_kept} of them were "

@@ -84,6 +84,17 @@ class Applied(StrEnum):
     UNCHANGED = "unchanged"
 
 
+def declared_groups_warning(name: str, groups: Sequence[Mapping[str, Any]]) -> str | None:
+    """Return what the deletion of a User does to the groups in its `spec.groups`, or None if it has none."""
+    names = [str(group.get("name")) for group in groups]
+    if not names:
+        return None
+    return (
+        f"user/{name} declares the configs of {', '.join(names)}; without them, workers may get aborted records, and "
+        "failed records are dropped without a dead letter"
+    )
+
+
 def manifest_warning(name: str, annotations: Mapping[str, str]) -> str | None:
     """Return the warning for a change to an object that `strandline dev --manifests` has applied."""
     if not (source := annotations.get(ANNOTATION_SOURCE)):

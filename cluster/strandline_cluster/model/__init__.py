@@ -6,7 +6,7 @@ The CRDs in `crds/` are the full definitions of the kinds that users declare. Th
 a view is the same before and after the API server applies defaults.
 """
 
-from strandline_cluster.model.access_rules import MAX_RULES, AccessRules
+from strandline_cluster.model.access_rules import MAX_RULES, RESTORED_MANAGER, AccessRules, GroupDeclaration
 from strandline_cluster.model.cluster import Authorization, Cluster
 from strandline_cluster.model.cluster_state import (
     ALL_BROKERS,
@@ -204,6 +204,7 @@ __all__ = [
     "PRODUCERS_REFUSED",
     "PRODUCERS_THROTTLED",
     "REBALANCE",
+    "RESTORED_MANAGER",
     "SECRET",
     "SLICE_SIZE",
     "TABLE",
@@ -225,6 +226,7 @@ __all__ = [
     "Endpoint",
     "Evidence",
     "FrozenView",
+    "GroupDeclaration",
     "Hold",
     "KindInfo",
     "Leaving",

@@ -1,10 +1,11 @@
-"""The ACLs and quotas from one source. Brokers enforce the union of all such objects."""
+"""The ACLs, quotas and group configs from one source. Brokers enforce the union of all such objects."""
 
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from strandline_cluster.acl import AclRule, read_fail_closed
 from strandline_cluster.model.names import access_rules_name
@@ -13,6 +14,31 @@ from strandline_cluster.quotas import Quota
 
 MAX_RULES: Final = 500
 """Rules per AccessRules object. With the longest names, this is about half of etcd's size limit."""
+RESTORED_MANAGER: Final = "Restored/"
+"""Followed by the name of a User, this is the source of that User's group configs between a restore and its return."""
+
+
+class GroupDeclaration(NamedTuple):
+    """The configs that a User declares for one group."""
+
+    name: str
+    """The group id."""
+    principal: str
+    """The User's principal, with whose permissions the group's dead letters are written."""
+    config: Mapping[str, str]
+    """The configs that the group sets, in canonical form."""
+
+    @classmethod
+    def from_object(cls, obj: Object) -> GroupDeclaration:
+        """Read an entry of `spec.groups`. Raises `MALFORMED`."""
+        name, principal, config = obj["name"], obj["principal"], dict(obj.get("config") or {})
+        if not all(isinstance(text, str) for text in (name, principal, *config.values())):
+            raise ValueError("the name, the principal and the configs of a group must be strings")
+        return cls(name, principal, config)
+
+    def to_object(self) -> Object:
+        """Return the JSON shape."""
+        return {"name": self.name, "principal": self.principal, "config": dict(self.config)}
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,6 +54,8 @@ class AccessRules:
     `acl.check_rule`, which rejects rules that can never match. Brokers enforce a change as soon as they see it.
 
     Up to `MAX_QUOTAS` quotas from the Kafka admin API are kept in a separate object, managed by `CLIENT_QUOTAS_MANAGER`.
+
+    Only the objects of Users have `groups`, and those that a restore creates in their place (`RESTORED_MANAGER`).
     """
 
     cluster: str
@@ -37,11 +65,22 @@ class AccessRules:
     quotas: tuple[Quota, ...] = ()
     uid: str = ""
     resource_version: str = ""
+    groups: tuple[GroupDeclaration, ...] = ()
 
     @property
     def name(self) -> str:
         """Name of the object."""
         return access_rules_name(self.cluster, self.managed_by, self.part)
+
+    @property
+    def owner(self) -> str:
+        """The name of the User in `managed_by`, preceded by its namespace if that is not the Cluster's."""
+        return self.managed_by.partition("/")[2]
+
+    @property
+    def is_restored(self) -> bool:
+        """Whether the object holds the restored group configs of a User that has not been applied again."""
+        return self.managed_by.startswith(RESTORED_MANAGER)
 
     @classmethod
     def from_object(cls, obj: Object) -> AccessRules:
@@ -53,6 +92,7 @@ class AccessRules:
             rules=tuple(AclRule.from_object(rule) for rule in spec.get("rules") or ()),
             part=spec.get("part", 0),
             quotas=tuple(Quota.from_object(quota) for quota in spec.get("quotas") or ()),
+            groups=tuple(GroupDeclaration.from_object(group) for group in spec.get("groups") or ()),
             uid=metadata.get("uid", ""),
             resource_version=metadata.get("resourceVersion", ""),
         )
@@ -61,7 +101,7 @@ class AccessRules:
     def fail_closed(cls, obj: Object) -> AccessRules:
         """Read a stored object for enforcement. Ignoring a malformed one would drop its Deny rules.
 
-        Malformed rules are replaced by `acl.read_fail_closed`, and malformed quotas are skipped.
+        Malformed rules are replaced by `acl.read_fail_closed`, and malformed quotas and groups are skipped.
         """
         metadata = obj["metadata"]
         spec: Object = obj["spec"] if isinstance(obj.get("spec"), dict) else {"rules": [None]}
@@ -70,6 +110,10 @@ class AccessRules:
         for quota in given_quotas if isinstance(given_quotas, list) else ():
             with contextlib.suppress(*MALFORMED):
                 quotas.append(Quota.from_object(quota))
+        given_groups, groups = spec.get("groups"), []
+        for group in given_groups if isinstance(given_groups, list) else ():
+            with contextlib.suppress(*MALFORMED):
+                groups.append(GroupDeclaration.from_object(group))
         return cls(
             cluster=(metadata.get("labels") or {}).get(LABEL_CLUSTER) or metadata["name"].partition(".")[0],
             managed_by=str(spec.get("managedBy", "")),
@@ -80,6 +124,7 @@ class AccessRules:
             ),
             part=spec.get("part", 0),
             quotas=tuple(quotas),
+            groups=tuple(groups),
             uid=metadata.get("uid", ""),
             resource_version=metadata.get("resourceVersion", ""),
         )
@@ -95,6 +140,7 @@ class AccessRules:
             **({"part": self.part} if self.part else {}),
             "rules": [rule.to_object() for rule in self.rules],
             **({"quotas": [quota.to_object() for quota in self.quotas]} if self.quotas else {}),
+            **({"groups": [group.to_object() for group in self.groups]} if self.groups else {}),
         }
 
     def to_object(self) -> Object:

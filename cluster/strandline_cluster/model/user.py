@@ -18,9 +18,9 @@ class SecretKey(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class User(DeclaredObject):
-    """A User object: a client identity in a Cluster, with its ACLs and quotas.
+    """A User object: a client identity in a Cluster, with its ACLs, quotas and group configs.
 
-    `authentication` is the authentication type. `acls` and `quotas` have the same shape as in the manifest.
+    `authentication` is the authentication type. `acls`, `quotas` and `groups` have the same shape as in the manifest.
     `cluster_namespace` is the Cluster's namespace, and is empty in a store without namespaces.
     `password_source` is None if the operator generates the password.
     """
@@ -34,6 +34,7 @@ class User(DeclaredObject):
     status: dict[str, Any]
     access: str = ""
     password_source: SecretKey | None = None
+    groups: tuple[dict[str, Any], ...] = ()
 
     @property
     def has_password(self) -> bool:
@@ -57,6 +58,7 @@ class User(DeclaredObject):
             authentication=authentication["type"],
             acls=tuple((spec.get("authorization") or {}).get("acls") or ()),
             quotas=dict(spec.get("quotas") or {}),
+            groups=tuple(spec.get("groups") or ()),
             access=spec.get("access") or "",
             password_source=_password_source(authentication),
             status=obj.get("status") or {},

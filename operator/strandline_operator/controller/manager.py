@@ -56,6 +56,7 @@ def build_controllers(cluster: str, env: Environment) -> tuple[Controller, Tasks
         rng=rng,
         open_store=env.open_store,
         dismiss=env.dismiss,
+        notify=env.notify,
     )
     env.on_users(users)
     controller = Controller(
@@ -74,6 +75,7 @@ def build_controllers(cluster: str, env: Environment) -> tuple[Controller, Tasks
         has_users=True,
     )
     users.follow_recoveries(controller.view, controller.report_user_differences)
+    users.follow_brokers(controller.view)
     fetch = BrokerHttp(env.http_endpoint).fetch
     poller = tier_poller.TierPoller(controller, fetch, interval_s=env.poll_interval_s, rng=rng)
     tasks: Tasks = {"controller": controller.run, "tiers": poller.run, "users": users.run}

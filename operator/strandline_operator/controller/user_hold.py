@@ -1,4 +1,4 @@
-"""Keeps restored Users from changing the recovered ACLs and quotas during a hold (see `hold`).
+"""Keeps restored Users from changing the recovered ACLs, quotas and group configs during a hold (see `hold`).
 
     the User is                 its ACLs
     as restored, or missing     stay, because the backup may lack newer permissions
@@ -77,7 +77,8 @@ def _held_plan(plan: Plan, stored: StoredRules | None, *, is_edited: bool, needs
         rules = tuple(dict.fromkeys([*denying, *kept]))[:MAX_RULES]
     first_quotas = plan.quotas if needs_limits else ()
     quotas = stored.enforced.quotas if stored is not None else first_quotas
-    return replace(plan, rules=rules, quotas=quotas, narrows=stored)
+    groups = stored.enforced.groups if stored is not None else ()
+    return replace(plan, rules=rules, quotas=quotas, groups=groups, narrows=stored)
 
 
 def _changes(held: Plan, declared: Plan) -> Iterator[str]:
@@ -88,6 +89,12 @@ def _changes(held: Plan, declared: Plan) -> Iterator[str]:
     if held.quotas != declared.quotas:
         old, new = (plan.quotas[0].to_object() if plan.quotas else None for plan in (held, declared))
         yield describe_change("its quota", old, new)
+    held_configs, declared_configs = (
+        {group.name: dict(group.config) for group in plan.groups} for plan in (held, declared)
+    )
+    for name in sorted(held_configs.keys() | declared_configs.keys()):
+        if held_configs.get(name) != declared_configs.get(name):
+            yield describe_change(f"its group {name}", held_configs.get(name), declared_configs.get(name))
 
 
 def _describe(rule: AclRule) -> str:

@@ -3,14 +3,14 @@
 The store is the only record of a User's last valid state: an entry in the credentials Secret and an AccessRules object.
 Both carry the User's UID, so a User that is deleted and created again inherits nothing.
 
-    the User is           its credential           its ACLs and quota
+    the User is           its credential           its ACLs, quota and group configs
     valid                 follows the spec         follow the spec
     invalid, conflicting  stays                    stay
     deleted               is removed               are removed
     unknown               stays                    stay              (its namespace or its object cannot be read)
 
 An invalid User that declares Deny rules loses its credential while it has no AccessRules.
-For a tenant's User, `_confine` also revokes any retained credential or ACL that the tenant may no longer have.
+For a tenant's User, `_confine` also revokes the retained state that the tenant may no longer have.
 
 Users are stored one by one, and any write can fail. `next_rules` therefore removes an Allow rule at once, but delays a
 change that would grant access in combination with a write that is still missing (design section 3.6).
@@ -30,12 +30,23 @@ from typing import Final, NamedTuple
 from strandline_broker.security.users import check_new_name, is_reserved
 from strandline_cluster import acl, tenancy
 from strandline_cluster.acl import AclRule, PatternType, Permission
-from strandline_cluster.model import GROUP, MALFORMED, MAX_RULES, USER, AccessRules, Object, User
+from strandline_cluster.model import (
+    GROUP,
+    MALFORMED,
+    MAX_RULES,
+    USER,
+    AccessRules,
+    Authorization,
+    GroupDeclaration,
+    Object,
+    User,
+)
 from strandline_cluster.quotas import Quota
 from strandline_cluster.reasons import Listing, Reason
 from strandline_cluster.store import Invalid, StoreError, Unavailable
 from strandline_cluster.tenancy import Confinement
 from strandline_cluster.user_credentials import USER_KEY_PREFIX, UserEntry, client_key
+from strandline_operator.controller import group_declarations
 from strandline_operator.controller.conditions import Problem, rejection
 
 MANAGED_BY: Final = f"{USER}/"
@@ -64,6 +75,10 @@ class Declared(NamedTuple):
     has_all_namespaces: bool
     # By the namespace of each tenant.
     confinements: Mapping[str, Confinement] = {}
+    # Why the brokers cannot be given new group configs now.
+    group_obstacle: Problem | None = None
+    # None if the Cluster enforces no ACLs.
+    authorization: Authorization | None = None
 
     def knows(self, namespace: str) -> bool:
         """Return whether a User of this namespace that the snapshot lacks is known not to belong to the Cluster."""
@@ -130,6 +145,7 @@ class Plan:
 
     `login` is the username that may have a credential. `rules` is None if the stored ACLs and quota must stay.
     `narrows` is set if the spec cannot be applied or read. `rules` are then the part of those stored rules that may stay.
+    `quotas` and `groups` are stored with `rules`. A `group_problem` does not keep the rest of the spec from being applied.
     """
 
     owner: str
@@ -139,6 +155,8 @@ class Plan:
     quotas: tuple[Quota, ...] = ()
     problem: Problem | None = None
     narrows: StoredRules | None = None
+    groups: tuple[GroupDeclaration, ...] = ()
+    group_problem: Problem | None = None
 
 
 class Pending(NamedTuple):
@@ -234,11 +252,11 @@ def _plan_from_spec(owner: str, user: User, confinement: Confinement | None) -> 
     try:
         if user.has_password:
             check_new_name(user.username)
-        rules = access_rules(user)
+        rules, groups = access_rules(user), group_declarations.declared_groups(user)
         if user.access and (confinement is None or user.access != tenancy.ACCESS_TENANT):
             raise ValueError("access: Tenant is for Users in a tenant's namespace; use authorization.acls")
         if confinement is not None:
-            if (problem := _tenant_problem(confinement, user.username, rules)) is not None:
+            if (problem := _tenant_problem(confinement, user.username, rules, groups)) is not None:
                 return Plan(owner, user, problem=problem)
             if user.access:
                 # Rules for shared topics are dropped at the limit, so that no other tenant can make this User invalid.
@@ -249,15 +267,21 @@ def _plan_from_spec(owner: str, user: User, confinement: Confinement | None) -> 
             raise ValueError(
                 f"the acls expand to {len(rules)} rules, but the limit is {MAX_RULES}; use patternType prefix"
             )
-        return Plan(owner, user, user.username if user.has_password else None, rules, quotas(user))
+        login = user.username if user.has_password else None
+        return Plan(owner, user, login, rules, quotas(user), groups=groups)
     except MALFORMED as error:
         return Plan(owner, user, problem=Problem(Reason.INVALID_CONFIG, str(error)))
 
 
-def _tenant_problem(confinement: Confinement, username: str, rules: Iterable[AclRule]) -> Problem | None:
+def _tenant_problem(
+    confinement: Confinement, username: str, rules: Iterable[AclRule], groups: Iterable[GroupDeclaration]
+) -> Problem | None:
     if confinement.obstacle:
         return Problem(Reason.TENANCY_SUSPENDED, confinement.obstacle)
-    rejections = (tenancy.rule_rejection(confinement, rule) for rule in rules)
+    rejections = itertools.chain(
+        (tenancy.rule_rejection(confinement, rule) for rule in rules),
+        (group_declarations.tenant_rejection(confinement.tenant, group) for group in groups),
+    )
     message = tenancy.identity_rejection(confinement, username) or next(filter(None, rejections), "")
     return Problem(Reason.OUTSIDE_TENANT, message) if message else None
 
@@ -333,6 +357,7 @@ def plan_users(declared: Declared, stored: Stored, *, revoke_only: bool = False)
     usernames |= {key: rules.username or "" for key, rules in (stored.rules or {}).items()}
     unknown = {key for key in usernames if key not in plans and _may_exist(key, declared, stored)}
     if not revoke_only:
+        _check_groups(plans, stored, declared)
         _limit_users(plans, stored, declared.confinements)
         _resolve_conflicts(plans, stored, {usernames[key] for key in unknown})
     for key in sorted(usernames.keys() - plans.keys() - unknown):
@@ -343,6 +368,24 @@ def plan_users(declared: Declared, stored: Stored, *, revoke_only: bool = False)
         if confinement is not None and (confined := _confine(key, plans.get(key), stored, confinement)):
             plans[key] = confined
     return plans
+
+
+def _check_groups(plans: dict[str, Plan], stored: Stored, declared: Declared) -> None:
+    """Keep the last valid state of each User whose group configs cannot be stored.
+
+    The ACLs wait too, because a worker must not be allowed to join a group that lacks its configs.
+    """
+    tenants = {namespace: confinement.tenant for namespace, confinement in declared.confinements.items()}
+    for key, plan in plans.items():
+        if plan.user is None or not plan.groups:
+            continue
+        old = stored.rules_of(key, plan.user.uid)
+        is_stored = old is not None and all(group in old.enforced.groups for group in plan.groups)
+        problem = group_declarations.target_problem(tenants, plan.groups)
+        if problem is None and is_stored:
+            plans[key] = replace(plan, group_problem=declared.group_obstacle)
+        elif problem := problem or declared.group_obstacle:
+            plans[key] = _keep_last_valid(plan.owner, plan.user, stored, problem)
 
 
 def _limit_users(plans: dict[str, Plan], stored: Stored, confinements: Mapping[str, Confinement]) -> None:
@@ -391,9 +434,14 @@ def _confine(key: str, plan: Plan | None, stored: Stored, confinement: Confineme
         for rule in old.enforced.rules
         if rule.permission is Permission.DENY or not tenancy.rule_rejection(confinement, rule)
     )
-    if rules == old.enforced.rules:
+    groups = tuple(
+        group
+        for group in old.enforced.groups
+        if not group_declarations.tenant_rejection(confinement.tenant, group)
+    )
+    if (rules, groups) == (old.enforced.rules, old.enforced.groups):
         return None
-    return replace(plan, rules=rules, quotas=old.enforced.quotas, narrows=old)
+    return replace(plan, rules=rules, quotas=old.enforced.quotas, groups=groups, narrows=old)
 
 
 def _may_exist(key: str, declared: Declared, stored: Stored) -> bool:

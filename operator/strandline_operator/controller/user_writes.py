@@ -2,7 +2,8 @@
 
     1. remove revoked credentials, in a write that adds nothing, and announce the change to the brokers
     2. write each User's AccessRules, as far as `next_rules` allows; a second round writes the rules that had to wait
-    3. add credentials (`store_credentials`), after the caller has read the passwords
+    3. remove the restored group configs that Users have replaced
+    4. add credentials (`store_credentials`), after the caller has read the passwords
 
 No function here raises because of the store. A failed request becomes a problem of the Users that it concerns.
 """
@@ -19,10 +20,12 @@ from typing import Any, Final, TypeVar
 from strandline_cluster.acl import AclRule, Permission
 from strandline_cluster.model import (
     ACCESS_RULES,
+    CLUSTER,
     CLUSTER_STATE,
     LABEL_CLUSTER,
     AccessRules,
     ClusterState,
+    GroupDeclaration,
     Object,
     Recovery,
     cluster_state_name,
@@ -38,7 +41,9 @@ from strandline_cluster.user_credentials import (
     free_bytes,
     read_credentials,
 )
-from strandline_operator.controller.conditions import Problem
+from strandline_operator.controller import group_plans
+from strandline_operator.controller.actions import Notice
+from strandline_operator.controller.conditions import Problem, first_names
 from strandline_operator.controller.user_hold import UserHold
 from strandline_operator.controller.user_passwords import SCRAM_SHA_256
 from strandline_operator.controller.user_plans import (
@@ -75,6 +80,11 @@ _NO_ROOM_FOR_SHA_256: Final = Problem(
     "the cluster has reached its limit of users, so SCRAM-SHA-256 fails for this User; use another mechanism, or delete "
     "unused users",
     Effect.NEEDS_ACTION,
+)
+_GROUPS_DROPPED: Final = Problem(
+    Reason.NOT_SUPPORTED,
+    "the configs in spec.groups are not in effect, because the CRD of AccessRules lacks the field spec.groups; apply "
+    "the CRDs of this operator's version",
 )
 _Result = TypeVar("_Result")
 
@@ -138,6 +148,11 @@ class Enforcement:
         self._revoked_logins: frozenset[str] | None = None
         self._credentials_denied = False
         self._privileged: set[str] = set()
+        # The AccessRules that belong to no User: those of Kafka clients, and restored group configs.
+        self._other_rules: list[StoredRules] = []
+        # The keys of the Users whose groups the API server has dropped from a write of this attempt.
+        self._groups_dropped: set[str] = set()
+        self.notices: list[Notice] = []
         self.plans: dict[str, Plan] = {}
         self.problems: dict[str, Problem] = {}
         self.needs_retry = False
@@ -158,6 +173,10 @@ class Enforcement:
         if self.recovery is None or self.recovery.is_frozen:
             return
         plans = plan_users(declared, self.stored, revoke_only=revoke_only)
+        group_plans.assign_groups(plans, self.stored, declared.confinements)
+        if declared.authorization is not None and self._rules is not None:
+            rules = (rule for other in self._other_rules for rule in other.enforced.rules)
+            group_plans.report_missing_permissions(plans, self.stored, rules, declared.authorization)
         if self.recovery.is_held:
             if hold is None or hold.era != self.recovery.era or self._rules is None:
                 return
@@ -309,6 +328,7 @@ class Enforcement:
             if enforced.cluster == self._cluster and enforced.managed_by.startswith(MANAGED_BY):
                 self._rules[key_of(enforced.managed_by.removeprefix(MANAGED_BY))] = StoredRules(obj, enforced)
             elif enforced.cluster == self._cluster:
+                self._other_rules.append(StoredRules(obj, enforced))
                 self._privileged.update(
                     one.principal for one in enforced.rules if one.permission is Permission.ALLOW
                 )
@@ -316,7 +336,31 @@ class Enforcement:
 
     async def _write_all_rules(self) -> dict[str, Problem]:
         failed = await self._write_rules(skip=())
-        return failed | await self._write_rules(skip=failed)
+        failed |= await self._write_rules(skip=failed)
+        await self._release_restored_groups()
+        return dict.fromkeys(self._groups_dropped, _GROUPS_DROPPED) | failed
+
+    async def _release_restored_groups(self) -> None:
+        """Remove the restored group configs that Users have replaced, so that they cannot apply again later."""
+        restored = [other for other in self._other_rules if other.enforced.is_restored]
+        if not restored or self.recovery is None or self.recovery.is_held:
+            return
+        applied = {
+            key
+            for key, plan in self.plans.items()
+            if plan.user and not plan.problem and plan.rules is not None and self._is_stored(key, plan.rules)
+        }
+        for old in restored:
+            groups = group_plans.remaining_restored_groups(old.enforced, applied, self._rules or {})
+            try:
+                if not groups:
+                    await self._delete(old)
+                elif groups != old.enforced.groups:
+                    new = replace(old.enforced, groups=groups).to_object()
+                    new["metadata"]["annotations"] = {}
+                    await self._replace(old, new)
+            except StoreError as error:
+                self._failed(f"AccessRules {old.enforced.name}", error)
 
     async def _write_rules(self, skip: Iterable[str]) -> dict[str, Problem]:
         """Write the next rules of each User, deleted Users first and new Users last. Return the problems by key."""
@@ -338,9 +382,21 @@ class Enforcement:
         results = await for_each(order, lambda key: self._write(key, changes[key]))
         return {key: problem for key, problem in results.items() if problem is not None}
 
+    def _groups(self, key: str) -> tuple[GroupDeclaration, ...]:
+        """Return the group configs to store now for a User."""
+        if key in self._groups_dropped:
+            return ()  # The next attempt finds out whether the CRD has been upgraded.
+        return group_plans.next_groups(key, self.plans, self._rules or {})
+
+    def _needs_object(self, key: str, rules: tuple[AclRule, ...]) -> bool:
+        plan = self.plans[key]
+        return bool(rules or plan.quotas or plan.groups or self._groups(key))
+
     def _object(self, key: str, rules: tuple[AclRule, ...]) -> Object:
         plan = self.plans[key]
-        obj = AccessRules(self._cluster, f"{MANAGED_BY}{plan.owner}", rules, quotas=plan.quotas).to_object()
+        obj = AccessRules(
+            self._cluster, f"{MANAGED_BY}{plan.owner}", rules, quotas=plan.quotas, groups=self._groups(key)
+        ).to_object()
         if plan.narrows is not None:
             obj["metadata"]["annotations"] = dict(plan.narrows.annotations)
             return obj
@@ -354,7 +410,7 @@ class Enforcement:
 
     def _is_stored(self, key: str, rules: tuple[AclRule, ...]) -> bool:
         old = (self._rules or {}).get(key)
-        if not rules and not self.plans[key].quotas:
+        if not self._needs_object(key, rules):
             return old is None or (_is_empty(old) and "deletionTimestamp" in old.obj["metadata"])
         new = self._object(key, rules)
         return (
@@ -366,20 +422,37 @@ class Enforcement:
     async def _write(self, key: str, rules: tuple[AclRule, ...]) -> Problem | None:
         assert self._rules is not None, "they were listed"
         old, new = self._rules.get(key), self._object(key, rules)
-        is_empty = not rules and not self.plans[key].quotas
+        is_empty = not self._needs_object(key, rules)
         try:
             if old is None:
                 written = await self._store.create(ACCESS_RULES, new)
             elif is_empty and (_is_empty(old) or not old.obj["metadata"].get("finalizers")):
                 await self._delete(old)
                 del self._rules[key]
+                self._note_ended_groups(old)
                 return None
             else:  # also before a deletion that a finalizer would delay, because brokers enforce the object until then
                 written = await self._replace(old, new)
         except StoreError as error:
             return self._failed(f"AccessRules {new['metadata']['name']}", error)
         self._rules[key] = StoredRules(written, AccessRules.fail_closed(written))
+        if "groups" in new["spec"] and "groups" not in written["spec"]:
+            self._groups_dropped.add(key)
+        if old is not None:
+            self._note_ended_groups(old)
         return None
+
+    def _note_ended_groups(self, old: StoredRules) -> None:
+        """Add a notice if a write has ended declarations of the object `old`, and no other User has those groups."""
+        if not old.enforced.groups:
+            return
+        declared = {group.name for rules in (self._rules or {}).values() for group in rules.enforced.groups}
+        if ended := [group.name for group in old.enforced.groups if group.name not in declared]:
+            message = (
+                f"User {old.enforced.owner} no longer declares the configs of {first_names(ended)}; unless clients have "
+                "stored configs for these groups, their workers may get aborted records, and failed records are dropped"
+            )
+            self.notices.append(Notice(CLUSTER, self._cluster, "GroupConfigsRemoved", message, warning=True))
 
     async def _delete(self, old: StoredRules) -> None:
         tests = [("/metadata/resourceVersion", old.enforced.resource_version)]
@@ -427,4 +500,4 @@ def _fit(batch: Mapping[str, UserEntry], stored: Mapping[str, UserEntry]) -> dic
 
 
 def _is_empty(rules: StoredRules) -> bool:
-    return not rules.enforced.rules and not rules.enforced.quotas
+    return not (rules.enforced.rules or rules.enforced.quotas or rules.enforced.groups)

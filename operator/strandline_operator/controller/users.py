@@ -1,8 +1,8 @@
-"""The users controller: it gives each User a password, a SCRAM credential for the brokers, and its ACLs and quota.
+"""The users controller: it gives each User a password, a SCRAM credential, and its ACLs, quota and group configs.
 
 `UserController` is level-triggered. It runs a pass when a User or the Cluster changes, after a failure, and once a minute.
 It also runs one when another writer deletes or edits a User's AccessRules or the credentials Secret.
-`user_plans` makes the decisions, `user_writes` stores them, and `user_passwords` handles the passwords.
+`user_plans` and `group_plans` make the decisions, `user_writes` stores them, and `user_passwords` handles the passwords.
 
 Passwords and statuses take one request per User. A change that arrives during those requests is enforced at once, so that a
 revocation never waits for them.
@@ -25,6 +25,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 from strandline_cluster.model import (
     ACCESS_RULES,
     CLUSTER,
+    LEASE,
     MALFORMED,
     USER,
     AccessRules,
@@ -41,12 +42,14 @@ from strandline_cluster.tenancy import Confinement
 from strandline_cluster.user_credentials import credentials_secret_name
 from strandline_cluster.validation.quantity import parse_time_ms
 from strandline_cluster.view import Change, ClusterCache, ClusterView
+from strandline_operator.controller.actions import Notice
 from strandline_operator.controller.conditions import (
     Problem,
     conditions,
     internal_error,
     is_rejected_as_outsider,
 )
+from strandline_operator.controller.group_declarations import broker_obstacle
 from strandline_operator.controller.user_hold import UserHold
 from strandline_operator.controller.user_passwords import (
     SCRAM_SHA_256,
@@ -104,13 +107,18 @@ class UserController:
         rng: random.Random,
         open_store: Callable[[str], ClusterStore] | None = None,
         dismiss: Callable[[str], None] = lambda _: None,
+        notify: Callable[[Notice], None] = lambda _: None,
     ) -> None:
         """Use `connection` to learn how clients with a password connect. It returns None if they cannot.
 
         `open_store` opens the store of another namespace, if the platform has namespaces. `dismiss` is called with a
-        namespace whose Users no longer belong to the Cluster.
+        namespace whose Users no longer belong to the Cluster. `notify` records an Event.
         """
         self._open_store = open_store
+        self._notify = notify
+        # A view of the brokers' Leases, and why they keep group configs from being stored.
+        self._brokers: ClusterView | None = None
+        self._group_obstacle: Problem | None = None
         self._dismiss = dismiss
         self._others: dict[str, _WatchedNamespace] = {}
         # Whether the snapshot behind `_latest` was complete.
@@ -149,6 +157,18 @@ class UserController:
                 self.request_pass()
 
         self._report_differences = report
+        view.on_change(on_change)
+
+    def follow_brokers(self, view: ClusterView) -> None:
+        """Store group configs only while all brokers in a view of the Leases support them."""
+
+        def on_change(change: Change) -> None:
+            if change.kind != LEASE or not change.substantial:
+                return
+            if broker_obstacle(view) != self._group_obstacle and any(user.groups for user in self.objects()):
+                self.request_pass()
+
+        self._brokers = view
         view.on_change(on_change)
 
     def request_pass(self) -> None:
@@ -194,7 +214,11 @@ class UserController:
             return False
         plan = self._latest.plans.get(key_of(old.managed_by.removeprefix(MANAGED_BY)))
         stored = (new.rules, new.quotas) if isinstance(new, AccessRules) else ((), ())
-        return plan is None or stored != (plan.rules, plan.quotas)
+        if plan is None or stored != (plan.rules, plan.quotas):
+            return True
+        # An outdated CRD drops the groups from every write, so only a change of the stored groups needs a pass.
+        groups = new.groups if isinstance(new, AccessRules) else ()
+        return groups not in (old.groups, plan.groups)
 
     async def _check_credentials(self) -> None:
         """Run a pass when the credentials Secret changes without an announcement. The operator may not watch Secrets."""
@@ -295,14 +319,22 @@ class UserController:
         views = {"": self.view} | {namespace: other.view for namespace, other in self._others.items()}
         last = self.view.last_cluster
         namespace = last.meta.namespace or None if last is not None and self._open_store is not None else None
+        self._group_obstacle = broker_obstacle(self._brokers) if self._brokers is not None else None
+        awaits_leases = self._brokers is not None and not self._brokers.knows(LEASE)
         declared = declared_users(views, namespace, all_namespaces=is_complete)._replace(
-            confinements=confinements
+            confinements=confinements,
+            group_obstacle=self._group_obstacle,
+            authorization=cluster.authorization if cluster is not None else None,
         )
         self._knows_all_users = declared.is_complete
         if cluster is not None and cluster.meta.deletion_timestamp is not None:
             cluster = None
         self._latest = Enforcement(self._store, self._cluster, self._wake, self._recovery)
         await self._latest.run(declared, revoke_only=cluster is None, hold=self._hold)
+        for notice in self._latest.notices:
+            self._notify(notice)
+        # The view reports no change if its first list of Leases is empty.
+        self._latest.needs_retry |= awaits_leases and any(user.groups for user in declared.users.values())
         if self._recovery is None:
             self._recovery = self._latest.recovery
         await self._follow_hold(self._latest)
@@ -415,7 +447,7 @@ class UserController:
 
     async def _report(self, plan: Plan, problem: Problem | None) -> bool:
         """Write the status of a User. Return False if the write failed."""
-        user, problem = plan.user, plan.problem or problem
+        user, problem = plan.user, plan.problem or problem or plan.group_problem
         assert user is not None, "deleted Users have no status"
         is_transient = problem is not None and problem.reason is Reason.APPLYING
         if is_transient and user.status.get("observedGeneration") == user.meta.generation:

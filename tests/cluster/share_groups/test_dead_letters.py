@@ -15,6 +15,20 @@ from tests.harness.doubles.faulty_store import FaultyStore
 from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.group_requests import coordinates, coordinator
 from tests.harness.in_process import eventually, leads, run, until
+from tests.harness.letter_queue import (
+    CONSENT,
+    GROUP_RESOURCE,
+    NONE,
+    SETTINGS,
+    TARGET,
+    alter,
+    at_leader,
+    configured_worker,
+    letters,
+    payloads,
+    problems,
+    reject_all,
+)
 from tests.harness.mirrors import SPEC, pair
 from tests.harness.older_store import site_with_topic
 from tests.harness.points import cluster as points
@@ -37,7 +51,6 @@ from tests.harness.trio import TOPIC, patch_spec, trio
 from strandline_broker.cluster.dead_letters import ACCEPTS_DEAD_LETTERS, PRINCIPAL
 from strandline_broker.delivery.dead_letters import MAX_LETTER_BYTES
 from strandline_broker.errors import ErrorCode
-from strandline_broker.problems import Kind
 from strandline_broker.server import registration
 from strandline_broker.share import letters as letter_format
 from strandline_broker.share.coordinator.records import encode_batches, read_batches
@@ -50,62 +63,6 @@ from strandline_cluster import model
 from strandline_cluster.group_config import DEAD_LETTER_COPY, DEAD_LETTER_TOPIC
 from strandline_cluster.store import Event, EventType, Unavailable
 from strandline_operator.controller.flush import request_flush
-
-NONE = ErrorCode.NONE
-TARGET = "dlq.t"
-CONSENT = {ACCEPTS_DEAD_LETTERS: "true"}
-SETTINGS = {DEAD_LETTER_TOPIC: TARGET, DEAD_LETTER_COPY: "true"}
-GROUP_RESOURCE = 32
-
-
-async def alter(client, configs, group="g"):
-    """Set group configs, or delete those whose value is None. Return the error code."""
-    steps = [
-        {"name": name, "config_operation": int(value is None), "value": value}
-        for name, value in configs.items()
-    ]
-    resource = {"resource_type": GROUP_RESOURCE, "resource_name": group, "configs": steps}
-    response = await client.ask(
-        ApiKey.INCREMENTAL_ALTER_CONFIGS, 1, {"resources": [resource], "validate_only": False}
-    )
-    await asyncio.sleep(0.5)
-    return response.responses[0].error_code
-
-
-async def configured_worker(q, target_config=CONSENT, settings=SETTINGS):
-    """Return a worker of a group with dead letters. Without `target_config`, the target does not exist."""
-    worker = await q.worker()
-    assert await alter(worker.client, settings) is NONE
-    if target_config is not None:
-        await q.made.create_topic(TARGET, config=target_config)
-        await asyncio.sleep(1)
-    return worker
-
-
-async def at_leader(three):
-    q = Queue(three.made, three.leader())
-    await q.initialize(0)
-    return q
-
-
-async def reject_all(worker):
-    while ranges := acquired(await worker.fetch(max_wait=1000)):
-        assert await worker.acknowledge(*(Ack(first, last, REJECT) for first, last, _ in ranges)) is NONE
-
-
-async def letters(*brokers, topic=TARGET):
-    """Return the letters after the longest delay between two attempts to write them."""
-    await asyncio.sleep(5)
-    replicas = [broker.replicas.find(topic, 0) for broker in brokers]
-    return letters_in(next(replica for replica in replicas if replica and replica.is_leader))
-
-
-def payloads(written):
-    return [(letter.offset, letter.value) for letter in written]
-
-
-def problems(broker):
-    return [problem.cause for problem in broker.problems if problem.kind is Kind.DEAD_LETTERS_BLOCKED]
 
 
 async def write(client, data, topic=TOPIC):

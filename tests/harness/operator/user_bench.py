@@ -28,6 +28,7 @@ from strandline_cluster.user_credentials import (
     entries_of,
     read_credentials,
 )
+from strandline_operator.controller.actions import Notice
 from strandline_operator.controller.user_passwords import Connection
 from strandline_operator.controller.users import UserController
 from strandline_operator.kubernetes.client import KubernetesClient
@@ -52,6 +53,7 @@ class Bench:
         self.apps = SqliteStore(":memory:", now_ms=lambda: next(clock))
         """The namespace `apps`."""
         self.dismissed: list[str] = []
+        self.notices: list[Notice] = []
         self.api = FakeApi()
         self.connection: Connection | None = CONNECTION
         client = KubernetesClient(cast(KubernetesApi, self.api))
@@ -64,6 +66,7 @@ class Bench:
             rng=random.Random(7),
             open_store=lambda namespace: {"apps": self.apps}[namespace],
             dismiss=self.dismissed.append,
+            notify=self.notices.append,
         )
 
     async def declare(self, name: str, **spec: Any) -> Object:

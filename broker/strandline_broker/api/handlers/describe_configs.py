@@ -211,7 +211,7 @@ class _Describer:
         if resource_type == ResourceType.GROUP:
             if not name:
                 raise KafkaError(ErrorCode.INVALID_REQUEST, "Group name must not be empty")
-            own = state.group_configs.get(name, {}) if state is not None else {}
+            own = self._broker.view.group_configs().of(name, self._broker.config.share_lock_range_ms)
             return group_entries(own, self._broker.config.kafka_configs())
         if resource_type == ResourceType.CLIENT_METRICS:
             if not name:

@@ -46,5 +46,5 @@ def _names(broker: BrokerApi, kind: ResourceType, listener: str) -> Iterator[str
         yield from sorted(view.topics)
     elif kind is ResourceType.BROKER:
         yield from (str(address.broker_id) for address in live_brokers(view, listener))
-    elif kind is ResourceType.GROUP and view.state is not None:
-        yield from sorted(view.state.group_configs)
+    elif kind is ResourceType.GROUP:
+        yield from sorted(view.group_configs().by_group)

@@ -14,7 +14,7 @@ from strandline_broker.delivery.environment import Environment
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.group.records import MAX_STRING_BYTES
 from strandline_broker.limits import RateLimitedLog
-from strandline_cluster.model import CLUSTER_STATE
+from strandline_cluster.view import GROUP_CONFIG_KINDS
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -72,7 +72,7 @@ class ShareDelivery:
         self._stop_listening = broker.view.on_change(self._on_change)
 
     def _on_change(self, change: Change) -> None:
-        if change.kind == CLUSTER_STATE and change.substantial:
+        if change.kind in GROUP_CONFIG_KINDS and change.substantial:
             self.partitions.apply_group_configs()
 
     def admit(self, connection: Connection, request: ShareRequest) -> tuple[str, str]:
