@@ -107,6 +107,7 @@ class ControllerHost:
             **tenancy,
         )
         if users is not None:
+            users.follow_brokers(self.controller.view)
             process.spawn(users.run(), "users")
         self._reported_fallbacks = 0
         await self.controller.run()

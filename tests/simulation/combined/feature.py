@@ -88,6 +88,8 @@ class World:
         self.share_groups: list[ShareGroup] = []
         self.letter_configs: dict[str, str] = {}
         """The dead-letter settings of the main share group."""
+        self.declare_group: Callable[[str, dict[str, str]], None] | None = None
+        """If set, a User declares the configs of the main share group, and no client sets them."""
         self.letters: list[Letter] = []
         self.principals: dict[str, str] = {}
         """The principal of each host that is not a super user. It is empty while authorization is off."""

@@ -18,6 +18,7 @@ from tests.simulation.combined.cold_pages import ColdPages
 from tests.simulation.combined.compaction import CLEANER_SETTINGS, COMPACTED, Compaction, compacted_config
 from tests.simulation.combined.contention import Contention
 from tests.simulation.combined.dead_letters import DeadLetters
+from tests.simulation.combined.declared_configs import DeclaredConfigs
 from tests.simulation.combined.default_replicas import DefaultReplicas
 from tests.simulation.combined.deletion import DELETABLE, LOCAL_CONFIG, Deletion
 from tests.simulation.combined.feature import DURATION_S, Action, Draft, Feature, World
@@ -78,6 +79,7 @@ FEATURES: tuple[type[Feature], ...] = (
     Losses,
     Unclean,
     DeadLetters,
+    DeclaredConfigs,
     Shares,
     Restore,
     Access,

@@ -6,7 +6,7 @@ import asyncio
 import itertools
 import zlib
 from collections import defaultdict
-from collections.abc import Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterator
 from typing import TYPE_CHECKING, Any
 
 from tests.harness import share_client
@@ -85,6 +85,8 @@ class ShareGroup:
         self.history = ShareHistory(read_committed=read_committed)
         self.configs: dict[str, str] = {}
         """Further group configs, which `start` applies."""
+        self.declare: Callable[[str, dict[str, str]], None] | None = None
+        """Applies the configs through a User. If it is None, a client sets them."""
         self.workers: list[Worker] = []
         self.suspensions = 0
         self.acquired: dict[tuple[str, int, TopicIdPartition, int], Delivery] = {}
@@ -100,8 +102,11 @@ class ShareGroup:
     async def _start(self, client: SimClient, worker_count: int) -> None:
         isolation_level = "read_committed" if self.history.read_committed else "read_uncommitted"
         config = {"share.auto.offset.reset": "earliest", "share.isolation.level": isolation_level}
+        if self.declare is not None:
+            self.declare(self.name, config | self.configs)
         while not self._is_configured():
-            await Admin(client).configure_group(self.name, config | self.configs)
+            if self.declare is None:
+                await Admin(client).configure_group(self.name, config | self.configs)
             await asyncio.sleep(0.3)
         for number in range(worker_count):
             self.start_worker(number)
@@ -109,7 +114,7 @@ class ShareGroup:
     def _is_configured(self) -> bool:
         """Whether all brokers know the settings. Otherwise a leader may correctly start at the latest offset."""
         return all(
-            node.ready and self.name in node.broker.view.state.group_configs
+            node.ready and self.name in node.broker.view.group_configs().by_group
             for node in self.world.cluster.nodes
             if node.in_use
         )

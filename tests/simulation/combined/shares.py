@@ -168,6 +168,7 @@ class Shares(Feature):
         self._flush_at_end = details["flush_at_end"]
         self._group = ShareGroup(world, GROUP, topics, read_committed=details["read_committed"])
         self._group.configs = world.letter_configs
+        self._group.declare = world.declare_group
         self._group.start(WORKERS)
 
     async def _kill_worker(self, details: dict[str, Any]) -> None:

@@ -97,7 +97,7 @@ def test_combined_schedules_draw_the_faults_of_all_modes() -> None:
     features |= {"flip-batches", "flip-file", "hang-disk", "evict-pages", "suspend", "overload", "contend"}
     shares = {"start-workers", "kill-worker", "pause-worker", "reset-share-offset"}
     shares |= {"create-unclean-topic", "elect-unclean", "enable-authorization", "deny-workers"}
-    shares |= {"add-dead-letters", "block-dead-letters"}
+    shares |= {"add-dead-letters", "block-dead-letters", "declare-group-configs", "mistype-group-config"}
     features |= {"watch-losses", "pause-uploads", "request-seals"}
     features |= {"rename-topic", "apply-bare-topic", "mistype-retention"}
     tenants = {"add-tenants", "share-tenant-topic", "claim-access"}
