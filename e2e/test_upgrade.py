@@ -20,7 +20,7 @@ import pytest
 from e2e import documented, installation, operators, transactions
 from e2e.demo import READY_S, Demo
 from e2e.environment import CHART
-from e2e.kube import Kube, is_ready, wait_for
+from e2e.kube import Kube, condition, is_ready, wait_for
 from e2e.load import Underway
 from e2e.measured import Measured
 from e2e.names import SYSTEM
@@ -116,6 +116,12 @@ def test_the_new_operator_works_with_the_earlier_brokers_and_crds(
     demo.wait_until_ready()
     assert {pod.uid for pod in demo.brokers()} == pods, "a new operator restarts no broker"
 
+    # The earlier CRDs stay installed, because Helm does not upgrade them.
+    outdated = wait_for(lambda: condition(demo.cluster(), "CrdsOutdated"), READY_S, "the check of the CRDs")
+    assert "Cluster.spec.retentionGracePeriod" in outdated["message"]
+    assert os.environ["E2E_PREVIOUS_IMAGE"] in condition(demo.cluster(), "ImageDiffers")["message"]
+    assert condition(demo.cluster(), "Stalled")["status"] == "False"
+
     def bare() -> Any:
         return kube.custom(NAMESPACE, "topics", "bare")
 
@@ -150,6 +156,12 @@ def test_the_new_operator_works_with_the_earlier_brokers_and_crds(
 
     wait_for(is_stable, READY_S, "the operator to stop writing")
     assert _images(demo) == {os.environ["E2E_PREVIOUS_IMAGE"]}
+
+    _apply(kube, tmp_path, "Cluster", {"name": "fresh"}, {"replicas": 1})
+    fresh = Demo(kube, NAMESPACE, "fresh")
+    fresh.wait_until_ready()
+    assert _images(fresh) == {kube.environment.image}
+    assert condition(fresh.cluster(), "CrdsOutdated")["message"] == outdated["message"]
     active, _ = operators.active_and_standby(kube)
     assert [line for line in operators.log(kube, active) if "ERROR" in line] == []
 

@@ -51,6 +51,13 @@ class Effect(Enum):
         self.is_unready = readiness is Readiness.FALSE
         self.is_stalled = progress is Progress.STALLED
 
+    @property
+    def stalled(self) -> Effect:
+        """The effect of the same problem after its deadline. `Ready` stays True only if it was True."""
+        if self.readiness in (Readiness.FALSE, Readiness.UNKNOWN):
+            return Effect.BLOCKED
+        return Effect.CHANGE_BLOCKED if self.readiness is Readiness.TRUE else Effect.NEEDS_ACTION
+
 
 class Listing(Enum):
     """Where a status lists a problem."""
@@ -221,6 +228,21 @@ class Reason(StrEnum):
         "PodsNotRunning",
         "Inspect the pods that the message names: kubectl describe pod.",
         Effect.WAITING,
+    )
+    CRDS_OUTDATED = (
+        "CrdsOutdated",
+        "Apply the CRDs of the operator's version, and then the manifests that use the missing fields.",
+        Effect.WARNING,
+    )
+    IMAGE_DIFFERS = (
+        "ImageDiffers",
+        "Set spec.image to the operator's image when the brokers may restart.",
+        Effect.NOTE,
+    )
+    TOPICS_RETAINED = (
+        "TopicsRetained",
+        "Apply a Topic for each topic that the message names, to manage or to delete it.",
+        Effect.NOTE,
     )
     POD_TEMPLATE_REJECTED = (
         "PodTemplateRejected",
@@ -455,6 +477,13 @@ class Reason(StrEnum):
     )
 
 
+DEADLINES_S: Final = {
+    Reason.PODS_NOT_RUNNING: 600,
+    Reason.SECRET_NOT_FOUND: 300,
+    Reason.ROUTES_NOT_READY: 600,
+    Reason.VOLUMES_GROWING: 3_600,
+}
+"""How long a problem may wait for something outside Strandline before it makes `Stalled` True."""
 ADVICE: Final = {reason.value: reason.advice for reason in Reason if reason.advice} | {
     "DiskPressure": "Delete a topic, lower a retention, or add space.",
     "TieringProtected": "Check that the bucket is reachable and the upload rate limit is high enough.",

@@ -45,6 +45,8 @@ _SHARED_OPERATIONS: Final = (Operation.READ, Operation.DESCRIBE, Operation.DESCR
 _RETENTION_LIMITS: Final = {"retention.ms": "retentionMs", "retention.bytes": "retentionBytes"}
 
 Labels = Mapping[str, str]
+AWAITS_BROKERS: Final = "tenants wait until every broker has started with a version that supports them"
+"""The obstacle of a Cluster whose spec allows tenants."""
 
 
 class Tenant(NamedTuple):
@@ -206,7 +208,7 @@ def obstacle_of(cluster: Cluster, format_version: int = FORMAT_5) -> str:
     if cluster.authorization is None or cluster.authorization.allow_if_no_rule:
         return "tenants need spec.authorization in the Cluster, with allowEveryoneIfNoAclFound off"
     if format_version < FORMAT_5:
-        return "tenants wait until every broker has started with a version that supports them"
+        return AWAITS_BROKERS
     return ""
 
 

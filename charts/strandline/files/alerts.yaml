@@ -2,12 +2,12 @@
 groups:
   - name: strandline
     rules:
-      # A restore runs before the brokers start. One that cannot continue has another reason. The condition Waking ends if
-      # no broker starts for ten minutes.
+      # The search of the bucket (Creating) and a restore run before the brokers start. One that cannot continue has another
+      # reason. The condition Waking ends if no broker starts for ten minutes.
       - alert: StrandlineAllBrokersDown
         expr: >-
           (strandline_operator_live_brokers == 0 and strandline_operator_desired_brokers > 0)
-          unless on (cluster_namespace, cluster_name) strandline_operator_condition{kind="Cluster", type="Ready", reason="Restoring"}
+          unless on (cluster_namespace, cluster_name) strandline_operator_condition{kind="Cluster", type="Ready", reason=~"Creating|Restoring"}
           unless on (cluster_namespace, cluster_name) strandline_operator_condition{kind="Cluster", type=~"Suspending|Suspended|Waking"}
         for: 2m
         labels:

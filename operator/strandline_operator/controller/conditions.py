@@ -1,16 +1,21 @@
 """Status conditions in the form that kubectl, Flux and Argo CD read.
 
 `Ready`, `Reconciling` and `Stalled` are always present. Most problems add a condition of their own type while they last.
+A problem that waits for something outside Strandline has a deadline, after which it is `Stalled` instead of `Reconciling`.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
-from typing import Any
+from dataclasses import dataclass, replace
+from typing import Any, Final
 
-from strandline_cluster.reasons import Effect, Listing, Progress, Readiness, Reason
-from strandline_cluster.validation.quantity import format_time
+from strandline_cluster.reasons import DEADLINES_S, Effect, Listing, Progress, Readiness, Reason
+from strandline_cluster.validation.quantity import format_time, parse_time_ms
+
+NEVER: Final = math.inf
+"""The time at which a problem without a deadline stalls."""
 
 
 @dataclass(frozen=True, slots=True, init=False)
@@ -23,6 +28,8 @@ class Problem:
     listing: Listing
     broker: int | None
     """The broker that a rolling update restarts, or whose pod is not running."""
+    stalls_at_ms: float | None
+    """The wall-clock time of the deadline, or `NEVER`. With None, the reason's entry in `DEADLINES_S` applies."""
 
     def __init__(
         self,
@@ -32,12 +39,14 @@ class Problem:
         listing: Listing | None = None,
         *,
         broker: int | None = None,
+        stalls_at_ms: float | None = None,
     ) -> None:
         object.__setattr__(self, "reason", reason)
         object.__setattr__(self, "message", message)
         object.__setattr__(self, "effect", effect or reason.effect)
         object.__setattr__(self, "listing", listing or reason.listing)
         object.__setattr__(self, "broker", broker)
+        object.__setattr__(self, "stalls_at_ms", stalls_at_ms)
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,8 +84,10 @@ def is_namespace_terminating(response: str) -> bool:
 
 
 def is_rejected_as_outsider(status: Mapping[str, Any]) -> bool:
-    """Return whether a status says that the Cluster does not accept the object's namespace."""
-    return any(one.get("type") == Reason.NAMESPACE_NOT_ALLOWED for one in status.get("conditions") or ())
+    """Return whether a status says that the Cluster does not accept the object's namespace, or not yet."""
+    # A Topic or User has a condition of the type WaitingForBrokers only before its namespace is accepted.
+    types = (Reason.NAMESPACE_NOT_ALLOWED, Reason.WAITING_FOR_BROKERS)
+    return any(condition.get("type") in types for condition in status.get("conditions") or ())
 
 
 def rejection(what: str, response: str, *, ready: bool = False) -> Problem:
@@ -102,6 +113,17 @@ def internal_error(error: Exception) -> Problem:
     return Problem(Reason.INTERNAL_ERROR, message)
 
 
+def stall_time_ms(problem: Problem, shown: Mapping[str, Any] | None) -> float:
+    """Return when a problem has waited too long, or `NEVER`. `shown` is its own condition, if the status has it."""
+    if problem.effect.progress is not Progress.RECONCILING:
+        return NEVER
+    if problem.stalls_at_ms is not None:
+        return problem.stalls_at_ms
+    if problem.reason not in DEADLINES_S or shown is None or not shown.get("lastTransitionTime"):
+        return NEVER
+    return parse_time_ms(shown["lastTransitionTime"]) + DEADLINES_S[problem.reason] * 1000
+
+
 def conditions(
     problems: Iterable[Problem],
     *,
@@ -113,6 +135,13 @@ def conditions(
 ) -> list[dict[str, Any]]:
     """Return the conditions of an object with these problems. `previous` are its current conditions."""
     findings = list(findings)
+    before = {condition.get("type"): condition for condition in previous}
+    problems = [
+        replace(problem, effect=problem.effect.stalled)
+        if now_ms >= stall_time_ms(problem, before.get(problem.reason))
+        else problem
+        for problem in problems
+    ]
     problems = sorted(problems, key=lambda problem: not problem.effect.is_stalled)
     wanted = [_ready(problems, findings, ready_message), *_progress(problems), *findings]
     # The first problem with a reason provides the message.
@@ -122,7 +151,6 @@ def conditions(
         if problem.listing is Listing.OWN_CONDITION
     }
     wanted += [Finding(reason, reason, messages[reason], holds=True) for reason in sorted(messages)]
-    before = {condition.get("type"): condition for condition in previous}
     return [_condition(finding, before.get(finding.kind) or {}, generation, now_ms) for finding in wanted]
 
 

@@ -34,6 +34,8 @@ from strandline_cluster.topic_config import InvalidTopicConfig
 from strandline_operator.controller import hold, restore, suspension, tenants, topic_hold
 from strandline_operator.controller.actions import Action, Create, Patch, StatusWrite, target_of
 from strandline_operator.controller.conditions import Problem, flipped, internal_error, rejection
+from strandline_operator.controller.crd_gaps import crd_problems, first_start_obstacle
+from strandline_operator.controller.deadlines import next_deadline_ms, platform_problems
 from strandline_operator.controller.elections import Elections, decide_urgent, has_non_preferred_leader
 from strandline_operator.controller.flush import flush_status
 from strandline_operator.controller.internal_topics import STATUS_KEY, InternalOutcome, decide_internal
@@ -42,6 +44,7 @@ from strandline_operator.controller.reassignments import Reassigner
 from strandline_operator.controller.rebalances import Goals
 from strandline_operator.controller.recovery import decide_recovery, is_recovering, recovery_statuses
 from strandline_operator.controller.restore_points import point_status
+from strandline_operator.controller.retained_topics import is_retained, retained_problems
 from strandline_operator.controller.retention_period import decide_period
 from strandline_operator.controller.scaling import decide_scaling
 from strandline_operator.controller.slices import Placer
@@ -95,6 +98,8 @@ class DecisionCache:
     hidden_usage: dict[str, Usage] = field(default_factory=dict)
     # Topics that keep records beyond their tenant's retention limits.
     over_retention: set[str] = field(default_factory=set)
+    # Topics that have no Topic object.
+    retained: set[str] = field(default_factory=set)
     # The shorter retentions that wait for the grace period, and the topics whose approved retention is not stored yet.
     delays: dict[str, Delay] = field(default_factory=dict)
     approved: set[str] = field(default_factory=set)
@@ -213,7 +218,7 @@ def _select_topics(world: World, previous: DecisionCache) -> tuple[set[str], Dec
             if delay.until_ms <= world.now_ms or world.full_brokers
         }
         cache.over_limit = previous.over_limit - names
-        cache.over_retention = previous.over_retention.copy()
+        cache.over_retention, cache.retained = previous.over_retention.copy(), previous.retained.copy()
         cache.held = {name: changes for name, changes in previous.held.items() if name not in names}
     if world.defer_topic_statuses:
         cache.deferred = previous.deferred | names
@@ -236,6 +241,9 @@ def _decide_topics(world: World, names: set[str], placer: Placer, decision: Deci
         cache.over_retention.discard(name)
         cache.delays.pop(name, None)
         cache.approved.discard(name)
+        cache.retained.discard(name)
+        if is_retained(world, name):
+            cache.retained.add(name)
         earlier_actions = len(decision.actions)
         if owners := [*tenants.record_owners(world, name)]:
             decision.actions += owners
@@ -285,6 +293,7 @@ def _reconcile_topic(world: World, topic: Topic, placer: Placer, decision: Decis
     except Exception as error:
         logger.exception("cannot compute the status of Topic %s", topic.name)
         status = {**topic.status, **topic_status(world, topic, None, [internal_error(error)], None)}
+    status = world.crd_gaps.storable_status(TOPIC, status)
     if status == topic.status:
         return is_idle
     patch = replace(
@@ -364,6 +373,7 @@ def _shared_inputs(world: World) -> object:
         (world.tenancy.tenants, world.tenancy.obstacle, world.listed_tenants),
         restore.is_restoring(world),
         world.recovery,
+        world.crd_gaps,
         (world.suspension.is_stopped, world.suspension.brokers),
     )
 
@@ -379,7 +389,7 @@ def _differences(old: Mapping[K, object], new: Mapping[K, object]) -> set[K]:
 
 def _decide_state(world: World) -> list[Action]:
     """Create the ClusterState. It holds the cluster id, which survives a recreation of the Cluster object."""
-    if world.cluster is None:
+    if world.cluster is None or first_start_obstacle(world) is not None:
         return []
     cluster_id = str(world.cluster.status.get("clusterId") or world.cluster.uid)
     if world.state is None:
@@ -425,7 +435,7 @@ def _decide_waiting(world: World, topic: Topic) -> Outcome | None:
         )
         return Outcome(problems=[Problem(Reason.PAUSED, message, Effect.NOTE if exists else Effect.WAITING)])
     if restore.holds(world, topic):
-        return Outcome(problems=[restore.TOPIC_WAITS])
+        return Outcome(problems=[restore.topic_problem(world)])
     return None
 
 
@@ -436,9 +446,13 @@ def _decide_cluster_status(
     if world.cluster is None:
         return
     rejections = _rejections(world, (*decision.actions, *decision.later))
-    problems = [*_cluster_problems(world), *world.outside, *restore.problems(world), *found, *rejections]
+    problems = [*_cluster_problems(world), *platform_problems(world), *restore.problems(world)]
+    problems += [*found, *rejections]
     problems += tenants.cluster_problems(world, decision.cache.over_retention)
+    problems += [*retained_problems(world, decision.cache.retained), *crd_problems(world)]
     status = cluster_status(world, tally, problems)
+    if (deadline_ms := next_deadline_ms(problems, status["conditions"], world.now_ms)) is not None:
+        decision.wake_at_ms = min(deadline_ms, decision.wake_at_ms or deadline_ms)
     if world.tenancy.tenants:
         status["tenants"] = tenants.tenant_statuses(world)
     # Internal topics are left out of the totals, but their problems are reported.
@@ -452,6 +466,7 @@ def _decide_cluster_status(
         status["flush"] = flush.to_object()
     if (point := point_status(world)) is not None:
         status["restorePoint"] = point
+    status = world.crd_gaps.storable_status(CLUSTER, status)
     if status != world.cluster.status:
         cluster = world.cluster
         findings = bucket_findings(world, tally.bucket.known)

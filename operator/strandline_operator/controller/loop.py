@@ -43,6 +43,7 @@ from strandline_cluster.store import ClusterStore, NotFound, StoreError, Unavail
 from strandline_cluster.view import CONTROLLER_KINDS, Change, ClusterView
 from strandline_operator.controller.actions import Action, Notice, Priority
 from strandline_operator.controller.conditions import Problem, is_rejected_as_outsider
+from strandline_operator.controller.crd_gaps import CrdGaps
 from strandline_operator.controller.decisions import Decision, DecisionCache, decide
 from strandline_operator.controller.elections import (
     ELECTION_BATCH_SIZE,
@@ -194,6 +195,7 @@ class Controller:
         self._room: Mapping[int, int] = {}
         self._measurements = Measurements()
         self._health = Health()
+        self._crd_gaps = CrdGaps()
         self._record_checks: Mapping[UUID, RecordCheck] = {}
         self._inventory = Inventory()
         self._cache = DecisionCache()
@@ -270,6 +272,12 @@ class Controller:
         """Set the brokers' problems, repairs and scrubs for statuses."""
         if health != self._health:
             self._health = health
+            self._enqueue()
+
+    def report_crd_gaps(self, gaps: CrdGaps) -> None:
+        """Set what the API server's CRDs lack."""
+        if gaps != self._crd_gaps:
+            self._crd_gaps = gaps
             self._enqueue()
 
     def topics_to_replace(self) -> list[TopicSets]:
@@ -588,6 +596,7 @@ class Controller:
             room=self._room,
             measurements=self._measurements,
             health=self._health,
+            crd_gaps=self._crd_gaps,
             record_checks=self._record_checks,
             user_differences=self._user_differences.get(self._listed_era) if self._has_users else (),
             defer_topic_statuses=self._queue.is_delayed(_TOPIC_STATUSES),

@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 
 from strandline_cluster.model import MALFORMED, TOPIC, USER, Cluster, ClusterState, Topic, User
-from strandline_cluster.reasons import Effect, Reason
+from strandline_cluster.reasons import Effect, Listing, Reason
 from strandline_cluster.store import ClusterStore, Conflict, NotFound
 from strandline_cluster.tenancy import Labels, is_requested, obstacle_of, recorded_tenants
 from strandline_operator.controller.conditions import Problem
@@ -42,6 +42,9 @@ async def reject_outsiders(
         if is_running and cluster is not None and tenant is None and is_requested(cluster, namespace, labels):
             if obstacle := obstacle_of(cluster):
                 return Problem(Reason.TENANCY_SUSPENDED, obstacle)
+            if state is None or state.spread_over is None:
+                message = f"Cluster {'/'.join(reference)} accepts its tenants when its brokers have started"
+                return Problem(Reason.WAITING_FOR_BROKERS, message, listing=Listing.OWN_CONDITION)
             message = (
                 f"the Cluster has not granted {namespace} its prefix; if this lasts, its conditions say why"
             )

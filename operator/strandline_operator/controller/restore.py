@@ -24,6 +24,7 @@ from strandline_cluster.reasons import Listing, Reason
 from strandline_cluster.restore_status import (
     ANNOTATION_RESTORE,
     NEVER,
+    REQUIRED,
     BootstrapSpec,
     RestorePhase,
     RestoreStatus,
@@ -33,9 +34,6 @@ from strandline_operator.controller.conditions import Finding, Problem, name_bro
 from strandline_operator.controller.world import World
 
 RESTORED: Final = "Restored"
-TOPIC_WAITS: Final = Problem(
-    Reason.RESTORING, "waiting for the Cluster's restore from the bucket", listing=Listing.SUMMARY
-)
 _EVENTS: Final = {
     RestorePhase.RESTORING: Reason.RESTORING.value,
     RestorePhase.STALLED: Reason.RESTORE_STALLED.value,
@@ -63,6 +61,22 @@ def is_restoring(world: World) -> bool:
         return world.state.restoring
     status = initial_status(world)
     return status is not None and not status.is_finished
+
+
+def _may_start_empty(world: World) -> bool:
+    """Whether the bucket is still being searched, and the Cluster starts empty if nothing is found."""
+    status = world.state.restore if world.state is not None else initial_status(world)
+    if world.cluster is None or status is None or status.phase is not RestorePhase.PENDING:
+        return False
+    return BootstrapSpec.of(world.cluster.spec).from_bucket != REQUIRED
+
+
+def topic_problem(world: World) -> Problem:
+    """Return the problem of a Topic that the restore `holds`."""
+    if _may_start_empty(world):
+        return Problem(Reason.CREATING, "waiting for the Cluster to check its bucket")
+    message = "waiting for the Cluster's restore from the bucket"
+    return Problem(Reason.RESTORING, message, listing=Listing.SUMMARY)
 
 
 def is_restored(state: ClusterState | None) -> bool:
@@ -113,7 +127,7 @@ def problems(world: World) -> list[Problem]:
     message = str(status.fields.get("message", ""))
     if status.phase is RestorePhase.STALLED:
         return [Problem(Reason.RESTORE_STALLED, message)]
-    return [Problem(Reason.RESTORING, message)]
+    return [Problem(Reason.CREATING if _may_start_empty(world) else Reason.RESTORING, message)]
 
 
 def share_group_problems(world: World) -> list[Problem]:

@@ -35,7 +35,7 @@ from strandline_cluster.reasons import Effect, Reason
 from strandline_cluster.recovery import is_store_older, named_brokers, recovery_of
 from strandline_cluster.suspension import suspension_of
 from strandline_cluster.validation.quantity import format_time
-from strandline_operator.controller.actions import Action, Delete, Patch
+from strandline_operator.controller.actions import Action, Create, Delete, Patch
 from strandline_operator.controller.balancing import hot_partitions
 from strandline_operator.controller.conditions import Problem, name_brokers
 from strandline_operator.controller.hold import newest_cluster
@@ -83,6 +83,7 @@ def member_count(state: ClusterState | None, wanted: int, running: int) -> int:
 
 
 _REBALANCES_AWAITED = Problem(Reason.REBALANCING, "the operator is listing the Rebalances", Effect.CHANGING)
+_REBALANCE_DUE = Problem(Reason.REBALANCING, "the operator is creating a Rebalance")
 _NO_REBALANCES = Problem(
     Reason.REBALANCING,
     "the API server has no Rebalances: kubectl apply --server-side -f crds/",
@@ -104,9 +105,13 @@ def decide_scaling(world: World) -> Scaling:
     if world.rebalances is None:
         if world.emptied and world.emptied & assigned.by_goals:
             decision.problems.append(_REBALANCES_AWAITED if world.awaits_rebalances else _NO_REBALANCES)
+        elif world.awaits_rebalances and _intent(world, assigned) is not None:
+            decision.problems.append(_REBALANCES_AWAITED)
         return decision
     intent = _intent(world, assigned)
     current = Rebalances(world, intent, decision).decide()
+    if intent is not None and current is None and any(isinstance(one, Create) for one in decision.actions):
+        decision.problems.append(_REBALANCE_DUE)  # `Reconciling` must stay True until the Rebalance exists.
     decision.problems += shared_machines(world, rebalancing=current is not None)
     decision.problems += hot_partitions(world)
     decision.problems += _leaving_problems(world, assigned, current)

@@ -137,8 +137,10 @@ def cluster_problems(world: World, over_retention: Collection[str]) -> Iterator[
     rejected = [f"{name}: {reason}" for name, reason in sorted(found.rejected.items())]
     unreadable = unlisted(world)
     advice = "; if this lasts, grant it the permissions of its chart (with watchNamespace, set watchTenants)"
+    # Before any broker has registered, the version of the brokers is unknown. WaitingForBrokers covers that.
+    awaits_brokers = not world.leases and found.obstacle == tenancy.AWAITS_BROKERS
     for reason, message in (
-        (Reason.TENANCY_SUSPENDED, found.obstacle),
+        (Reason.TENANCY_SUSPENDED, "" if awaits_brokers else found.obstacle),
         (Reason.TENANTS_REJECTED, rejected and f"these namespaces are not tenants. {_some(rejected, '. ')}"),
         (
             Reason.TENANTS_UNREADABLE,

@@ -42,6 +42,7 @@ from strandline_cluster.tenancy import (
 )
 from strandline_cluster.topic_config import is_compacted
 from strandline_cluster.validation.quantity import parse_duration_ms, parse_time_ms
+from strandline_operator.controller.crd_gaps import CrdGaps
 from strandline_operator.controller.health import Health
 from strandline_operator.controller.load_history import Measurements
 from strandline_operator.controller.planner import Sizes
@@ -342,6 +343,8 @@ class World:
     has_volumes: bool = False
     # During a hold, what the Users would change. None until all Users were compared.
     user_differences: tuple[str, ...] | None = ()
+    # The kinds and fields that the API server's CRDs lack.
+    crd_gaps: CrdGaps = field(default_factory=CrdGaps)
     # An existing index of `topics` and `sets`, if the caller maintains one.
     shared_inventory: Inventory | None = field(default=None, compare=False, repr=False)
 

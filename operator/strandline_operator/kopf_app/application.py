@@ -29,6 +29,7 @@ from strandline_operator.controller.actions import Notice
 from strandline_operator.controller.lease_monitor import Observation
 from strandline_operator.controller.loop import Controller
 from strandline_operator.controller.manager import Environment, build_controllers
+from strandline_operator.kopf_app.crd_check import CrdCheck
 from strandline_operator.kopf_app.deletion import delete_cluster
 from strandline_operator.kopf_app.events import EventPoster
 from strandline_operator.kopf_app.lock import RENEW_INTERVAL_S, OperatorLock
@@ -80,6 +81,7 @@ class Application:
         self.metrics.track_mirrors(self._mirrors.observed)
         self._tables = Tables(self._client, partial(KubernetesStore, self._api), settings, self._rng)
         self.metrics.track_tables(self._tables.observed)
+        self._crds = CrdCheck(self._client)
         self._active = asyncio.Event()
         self._stopping = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
@@ -97,6 +99,8 @@ class Application:
         """Wait for the CRDs, then stand by until this process is the active operator."""
         try:
             await self._wait_for_crds()
+            await self._crds.check()
+            self._spawn(self._supervise(self._crds.run, "the check of the CRDs"))
             self._spawn(self._supervise(self._stand_by, "the standby"))
             await self._lock.acquire()
         except asyncio.CancelledError:
@@ -146,6 +150,7 @@ class Application:
                 self._turns,
                 self.orphans.enqueue,
                 metrics=self.metrics,
+                crds=self._crds,
                 observed=self._standby.hand_over(namespace, name),
                 is_deleted=is_deleted,
             )
@@ -239,11 +244,13 @@ class ClusterOperation:
         enqueue: Callable[[str, str, str], None],
         *,
         metrics: OperatorMetrics,
+        crds: CrdCheck,
         observed: Observation | None,
         is_deleted: bool = False,
     ) -> None:
         """`enqueue` enqueues in `Orphans`. Only the first controller resumes from `observed` (see `Standby`)."""
         self._metrics = metrics
+        self._crds = crds
         self._observed = observed
         self._is_deleted = is_deleted
         self._enqueue_orphans = enqueue
@@ -305,6 +312,7 @@ class ClusterOperation:
             on_pass=partial(record_pass, RESOURCE_LOOP),
         )
         tasks |= {"resources": resources.run, "pods": resources.pods.run}
+        tasks["crds"] = partial(self._crds.follow, controller.report_crd_gaps)
         await run_together({name: run() for name, run in tasks.items()})
 
 

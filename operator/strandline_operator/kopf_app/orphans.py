@@ -30,7 +30,7 @@ from strandline_cluster.store import ClusterStore, StoreError
 from strandline_cluster.tenancy import Labels, recorded_tenants, uses_selectors
 from strandline_cluster.view import ClusterCache
 from strandline_operator.controller.actions import Patch
-from strandline_operator.controller.conditions import Problem
+from strandline_operator.controller.conditions import Problem, is_rejected_as_outsider
 from strandline_operator.controller.decisions import decide
 from strandline_operator.controller.outsiders import reject_outsiders, report_to_users
 from strandline_operator.controller.user_writes import Enforcement
@@ -100,9 +100,10 @@ class Orphans:
                     key.task,
                     key.name,
                 )
-                if belongs and any(
+                is_rejected = is_rejected_as_outsider(status) or any(
                     entry.get("reason") in _REJECTIONS for entry in status.get("conditions") or ()
-                ):
+                )
+                if belongs and is_rejected:
                     found.append(Observed(kind, ObjectMeta.from_object(obj), status))
         self._rejected.pop(key, None)
         if found:

@@ -6,7 +6,7 @@ Cluster's status.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from strandline_cluster.model import (
@@ -15,8 +15,9 @@ from strandline_cluster.model import (
 )
 from strandline_cluster.reasons import Effect, Reason
 from strandline_cluster.validation.quantity import parse_time_ms
-from strandline_operator.controller.conditions import Problem
+from strandline_operator.controller.conditions import NEVER, Problem
 from strandline_operator.controller.scaling import may_remove
+from strandline_operator.kopf_app.rolling import REVISION_LABEL, is_settled
 from strandline_operator.kubernetes.addresses import (
     disallowed_rack_key,
 )
@@ -26,6 +27,7 @@ from strandline_operator.kubernetes.blueprint import (
 from strandline_operator.kubernetes.chosen_settings import chosen_settings
 from strandline_operator.kubernetes.plan import Blocked
 from strandline_operator.kubernetes.pod_overlay import MergedTemplate
+from strandline_operator.kubernetes.pod_progress import long_init_container, silent_failure, stall_time_of
 from strandline_operator.kubernetes.pods import broker_id_of, waiting_reason
 
 # The length limit for a pod's reason in the status.
@@ -115,27 +117,67 @@ def removals(
 
 
 def pod_problems(
-    pods: Iterable[Object], warnings: Mapping[str, str], state: ClusterState | None = None
+    pods: Iterable[Object],
+    warnings: Mapping[str, str],
+    state: ClusterState | None = None,
+    *,
+    stateful_set: Object | None = None,
+    holds_lease: Callable[[int], bool] = lambda _: True,
+    now_ms: int = 0,
 ) -> Iterator[Problem]:
     """Yield why brokers are not running. `warnings` are the newest Events by pod, including pods that do not exist.
 
-    A leaving broker does not make the Cluster unready, and a broker that is being removed is not reported.
+    A leaving broker neither makes the Cluster unready nor stalls it, and a broker that is being removed is not reported.
     """
     leaving = state.leaving if state is not None else {}
-    reasons = dict(warnings)
-    leaving_pods = set()
+    problems = {name: _not_running(name, warning) for name, warning in warnings.items()}
     for pod in pods:
-        name, broker_id, reason = pod["metadata"]["name"], broker_id_of(pod), waiting_reason(pod)
-        if reason and (broker_id is None or not may_remove(state, broker_id)):
-            reasons[name] = reason
-            if broker_id in leaving:
-                leaving_pods.add(name)
-    for name in sorted(reasons.keys() - leaving_pods) + sorted(leaving_pods):
-        message = f"pod {name} is not running: {reasons[name][:_MAX_REASON]}"
-        effect = Effect.CHANGING if name in leaving_pods else Effect.WAITING
-        index = name.rpartition("-")[2]
-        broker = int(index) if index.isdecimal() else None
-        yield Problem(Reason.PODS_NOT_RUNNING, message, effect, broker=broker)
+        name, broker_id = pod["metadata"]["name"], broker_id_of(pod)
+        if broker_id is not None and may_remove(state, broker_id):
+            continue
+        reason = waiting_reason(pod) or long_init_container(pod, now_ms) or warnings.get(name, "")
+        if broker_id in leaving:
+            if reason:
+                problems[name] = _not_running(name, reason, Effect.CHANGING, NEVER)
+            continue
+        stalls_at_ms = NEVER if _awaits_replacement(pod, stateful_set) else stall_time_of(pod)
+        if reason:
+            problems[name] = _not_running(name, reason, Effect.WAITING, stalls_at_ms)
+            continue
+        if broker_id is None or now_ms < stalls_at_ms:
+            continue
+        if reason := silent_failure(pod, now_ms, holds_lease=holds_lease(broker_id)):
+            # The controller knows whether the broker serves, so this does not decide about `Ready`.
+            problems[name] = _not_running(name, reason, Effect.DEGRADED, stalls_at_ms)
+    for name in sorted(problems, key=lambda name: (not problems[name].effect.is_unready, name)):
+        yield problems[name]
+
+
+def _not_running(
+    pod_name: str, reason: str, effect: Effect = Effect.WAITING, stalls_at_ms: float | None = None
+) -> Problem:
+    message = f"pod {pod_name} is not running: {reason[:_MAX_REASON]}"
+    index = pod_name.rpartition("-")[2]
+    broker = int(index) if index.isdecimal() else None
+    return Problem(Reason.PODS_NOT_RUNNING, message, effect, broker=broker, stalls_at_ms=stalls_at_ms)
+
+
+def _awaits_replacement(pod: Object, stateful_set: Object | None) -> bool:
+    """Return whether the rolling update has yet to replace a pod, for example after the revert of a bad change."""
+    if stateful_set is None or pod["metadata"].get("deletionTimestamp"):
+        return False
+    revision = (pod["metadata"].get("labels") or {}).get(REVISION_LABEL)
+    return not is_settled(stateful_set) or revision != stateful_set["status"]["updateRevision"]
+
+
+def image_problems(blueprint: Blueprint) -> Iterator[Problem]:
+    """Yield a note if the brokers do not follow the operator's image. An upgrade of the chart does not restart them."""
+    if not blueprint.same_version:
+        message = (
+            f"the brokers' image is {blueprint.image}, but the operator's is {blueprint.settings.image}; to upgrade "
+            "the brokers with a rolling restart, set spec.image to the operator's image"
+        )
+        yield Problem(Reason.IMAGE_DIFFERS, message)
 
 
 def missing_secrets(blueprint: Blueprint, names: Sequence[str], *, serving: bool) -> Problem:

@@ -48,6 +48,7 @@ from strandline_operator.kopf_app.listeners import (
     route_problems,
 )
 from strandline_operator.kopf_app.resource_problems import (
+    image_problems,
     missing_secrets,
     outside_problems,
     pod_problems,
@@ -332,10 +333,11 @@ class ResourceLoop:
         serving = stateful_set is not None
         pod_warnings = await self._read_pod_warnings(blueprint) if serving else {}
 
-        pods = self.pods.pods.values()
+        pods, now_ms = self.pods.pods.values(), int(time.time() * 1000)
         routing_problems = list(route_problems(blueprint, observed, obstacles.routes))
         problems = [
-            *removals(blueprint, state, pods, now_ms=int(time.time() * 1000)),
+            *removals(blueprint, state, pods, now_ms=now_ms),
+            *image_problems(blueprint),
             *outside_problems(blueprint, obstacles.conflicts),
             *template_problems(template, serving=serving),
             *deleted_claims,
@@ -346,7 +348,14 @@ class ResourceLoop:
         ]
         if obstacles.missing_secrets:
             problems.append(missing_secrets(blueprint, obstacles.missing_secrets, serving=serving))
-        problems += pod_problems(pods, pod_warnings, state)
+        problems += pod_problems(
+            pods,
+            pod_warnings,
+            state,
+            stateful_set=stateful_set,
+            holds_lease=self._controller.holds,
+            now_ms=now_ms,
+        )
         self._report_status(blueprint, observed, (*problems, *self._rejected))
 
         if obstacles.may_clear_soon or not (all_placed and rollout.done and removals_done):

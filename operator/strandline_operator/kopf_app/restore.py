@@ -11,6 +11,7 @@ from strandline_operator.controller.conditions import Problem, plural
 from strandline_operator.kubernetes.blueprint import Blueprint
 from strandline_operator.kubernetes.client import KubernetesClient
 from strandline_operator.kubernetes.plan import Key, Remove, is_owned
+from strandline_operator.kubernetes.pod_progress import stall_time_of
 from strandline_operator.kubernetes.pods import never_ran, waiting_reason
 from strandline_operator.kubernetes.restore_pod import restore_set_name
 
@@ -72,4 +73,5 @@ async def restore_pod_problems(
         if not reason and never_ran(pod):
             reason = await newest_warning("Pod", name, since=since, naming="")
     message = f"the restore pod {name} is not running: {reason[:_MAX_REASON]}"
-    return [Problem(Reason.PODS_NOT_RUNNING, message)] if reason else []
+    stalls_at_ms = stall_time_of(pod) if pod is not None else None
+    return [Problem(Reason.PODS_NOT_RUNNING, message, stalls_at_ms=stalls_at_ms)] if reason else []

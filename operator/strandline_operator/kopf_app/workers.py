@@ -34,6 +34,7 @@ from strandline_operator.kubernetes.blueprint import OperatorSettings
 from strandline_operator.kubernetes.client import KubernetesClient
 from strandline_operator.kubernetes.plan import Apply, Blocked, Remove, plan
 from strandline_operator.kubernetes.plan import Key as ChildKey
+from strandline_operator.kubernetes.pod_progress import stall_time_of
 from strandline_operator.kubernetes.pods import is_ready, waiting_reason
 from strandline_operator.kubernetes.worker_pod import WorkerPod, is_suspended, owner_label, worker_children
 
@@ -275,9 +276,9 @@ def _pod_problems(worker: WorkerKind, deployment: Object, pods: list[Object]) ->
         if condition.get("type") == "ReplicaFailure"
     ]
     reason = next(filter(None, reasons), "it is starting, or its node does not respond")
-    return [
-        Problem(Reason.PODS_NOT_RUNNING, f"the {worker.role}'s pod is not running: {reason[:_MAX_REASON]}")
-    ]
+    message = f"the {worker.role}'s pod is not running: {reason[:_MAX_REASON]}"
+    stalls_at_ms = max(map(stall_time_of, pods), default=None)
+    return [Problem(Reason.PODS_NOT_RUNNING, message, stalls_at_ms=stalls_at_ms)]
 
 
 def _status_patch(

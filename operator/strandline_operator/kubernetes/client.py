@@ -90,6 +90,16 @@ class KubernetesClient:
             return set()
         return {resource["name"] for resource in found["resources"]}
 
+    async def served_schemas(self, api_version: str) -> dict[str, Object]:
+        """Return the OpenAPI schemas of a group and version, by kind. This needs no permission."""
+        document = await self._api.request("GET", f"/openapi/v3/apis/{api_version}")
+        schemas = {}
+        for schema in document["components"]["schemas"].values():
+            for name in schema.get("x-kubernetes-group-version-kind") or ():
+                if f"{name['group']}/{name['version']}" == api_version:
+                    schemas[name["kind"]] = schema
+        return schemas
+
     async def get(self, kind: str, namespace: str, name: str) -> Object | None:
         """Return the object, or None if it does not exist."""
         try:

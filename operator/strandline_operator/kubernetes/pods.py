@@ -35,7 +35,7 @@ def broker_id_of(pod: Object) -> int | None:
 
 def ended_incarnations(pod: Object) -> Iterator[str]:
     """Yield the incarnations that have exited, according to the previous and the current container state."""
-    status = _broker_status(pod)
+    status = broker_status(pod)
     for state in (status.get("lastState"), status.get("state")):
         terminated = (state or {}).get("terminated") or {}
         for line in (terminated.get("message") or "").splitlines():
@@ -43,13 +43,15 @@ def ended_incarnations(pod: Object) -> Iterator[str]:
                 yield line.removeprefix(_INCARNATION).strip()
 
 
-def _statuses(pod: Object) -> list[Object]:
+def container_statuses(pod: Object) -> list[Object]:
+    """Return the statuses of the pod's init containers and containers."""
     status = pod.get("status") or {}
     return [*(status.get("initContainerStatuses") or ()), *(status.get("containerStatuses") or ())]
 
 
-def _broker_status(pod: Object) -> Object:
-    return next((one for one in _statuses(pod) if one.get("name") == CONTAINER), {})
+def broker_status(pod: Object) -> Object:
+    """Return the status of the broker's container, which is empty until the pod is scheduled."""
+    return next((one for one in container_statuses(pod) if one.get("name") == CONTAINER), {})
 
 
 def is_ready(pod: Object) -> bool:
@@ -62,18 +64,20 @@ def is_ready(pod: Object) -> bool:
 
 def only_sidecar_is_unready(pod: Object) -> bool:
     """Return whether the broker is ready, and another container keeps the pod from being ready."""
-    return bool(_broker_status(pod).get("ready")) and not all(one.get("ready") for one in _statuses(pod))
+    return bool(broker_status(pod).get("ready")) and not all(
+        one.get("ready") for one in container_statuses(pod)
+    )
 
 
 def container_failure(pod: Object) -> str:
     """Return why a container of the pod cannot start, or an empty string. The broker's reason comes first."""
-    for entry in sorted(_statuses(pod), key=lambda one: one.get("name") != CONTAINER):
+    for entry in sorted(container_statuses(pod), key=lambda one: one.get("name") != CONTAINER):
         waiting = (entry.get("state") or {}).get("waiting") or {}
         reason = waiting.get("reason", "")
         if reason and reason not in ("ContainerCreating", "PodInitializing"):
             last_exit = (entry.get("lastState") or {}).get("terminated")
             is_crashing = reason == "CrashLoopBackOff"
-            detail = _describe_exit(last_exit) if is_crashing and last_exit else waiting.get("message", "")
+            detail = describe_exit(last_exit) if is_crashing and last_exit else waiting.get("message", "")
             return f"{_container_label(entry)}{reason}: {detail}".rstrip(": ")
     return ""
 
@@ -82,7 +86,7 @@ def _container_label(status: Object) -> str:
     return "" if status.get("name") == CONTAINER else f"container {status.get('name')}: "
 
 
-def _describe_exit(terminated: Object) -> str:
+def describe_exit(terminated: Object) -> str:
     """Return why a container exited, with the last line of its termination message."""
     if terminated.get("reason") == "OOMKilled":
         return "OOMKilled; raise the container's memory request and limit"
@@ -94,15 +98,15 @@ def _describe_exit(terminated: Object) -> str:
 
 def waiting_reason(pod: Object) -> str:
     """Return why a pod's containers are not running, as `kubectl describe` reports it, or an empty string."""
-    return _obstacle(pod) or _repeated_crash(pod)
+    return _obstacle(pod) or repeated_crash(pod)
 
 
-def _repeated_crash(pod: Object) -> str:
+def repeated_crash(pod: Object) -> str:
     """Describe a container that has failed again. The kubelet reports CrashLoopBackOff only some time after the exit."""
-    for entry in () if pod["metadata"].get("deletionTimestamp") else _statuses(pod):
+    for entry in () if pod["metadata"].get("deletionTimestamp") else container_statuses(pod):
         terminated = (entry.get("state") or {}).get("terminated") or {}
         if terminated.get("exitCode") and entry.get("restartCount"):
-            return f"{_container_label(entry)}{_describe_exit(terminated)}"
+            return f"{_container_label(entry)}{describe_exit(terminated)}"
     return ""
 
 
@@ -117,14 +121,14 @@ def _obstacle(pod: Object) -> str:
 
 def never_ran(pod: Object) -> bool:
     """Return whether the broker container has never started, for example for lack of a node, an image or a Secret."""
-    status = _broker_status(pod)
+    status = broker_status(pod)
     states = (status.get("state") or {}).keys() | (status.get("lastState") or {}).keys()
     return not status.get("restartCount") and states.isdisjoint(("running", "terminated"))
 
 
 def is_idle(pod: Object) -> bool:
     """Return whether the broker is not running, and either has never started or is blocked by an error."""
-    running = "running" in (_broker_status(pod).get("state") or {})
+    running = "running" in (broker_status(pod).get("state") or {})
     return not running and (never_ran(pod) or _obstacle(pod) != "")
 
 

@@ -128,7 +128,7 @@ async def test_topics_that_arrive_with_the_cluster_wait_and_then_adopt(tmp_path)
         starting = asyncio.create_task(new.start_broker())
         await asyncio.sleep(30)
         (topic,) = new.view.topic_objects()
-        assert topic.status["conditions"][0]["reason"] == new.condition("Ready")["reason"] == "Restoring"
+        assert topic.status["conditions"][0]["reason"] == new.condition("Ready")["reason"] == "Creating"
         assert not any((starting.done(), new.view.leases, *new.view.partition_sets()))
         status = await new.reaches("Completed")
         await starting

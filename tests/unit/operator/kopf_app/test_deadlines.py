@@ -1,0 +1,187 @@
+"""A change that cannot succeed becomes Stalled after a deadline, and a slow start does not."""
+
+import asyncio
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+from tests.harness.operator.kopf_app.scaling_stage import PODS, STATEFUL_SET, running_pod, staged
+from tests.harness.operator.kubernetes.builders import cluster_of
+
+from strandline_cluster.model import CLUSTER
+from strandline_cluster.reasons import DEADLINES_S, Effect, Reason
+from strandline_cluster.validation.quantity import format_time
+from strandline_operator.controller import loop
+from strandline_operator.controller.conditions import Problem, conditions
+from strandline_operator.controller.decisions import decide
+from strandline_operator.controller.world import World
+from strandline_operator.kopf_app import resources
+from strandline_operator.kopf_app.resource_problems import pod_problems
+
+START_MS = 1_700_000_000_000
+PULL_FAILS = {"waiting": {"reason": "ImagePullBackOff", "message": "no such image"}}
+CREATING = {"waiting": {"reason": "ContainerCreating"}}
+UNSCHEDULABLE = {"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": "no node"}
+APPLYING = Problem(Reason.APPLYING, "applying", Effect.CHANGING)
+
+
+def at(seconds):
+    return format_time(START_MS + seconds * 1000)
+
+
+def unready_pod(state, *, created=None, broker=None, **status):
+    pod = running_pod(0)
+    pod["metadata"]["creationTimestamp"] = created or at(0)
+    pod["status"] = {"containerStatuses": [{"name": "broker", "state": state, **(broker or {})}], **status}
+    return pod
+
+
+def summary(pod, seconds, *, warnings=None, holds_lease=False, **options):
+    """Return the messages of the conditions that are True."""
+    now_ms = START_MS + seconds * 1000
+    problems = pod_problems(
+        [pod], warnings or {}, holds_lease=lambda _: holds_lease, now_ms=now_ms, **options
+    )
+    shown = conditions(problems, ready_message="", generation=1, previous=(), now_ms=now_ms)
+    return {entry["type"]: entry["message"] for entry in shown if entry["status"] == "True"}
+
+
+def crashed(seconds):
+    return {"restartCount": 4, "lastState": {"terminated": {"exitCode": 1, "finishedAt": at(seconds)}}}
+
+
+INITIALIZING = unready_pod(
+    {"waiting": {"reason": "PodInitializing"}},
+    initContainerStatuses=[{"name": "restore-wait", "state": {"running": {"startedAt": at(0)}}}],
+)
+SCHEDULED_LATE = [{"type": "PodScheduled", "status": "True", "lastTransitionTime": at(500)}]
+
+
+@pytest.mark.parametrize(
+    ("pod", "deadline_s", "text"),
+    [
+        (unready_pod(PULL_FAILS), 90, "no such image"),
+        (unready_pod(PULL_FAILS, conditions=SCHEDULED_LATE), 590, "no such image"),
+        (unready_pod({"running": {"startedAt": at(80)}}, broker=crashed(40)), 90, "keeps restarting"),
+        (unready_pod({}, conditions=[UNSCHEDULABLE]), 600, "no node"),
+        (unready_pod({"running": {}}, broker={"started": True}), 600, "lost its Lease"),
+        (INITIALIZING, 3600, "init container restore-wait"),
+    ],
+)
+def test_a_pod_stalls_when_it_has_made_no_progress_for_too_long(pod, deadline_s, text):
+    assert "Stalled" not in summary(pod, deadline_s - 1)
+    assert text in summary(pod, deadline_s)["Stalled"]
+
+
+def test_a_volume_that_cannot_be_mounted_stalls():
+    warnings = {"demo-broker-0": "MountVolume.SetUp failed"}
+    assert "Stalled" not in summary(unready_pod(CREATING), 599, warnings=warnings)
+    assert "MountVolume" in summary(unready_pod(CREATING), 600, warnings=warnings)["Stalled"]
+
+
+@pytest.mark.parametrize(
+    ("pod", "holds_lease"),
+    [
+        (unready_pod(CREATING), False),
+        (unready_pod({"running": {"startedAt": at(0)}}), False),
+        (unready_pod({"running": {"startedAt": at(80)}}, broker=crashed(40)), False),
+        (unready_pod({"running": {}}, broker={"started": True}), True),
+    ],
+    ids=["pulls", "recovers", "recovers after crashes", "catches up"],
+)
+def test_a_slow_start_does_not_stall(pod, holds_lease):
+    assert "Stalled" not in summary(pod, 86_400, holds_lease=holds_lease)
+
+
+def test_an_init_container_is_named_after_a_minute():
+    assert "PodsNotRunning" not in summary(INITIALIZING, 59)
+    assert "init container restore-wait" in summary(INITIALIZING, 60)["Reconciling"]
+
+
+def test_a_pod_that_a_revert_will_replace_does_not_stall():
+    reverted = {"metadata": {"generation": 3}, "status": {"observedGeneration": 3, "updateRevision": "two"}}
+    assert "Stalled" not in summary(unready_pod(PULL_FAILS), 600, stateful_set=reverted)
+
+
+@pytest.mark.parametrize("reason", DEADLINES_S)
+def test_the_deadline_of_a_condition_survives_a_restart_of_the_operator(reason):
+    cluster, waiting = cluster_of({"replicas": 1}), Problem(reason, "waiting", Effect.CHANGING)
+
+    def reconcile(seconds, **platform):
+        nonlocal cluster
+        decision = decide(World("demo", START_MS + seconds * 1000, cluster, **platform))
+        for write in decision.statuses:
+            cluster = replace(cluster, status=write.patch.operations[0]["value"])
+        (stalled,) = (entry for entry in cluster.status["conditions"] if entry["type"] == "Stalled")
+        return stalled["reason"], decision.wake_at_ms
+
+    observed, deadline_s = {"bootstrap": "demo:9092", "outside": (waiting,)}, DEADLINES_S[reason]
+    assert reconcile(0, **observed) == ("No", START_MS + deadline_s * 1000)
+    assert reconcile(10, outside=(APPLYING,))[0] == "No"
+    assert reconcile(deadline_s, **observed)[0] == reason
+    assert reconcile(deadline_s + 10, outside=(APPLYING,))[0] == reason
+    assert reconcile(deadline_s + 20, bootstrap="demo:9092")[0] == "No"
+
+
+def shown(stage):
+    status = stage.server.get(CLUSTER, "demo")["status"]
+    return {entry["type"]: entry for entry in status["conditions"] if entry["status"] == "True"}
+
+
+def test_a_mistyped_image_stalls_through_a_restart_of_the_operator_until_its_revert(monkeypatch):
+    async def scenario(stage):
+        monkeypatch.setattr(resources, "time", SimpleNamespace(time=lambda: stage.now_ms() / 1000))
+        follow, serve, path = stage.follow, stage.serve, f"{PODS}/demo-broker-0"
+
+        async def pause(*_):
+            pass
+
+        stage.follow = pause
+        stage.serve = lambda broker_id, life: serve(broker_id, life) if broker_id else pause()
+        stuck = unready_pod(PULL_FAILS, created=format_time(stage.now_ms()))
+        stuck["metadata"]["labels"]["controller-revision-hash"] = "typo"
+        await stage.api.put(path, stuck)
+        stateful_set = stage.api.objects[STATEFUL_SET]
+        status = stateful_set["status"] | {"updateRevision": "typo"}
+        await stage.api.put(STATEFUL_SET, stateful_set | {"status": status})
+        stuck_uid = stage.api.objects[path]["metadata"]["uid"]
+
+        await asyncio.sleep(60)
+        assert {"Reconciling", "PodsNotRunning"} <= shown(stage).keys()
+        stage.operators[0].kill()
+        stage.start_operator()
+        await asyncio.sleep(32)
+        assert "no such image" in shown(stage)["Stalled"]["message"]
+
+        stage.follow, stage.serve = follow, serve
+        await stage.until_scaled(5)
+        assert stage.api.objects[path]["metadata"]["uid"] != stuck_uid
+        assert "Stalled" not in shown(stage)
+
+    staged(scenario)
+
+
+def test_reconciling_has_no_gap_between_new_brokers_and_their_rebalance(monkeypatch):
+    monkeypatch.setattr(loop, "STATUS_DELAY_MAX_S", 0.0)
+
+    async def scenario(stage):
+        early, serve, starts_at = [], stage.serve, stage.loop.time() + 3
+
+        async def start_late(broker_id, life):
+            if broker_id < 5 or stage.loop.time() > starts_at:
+                await serve(broker_id, life)
+
+        stage.serve = start_late
+
+        def check(*_):
+            cluster = stage.server.get(CLUSTER, "demo")
+            is_current = cluster["status"]["observedGeneration"] == cluster["metadata"]["generation"]
+            if is_current and "Reconciling" not in shown(stage) and 5 not in stage.state().spread_over:
+                early.append(stage.loop.time())
+
+        await stage.scale(6)
+        stage.server.on_change = check
+        await stage.until_scaled(6)
+        return early
+
+    assert staged(scenario) == []
