@@ -138,7 +138,7 @@ def test_a_mistyped_image_stalls_through_a_restart_of_the_operator_until_its_rev
 
         stage.follow = pause
         stage.serve = lambda broker_id, life: serve(broker_id, life) if broker_id else pause()
-        stuck = unready_pod(PULL_FAILS, created=format_time(stage.now_ms()))
+        stuck = unready_pod(PULL_FAILS, created=format_time(stage.now_ms() - 75_000))
         stuck["metadata"]["labels"]["controller-revision-hash"] = "typo"
         await stage.api.put(path, stuck)
         stateful_set = stage.api.objects[STATEFUL_SET]
@@ -146,11 +146,11 @@ def test_a_mistyped_image_stalls_through_a_restart_of_the_operator_until_its_rev
         await stage.api.put(STATEFUL_SET, stateful_set | {"status": status})
         stuck_uid = stage.api.objects[path]["metadata"]["uid"]
 
-        await asyncio.sleep(60)
+        await asyncio.sleep(5)
         assert {"Reconciling", "PodsNotRunning"} <= shown(stage).keys()
         stage.operators[0].kill()
         stage.start_operator()
-        await asyncio.sleep(32)
+        await asyncio.sleep(12)
         assert "no such image" in shown(stage)["Stalled"]["message"]
 
         stage.follow, stage.serve = follow, serve

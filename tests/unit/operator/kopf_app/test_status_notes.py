@@ -62,7 +62,9 @@ def test_a_first_start_shows_no_suspended_tenancy_and_only_a_required_restore(fr
 def test_a_tenants_topic_waits_for_the_brokers_of_a_new_cluster(spread_over, reason):
     async def scenario():
         store, spec = SqliteStore(":memory:"), {"clusterRef": {"name": "demo", "namespace": "shop"}}
-        await store.create(TOPIC, new_object(TOPIC, "team.orders", spec))
+        topic = new_object(TOPIC, "team.orders", spec)
+        topic["metadata"]["namespace"] = "team"
+        await store.create(TOPIC, topic)
         state = ClusterState("demo", spread_over=spread_over)
         await reject_outsiders(store, "team", ("shop", "demo"), cluster_of(TENANTS), state, 1_700_000_000_000)
         status = (await store.get(TOPIC, "team.orders"))["status"]
