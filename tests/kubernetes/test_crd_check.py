@@ -11,7 +11,8 @@ from tests.harness.waiting import HANG_TIMEOUT_S
 from tests.kubernetes.api import CRDS, install_definitions, open_api, post
 
 from strandline_cluster.model import API_VERSION, CLUSTER, Cluster, new_object
-from strandline_operator.controller.crd_gaps import CrdGaps, first_start_obstacle
+from strandline_operator.controller.crd_gaps import CrdGaps
+from strandline_operator.controller.crd_problems import first_start_obstacle
 from strandline_operator.controller.world import World
 from strandline_operator.kopf_app.crd_check import CrdCheck
 from strandline_operator.kubernetes.client import KubernetesClient

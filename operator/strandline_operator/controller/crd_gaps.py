@@ -1,46 +1,22 @@
-"""Finds what the installed CRDs lack, and decides what follows from that. Pure.
+"""Finds what the installed CRDs lack. Pure.
 
 Helm does not upgrade CRDs, and the API server drops the fields that its CRDs lack. A *gap* is a kind or a field that this
-version's CRDs have and the installed ones do not. Gaps are a warning, and statuses leave out the missing fields.
-
-Only a new Cluster with a bucket waits, and only for a field in `UNSAFE_TO_LOSE`. The controller then creates no
-ClusterState, so neither brokers nor a restore start.
+version's CRDs have and the installed ones do not. Statuses leave out the missing fields.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
-from strandline_cluster.model import CLUSTER, Cluster
-from strandline_cluster.reasons import Effect, Reason
-from strandline_operator.controller.conditions import Problem, first_names
-
-if TYPE_CHECKING:
-    from strandline_operator.controller.world import World
+from strandline_operator.controller.conditions import first_names
 
 Schema = Mapping[str, Any]
 FieldPath = tuple[str, ...]
 """The names from the object's root to a field. `EACH` stands for the items of a list or the values of a map."""
 EACH: Final = "*"
 REMEDY: Final = "kubectl apply --server-side --force-conflicts -f crds/"
-# Without these fields, a Cluster would upload unencrypted records, start empty, or restore other records than requested.
-# The fields are listed one by one, so that a field which a later version adds does not stop what worked before.
-UNSAFE_TO_LOSE: Final = frozenset(
-    {
-        "spec.tiering.encryption",
-        "spec.bootstrap",
-        "spec.bootstrap.allowGaps",
-        "spec.bootstrap.asOf",
-        "spec.bootstrap.clusterId",
-        "spec.bootstrap.fromBucket",
-        "spec.bootstrap.recoveryTarget",
-        "spec.bootstrap.replaces",
-        "spec.bootstrap.skipTopics",
-        "spec.bootstrap.source",
-    }
-)
 _MAX_NAMED: Final = 20
 
 
@@ -58,7 +34,7 @@ class CrdGaps:
         names = [f"the kind {kind}" for kind in self.kinds]
         paths = [(kind, path) for kind in sorted(self.fields) for path in self.fields[kind]]
         paths.sort(key=lambda entry: entry[1][0] == "status")
-        names += (f"{kind}.{_dotted(path)}" for kind, path in paths)
+        names += (f"{kind}.{dotted(path)}" for kind, path in paths)
         if not names:
             return ""
         return (
@@ -90,49 +66,8 @@ def missing_fields(packaged: Schema, served: Schema, path: FieldPath = ()) -> It
             yield from missing_fields(packaged[keyword], served[keyword], (*path, EACH))
 
 
-def first_start_obstacle(world: World) -> Problem | None:
-    """Return why a new Cluster must not start: the API server may have dropped a field whose loss is unsafe."""
-    cluster = world.cluster
-    if cluster is None or world.state is not None or not cluster.spec.get("tiering"):
-        return None
-    if cluster.status.get("clusterId") or world.inventory.by_id or world.leases or world.has_volumes:
-        return None  # The cluster has run before.
-    unsafe = sorted(UNSAFE_TO_LOSE.intersection(map(_dotted, world.crd_gaps.fields.get(CLUSTER, ()))))
-    if unsafe:
-        message = (
-            f"the Cluster does not start, because the installed CRD lacks {', '.join(unsafe)}, which the API server "
-            f"would drop from its manifest. Run {REMEDY}, and then apply the Cluster again"
-        )
-    elif _was_stored_with_gaps(cluster):
-        # A newer CRD does not bring back the fields that were dropped.
-        message = (
-            "the Cluster does not start, because it was stored while its CRD lacked fields of spec.tiering or "
-            "spec.bootstrap. Apply its manifest again; if that changes nothing, delete the Cluster first"
-        )
-    else:
-        return None
-    return Problem(Reason.CRDS_OUTDATED, message, Effect.BLOCKED)
-
-
-def crd_problems(world: World) -> list[Problem]:
-    """Return the Cluster's problem with the installed CRDs, if it has one."""
-    if obstacle := first_start_obstacle(world):
-        return [obstacle]
-    message = world.crd_gaps.describe()
-    return [Problem(Reason.CRDS_OUTDATED, message)] if message else []
-
-
-def _was_stored_with_gaps(cluster: Cluster) -> bool:
-    """Return whether the Cluster's current spec has already been refused a start."""
-    if cluster.status.get("observedGeneration") != cluster.meta.generation:
-        return False
-    return any(
-        condition.get("type") == "Stalled" and condition.get("reason") == Reason.CRDS_OUTDATED
-        for condition in cluster.status.get("conditions") or ()
-    )
-
-
-def _dotted(path: FieldPath) -> str:
+def dotted(path: FieldPath) -> str:
+    """Return a field's name as `kubectl explain` writes it."""
     return ".".join(name for name in path if name != EACH)
 
 

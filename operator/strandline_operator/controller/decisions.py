@@ -34,7 +34,7 @@ from strandline_cluster.topic_config import InvalidTopicConfig
 from strandline_operator.controller import hold, restore, suspension, tenants, topic_hold
 from strandline_operator.controller.actions import Action, Create, Patch, StatusWrite, target_of
 from strandline_operator.controller.conditions import Problem, flipped, internal_error, rejection
-from strandline_operator.controller.crd_gaps import crd_problems, first_start_obstacle
+from strandline_operator.controller.crd_problems import crd_problems, first_start_obstacle
 from strandline_operator.controller.deadlines import next_deadline_ms, platform_problems
 from strandline_operator.controller.elections import Elections, decide_urgent, has_non_preferred_leader
 from strandline_operator.controller.flush import flush_status

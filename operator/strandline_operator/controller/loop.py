@@ -194,8 +194,7 @@ class Controller:
         self._tier_problems: TopicProblems = {}
         self._room: Mapping[int, int] = {}
         self._measurements = Measurements()
-        self._health = Health()
-        self._crd_gaps = CrdGaps()
+        self._health, self._crd_gaps = Health(), CrdGaps()
         self._record_checks: Mapping[UUID, RecordCheck] = {}
         self._inventory = Inventory()
         self._cache = DecisionCache()

@@ -1,4 +1,4 @@
-"""Lists the topics that have no Topic object, because `kubectl get topics` cannot show them. Pure.
+"""Lists the topics that have no Topic object, because kubectl cannot show them. Pure.
 
 A Topic that is deleted with `deletionPolicy: Retain` leaves such a topic. Clients can still use it, and it takes space.
 """

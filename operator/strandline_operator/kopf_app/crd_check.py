@@ -1,7 +1,7 @@
 """Compares the schemas that the API server serves with the packaged CRDs, at the operator's start and every minute.
 
 The schemas come from `/openapi/v3`, which every authenticated client may read. The operator therefore needs no permission
-for CustomResourceDefinitions. `controller.crd_gaps` decides what follows from a difference.
+for CustomResourceDefinitions. `controller.crd_problems` decides what follows from a difference.
 """
 
 from __future__ import annotations

@@ -111,8 +111,8 @@ def _restarted_container(pod: Object) -> Object | None:
         last_exit = (status.get("lastState") or {}).get("terminated") or {}
         is_retrying = "running" in (status.get("state") or {}) and not status.get("ready")
         has_failed = last_exit.get("exitCode") and status.get("restartCount", 0) > 1
-        finished_at = last_exit.get("finishedAt") or ""
-        if is_retrying and has_failed and finished_at and parse_time_ms(finished_at) > progress_ms:
+        finished_ms = parse_time_ms(last_exit["finishedAt"]) if last_exit.get("finishedAt") else 0
+        if is_retrying and has_failed and finished_ms > progress_ms:
             return status
     return None
 

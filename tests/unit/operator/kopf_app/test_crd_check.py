@@ -10,7 +10,8 @@ from tests.harness.operator.kubernetes.builders import cluster_of
 from strandline_cluster.model import CLUSTER, CLUSTER_STATE, MIRROR
 from strandline_cluster.store import Unavailable
 from strandline_cluster.validation.schema import definitions
-from strandline_operator.controller.crd_gaps import UNSAFE_TO_LOSE, CrdGaps
+from strandline_operator.controller.crd_gaps import CrdGaps
+from strandline_operator.controller.crd_problems import UNSAFE_TO_LOSE
 from strandline_operator.controller.decisions import decide
 from strandline_operator.controller.world import World
 from strandline_operator.kopf_app.crd_check import CHECK_INTERVAL_S, CrdCheck, find_gaps
