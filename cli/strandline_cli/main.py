@@ -26,6 +26,7 @@ COMMANDS = {
     "produce": ("produce", "Write records to a topic."),
     "consume": ("consume", "Read records from a topic."),
     "export": ("export", "Write a topic to a Parquet file."),
+    "table": ("table", "Write a topic to an Iceberg table, exactly once."),
     "topics": ("topics", "List, describe, create, change and delete topics."),
     "groups": ("groups", "Show groups and their lag, reset offsets, or delete groups."),
     "acls": ("acls", "List, create and delete ACLs."),

@@ -18,6 +18,7 @@ import click
 
 from strandline_cli.client.connection import Command, Target, cluster_options, target_of
 from strandline_cli.client.protocol.endpoint import Endpoint
+from strandline_cli.commands.manifest_file import read_manifest
 from strandline_cli.commands.mirror_resource import MirrorResource, serve
 from strandline_cli.commands.words import Commands
 from strandline_cli.errors import CommandError
@@ -40,13 +41,11 @@ from strandline_cli.output import (
     warn,
     yes_option,
 )
-from strandline_cluster import yaml_text
 from strandline_cluster.model import API_VERSION
 from strandline_cluster.validation.quantity import size as format_bytes
 
 T = TypeVar("T")
 logger = logging.getLogger("strandline_cli.mirror")
-_MAX_MANIFEST_BYTES: Final = 1 << 20
 _POLL_S: Final = 0.25
 _REPORT_S: Final = 2.0
 _PROGRESS_S: Final = 60.0
@@ -62,20 +61,7 @@ class _Arguments:
     target: Callable[[], Endpoint]
 
     def manifest(self) -> Any:
-        try:
-            with self.file.open("rb") as file:
-                data = file.read(_MAX_MANIFEST_BYTES + 1)
-            if len(data) > _MAX_MANIFEST_BYTES:
-                raise yaml_text.TextError("is larger than 1 MiB")
-            documents = yaml_text.load_documents(yaml_text.decode(data))
-        except (OSError, yaml_text.TextError) as error:
-            raise click.ClickException(f"{self.file}: {getattr(error, 'strerror', None) or error}") from None
-        mirrors = [entry for entry in documents if isinstance(entry, dict) and entry.get("kind") == "Mirror"]
-        if len(mirrors) != 1:
-            raise click.ClickException(
-                f"{self.file}: expected one manifest with `kind: Mirror`, found {len(mirrors)}"
-            )
-        return mirrors[0]
+        return read_manifest(self.file, "Mirror")
 
     def spec(self) -> MirrorSpec:
         try:

@@ -16,7 +16,7 @@ from strandline_cli.export import background, rows
 from strandline_cli.export.model import OpenSource
 from strandline_cli.export.ranges import Plan, Selection, make_plan
 from strandline_cli.export.rows import Chunk
-from strandline_cli.schemas.columns import ColumnDecoder
+from strandline_cli.schemas.columns import ColumnDecoder, DecodedColumn
 from strandline_cli.schemas.model import SchemaError
 from strandline_cli.schemas.registry import Registry
 
@@ -121,13 +121,21 @@ class TopicReader:
         with _schema_errors():
             keys = self._key_decoder.decode(raw_rows["key"])
             values = self._value_decoder.decode(raw_rows["value"])
-        columns = dict(zip(raw_rows.schema.names, raw_rows.columns, strict=True))
-        columns["key"], columns["value"] = keys.values, values.values
-        columns["error"] = _join_errors(values.errors, _prefixed("key", keys.errors), raw_rows["error"])
-        columns["raw"] = _where_failed(raw_rows["value"], values.errors)
-        if self._key_decoder.is_decoding:
-            columns["raw_key"] = _where_failed(raw_rows["key"], keys.errors)
+        columns = decoded_columns(raw_rows, keys, values, has_raw_key=self._key_decoder.is_decoding)
         return pa.record_batch(list(columns.values()), schema=self.schema)
+
+
+def decoded_columns(
+    raw_rows: pa.RecordBatch, keys: DecodedColumn, values: DecodedColumn, *, has_raw_key: bool
+) -> dict[str, pa.Array]:
+    """Return the columns of the rows with their decoded keys and values, and with the bytes of those that failed."""
+    columns = dict(zip(raw_rows.schema.names, raw_rows.columns, strict=True))
+    columns["key"], columns["value"] = keys.values, values.values
+    columns["error"] = _join_errors(values.errors, _prefixed("key", keys.errors), raw_rows["error"])
+    columns["raw"] = _where_failed(raw_rows["value"], values.errors)
+    if has_raw_key:
+        columns["raw_key"] = _where_failed(raw_rows["key"], keys.errors)
+    return columns
 
 
 @contextmanager

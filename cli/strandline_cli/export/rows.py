@@ -5,7 +5,7 @@ No Python object exists per record. The scanner notes where each key, value and 
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Iterator
+from collections.abc import AsyncGenerator, Iterable, Iterator
 from contextlib import aclosing
 from typing import Final, NamedTuple
 
@@ -92,6 +92,16 @@ async def to_chunks(
                 yield chunk
     for chunk in builder.flush():
         yield chunk
+
+
+def convert_slices(topic: str, slices: Iterable[Slice], chunk_bytes: int) -> Iterator[pa.RecordBatch]:
+    """Yield the rows of `to_chunks` for slices that are already in memory. Raises MissingRecordsError."""
+    builder = _ChunkBuilder(topic, chunk_bytes, Fillers())
+    for slice_ in slices:
+        for chunk in builder.add(slice_):
+            yield chunk.rows
+    for chunk in builder.flush():
+        yield chunk.rows
 
 
 def committed_batches(slice_: Slice) -> Iterator[tuple[BatchHeader, memoryview]]:

@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable, Container, Iterable, Mapping
 from typing import Any, Final, NamedTuple, TypeVar
 
 from strandline_broker.errors import ErrorCode
+from strandline_broker.wire import batch
 from strandline_broker.wire.apis import ApiKey
 from strandline_cli.client.protocol.reads import EARLIEST as EARLIEST
 from strandline_cli.client.protocol.reads import LATEST as LATEST
@@ -22,9 +23,9 @@ from strandline_cli.client.protocol.reads import list_offset as list_offset
 from strandline_cli.client.protocol.reads import list_offsets as list_offsets
 from strandline_cli.client.protocol.reads import list_ranges as list_ranges
 from strandline_cli.client.protocol.reads import rows_of as rows_of
-from strandline_cli.mirror.cluster import Cluster, Key, by_topic
+from strandline_cli.mirror.cluster import Cluster, Key, TopicInfo, by_topic
 from strandline_cli.mirror.errors import RequestError, check, error_of
-from strandline_cli.mirror.rules import Setting
+from strandline_cli.mirror.rules import EpochEnd, Setting
 from strandline_cluster.mirroring import MIRROR_PROMOTED
 
 T = TypeVar("T")
@@ -35,6 +36,8 @@ _OFFSETS_PER_COMMIT: Final = 200
 """One commit becomes one batch, and a checkpoint has up to 4 KB."""
 _CONCURRENT_REQUESTS: Final = 8
 _TOPIC_RESOURCE: Final = 2
+_READ_WAIT_MS: Final = 1000
+_READ_ATTEMPTS: Final = 5
 _SET_ON_TOPIC: Final = 1
 _SET: Final = 0
 _DELETE: Final = 1
@@ -168,3 +171,41 @@ async def commit_offsets(cluster: Cluster, group: str, offsets: Mapping[Key, Com
     while topics := by_topic(itertools.islice(rows, _OFFSETS_PER_COMMIT)):
         body = {"group_id": group, "generation_id_or_member_epoch": -1, "member_id": "", "topics": topics}
         await cluster.send_to_coordinator(group, ApiKey.OFFSET_COMMIT, body, read)
+
+
+async def read_batch(cluster: Cluster, topic: TopicInfo, key: Key, offset: int) -> bytes | None:
+    """Return the first batch that ends after `offset`, or None if it is damaged or not in format v2."""
+    leader = cluster.leader(key)
+    # A response can be empty while the leader reads from its bucket, or throttles the client.
+    for _ in range(_READ_ATTEMPTS):
+        position = Position(key, topic.id, leader.epoch, offset)
+        fetched = (await fetch(cluster, leader.broker, [position], 1, _READ_WAIT_MS)).get(key)
+        if fetched is None:
+            continue
+        check(cluster.side, fetched)
+        records = fetched.records or b""
+        if len(records) > batch.MAGIC_OFFSET and records[batch.MAGIC_OFFSET] != batch.MAGIC:
+            return None
+        for start, header in batch.iter_batches(records):
+            if header.next_offset > offset:
+                batch_bytes = memoryview(records)[start : start + header.size]
+                return bytes(batch_bytes) if batch.crc_ok(batch_bytes) else None
+    raise RequestError(cluster.side, f"the leader returns no records at offset {offset}")
+
+
+async def read_epoch_end(cluster: Cluster, key: Key, epoch: int) -> EpochEnd:
+    """Return the partition's newest leader epoch up to `epoch`, and where that epoch ends."""
+    topic_name, index = key
+    leader = cluster.leader(key)
+    query = {
+        "partition": index,
+        "current_leader_epoch": leader.epoch,
+        "leader_epoch": min(epoch, leader.epoch),
+    }
+    request = {"replica_id": -1, "topics": [{"topic": topic_name, "partitions": [query]}]}
+    response = await cluster.send(ApiKey.OFFSET_FOR_LEADER_EPOCH, request, leader.broker)
+    for topic in response.topics:
+        for partition in topic.partitions:
+            check(cluster.side, partition)
+            return EpochEnd(partition.leader_epoch, partition.end_offset)
+    raise RequestError(cluster.side, "the leader reports no epoch", ErrorCode.UNKNOWN_LEADER_EPOCH)

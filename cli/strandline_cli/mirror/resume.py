@@ -13,18 +13,15 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from strandline_broker.errors import DecodeError, ErrorCode
+from strandline_broker.errors import DecodeError
 from strandline_broker.wire import batch
-from strandline_broker.wire.apis import ApiKey
 from strandline_cli.mirror import calls, rules
 from strandline_cli.mirror.checkpoint import Checkpoint
-from strandline_cli.mirror.cluster import Cluster, Key, TopicInfo
-from strandline_cli.mirror.errors import RequestError, Side, check, problem_of
+from strandline_cli.mirror.cluster import TopicInfo
+from strandline_cli.mirror.errors import RequestError, Side, problem_of
 from strandline_cli.mirror.state import Mirror, Partition, logger
 from strandline_cli.mirror.status import Problem, Reason
 
-_READ_WAIT_MS: Final = 1000
-_READ_ATTEMPTS: Final = 5
 _IDLE_RETRY_S: Final = 1
 
 
@@ -94,7 +91,7 @@ async def _resume(mirror: Mirror, partition: Partition) -> None:
         and partition.state.epoch is not None
     ):
         # The batches do not prove a common history, so the source's leader epochs must tell.
-        epoch_end = await _read_epoch_end(mirror.source, partition.source_key, partition.state.epoch)
+        epoch_end = await calls.read_epoch_end(mirror.source, partition.source_key, partition.state.epoch)
         evidence = evidence._replace(epoch_end=epoch_end)
 
     # `check_history` needs the source's previous end offset, which `observe_source` overwrites.
@@ -135,49 +132,15 @@ async def _read_seam(
     last_copied = target.end - 1
     if last_copied >= target.start:
         assert partition.topic.target is not None
-        target_batch = await _read_batch(mirror.target, partition.topic.target, partition.key, last_copied)
+        target_batch = await calls.read_batch(
+            mirror.target, partition.topic.target, partition.key, last_copied
+        )
     source_offset = max(last_copied, source.start)
     if target.end > 0 and source_offset < source.end:
-        source_batch = await _read_batch(mirror.source, source_topic, partition.source_key, source_offset)
+        source_batch = await calls.read_batch(
+            mirror.source, source_topic, partition.source_key, source_offset
+        )
     return _Seam(target_batch, source_batch)
-
-
-async def _read_batch(cluster: Cluster, topic: TopicInfo, key: Key, offset: int) -> bytes | None:
-    """Return the first batch that ends after `offset`, or None if it is damaged or not in format v2."""
-    leader = cluster.leader(key)
-    # A response can be empty while the leader reads from its bucket, or throttles the client.
-    for _ in range(_READ_ATTEMPTS):
-        position = calls.Position(key, topic.id, leader.epoch, offset)
-        fetched = (await calls.fetch(cluster, leader.broker, [position], 1, _READ_WAIT_MS)).get(key)
-        if fetched is None:
-            continue
-        check(cluster.side, fetched)
-        records = fetched.records or b""
-        if len(records) > batch.MAGIC_OFFSET and records[batch.MAGIC_OFFSET] != batch.MAGIC:
-            return None
-        for start, header in batch.iter_batches(records):
-            if header.next_offset > offset:
-                batch_bytes = memoryview(records)[start : start + header.size]
-                return bytes(batch_bytes) if batch.crc_ok(batch_bytes) else None
-    raise RequestError(cluster.side, f"the leader returns no records at offset {offset}")
-
-
-async def _read_epoch_end(cluster: Cluster, key: Key, epoch: int) -> rules.EpochEnd:
-    """Return the partition's newest leader epoch up to `epoch`, and where that epoch ends."""
-    topic_name, index = key
-    leader = cluster.leader(key)
-    query = {
-        "partition": index,
-        "current_leader_epoch": leader.epoch,
-        "leader_epoch": min(epoch, leader.epoch),
-    }
-    request = {"replica_id": -1, "topics": [{"topic": topic_name, "partitions": [query]}]}
-    response = await cluster.send(ApiKey.OFFSET_FOR_LEADER_EPOCH, request, leader.broker)
-    for topic in response.topics:
-        for partition in topic.partitions:
-            check(cluster.side, partition)
-            return rules.EpochEnd(partition.leader_epoch, partition.end_offset)
-    raise RequestError(cluster.side, "the leader reports no epoch", ErrorCode.UNKNOWN_LEADER_EPOCH)
 
 
 # -- decisions ---------------------------------------------------------------------------------------------------------

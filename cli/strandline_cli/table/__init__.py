@@ -1,1 +1,8 @@
-"""Writes a topic to an Iceberg table, exactly once. `writer.write_table` is the entry point."""
+"""Writes a topic to an Iceberg table, exactly once (docs/design/tables.md). `writer.write_table` is the entry point.
+
+    follower ──▶ backlog ──▶ converter ──▶ data_files ──▶ commit ──▶ iceberg_table
+    history                  values                       snapshots  catalog
+                             schema                       expiry
+
+The second row has what the modules above it use. Call `extra.require_iceberg` before importing any module except `access`.
+"""

@@ -1,12 +1,27 @@
-"""The writer of a Table."""
+"""The entry point of a Table's writer. It runs one session after another, and waits after each problem."""
 
 from __future__ import annotations
 
+import dataclasses
+import logging
 import threading
 from collections.abc import Callable
+from contextlib import closing
+from typing import Final
 
+from strandline_broker.seams.clock import SystemClock
 from strandline_cli.table.access import Access
+from strandline_cli.table.errors import ProblemError
+from strandline_cli.table.iceberg_table import IcebergTable
+from strandline_cli.table.session import REPORT_INTERVAL_S, Job, Session, SupersededError
+from strandline_cli.table.source import Source
+from strandline_cli.table.values import ValueDecoder
 from strandline_cluster.model.table import TableIdentity, TableSpec, TableStatus
+
+logger = logging.getLogger(__name__)
+
+FIRST_PAUSE_S: Final = 1.0
+MAX_PAUSE_S: Final = 30.0
 
 
 def write_table(
@@ -27,4 +42,84 @@ def write_table(
 
     With `once`, the call returns when the table has all records up to the topic's current end, or at the first problem.
     """
-    raise NotImplementedError
+    return _Writer(spec, identity, access, stop, report, once=once).run()
+
+
+class _Writer:
+    def __init__(
+        self,
+        spec: TableSpec,
+        identity: TableIdentity,
+        access: Access,
+        stop: threading.Event,
+        report: Callable[[TableStatus], None],
+        *,
+        once: bool,
+    ) -> None:
+        self._job = Job(spec, identity, SystemClock(), stop, self._publish, once)
+        self._access = access
+        self._report = report
+        self._status = TableStatus()
+        """The last reported status."""
+        self._pause_s = FIRST_PAUSE_S
+
+    def run(self) -> TableStatus:
+        while not self._job.stop.is_set():
+            try:
+                self._run_session()
+                break
+            except SupersededError:
+                logger.info(
+                    "%s was changed by another program; continuing from its checkpoint", self._job.spec.table
+                )
+                self._job.stop.wait(FIRST_PAUSE_S)
+            except ProblemError:
+                if self._job.is_once:
+                    break
+                self._pause()
+        return self._status
+
+    def _run_session(self) -> None:
+        """Run a session with new connections, and report how it ends."""
+        job, session = self._job, None
+        try:
+            with (
+                closing(IcebergTable(job.spec, job.identity, self._access)) as table,
+                closing(Source(job.spec, self._access, job.clock, table.checkpoint)) as source,
+                closing(ValueDecoder(job.spec, self._access.registry_properties)) as decoder,
+            ):
+                session = Session(job, table, source, decoder, self._status.problem)
+                session.run()
+        except ProblemError as error:
+            # Without a session, the table's counts are the last known ones, and nothing is known about the topic.
+            status = (
+                session.status()
+                if session
+                else dataclasses.replace(self._status, lag=None, open_transactions=())
+            )
+            self._publish(dataclasses.replace(status, problem=error.problem))
+            raise
+        self._publish(session.status())
+
+    def _pause(self) -> None:
+        """Wait longer after each problem in a row, and keep reporting."""
+        clock = self._job.clock
+        deadline = clock.monotonic() + self._pause_s
+        self._pause_s = min(2 * self._pause_s, MAX_PAUSE_S)
+        while (remaining_s := deadline - clock.monotonic()) > 0:
+            if self._job.stop.wait(min(remaining_s, REPORT_INTERVAL_S)):
+                return
+            self._report(self._status)
+
+    def _publish(self, status: TableStatus) -> None:
+        previous, self._status = self._status, status
+        if status.problem is None:
+            self._pause_s = FIRST_PAUSE_S
+        if status.problem is None and previous.problem is not None:
+            logger.info("writing %s again", self._job.spec.table)
+        logged_reason = None if previous.problem is None else previous.problem.reason
+        if status.problem is not None and status.problem.reason != logged_reason and not self._job.is_once:
+            logger.warning("%s: %s", *status.problem)
+        if status.warning is not None and status.warning != previous.warning:
+            logger.warning("%s", status.warning)
+        self._report(status)

@@ -28,7 +28,6 @@ KEY_FORMATS: Final = ("bytes", "text", "int", "long", "uuid")
 DEFAULT_COMMIT_INTERVAL: Final = "10m"
 MIN_COMMIT_INTERVAL_MS: Final = 1_000
 MAX_COMMIT_INTERVAL_MS: Final = 3_600_000
-"""Engines delete files that no snapshot lists once they are a day or more old, so files must not wait that long."""
 MAX_COLUMNS: Final = 1_000
 MAX_ACCEPTED_LOSSES: Final = 1_000
 TABLE_PATTERN: Final = r"^[A-Za-z0-9_-]{1,128}(\.[A-Za-z0-9_-]{1,128}){1,7}$"

@@ -1,0 +1,144 @@
+"""`strandline table`: writes a topic to an Iceberg table, exactly once."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import logging
+import signal
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+from types import FrameType
+from typing import Final
+
+import click
+
+from strandline_cli.client import settings as client_settings
+from strandline_cli.client.connection import Target, cluster_options, target_of
+from strandline_cli.client.protocol.endpoint import Endpoint
+from strandline_cli.commands.manifest_file import read_manifest
+from strandline_cli.commands.words import Commands
+from strandline_cli.errors import CommandError
+from strandline_cli.output import printable, warn
+from strandline_cli.table.access import Access
+from strandline_cli.table.extra import require_iceberg
+from strandline_cluster.model.table import TableIdentity, TableSpec, TableSpecError, TableStatus
+
+logger = logging.getLogger("strandline_cli.table")
+_STOP_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
+
+
+@click.group(cls=Commands)
+def table() -> None:
+    """Write a topic to an Iceberg table, exactly once."""
+
+
+@table.command()
+@click.argument("file", type=click.Path(path_type=Path))
+@click.option(
+    "--catalog-properties",
+    type=click.Path(path_type=Path),
+    metavar="FILE",
+    required=True,
+    help="Properties file with pyiceberg's uri, warehouse and credentials.",
+)
+@click.option(
+    "--schema-registry-properties",
+    type=click.Path(path_type=Path),
+    metavar="FILE",
+    help="Properties file with the registry's basic.auth.user.info and ssl.* settings.",
+)
+@click.option("--once", is_flag=True, help="Commit the records up to the topic's current end, and exit.")
+@cluster_options
+def run(
+    file: Path, catalog_properties: Path, schema_registry_properties: Path | None, once: bool, target: Target
+) -> None:
+    """Run the Table manifest in FILE until interrupted. The table and its namespace are created if they are missing.
+
+    If the writer stalls, it logs why and keeps checking. With --once, it fails instead.
+    """
+    manifest = read_manifest(file, "Table")
+    try:
+        spec, identity = TableSpec.from_manifest(manifest), TableIdentity.from_manifest(manifest)
+    except TableSpecError as error:
+        raise click.ClickException(f"{file}: {error}") from None
+    require_iceberg()
+    from strandline_cli.table.catalog import check_properties
+    from strandline_cli.table.writer import write_table
+
+    check_properties(_read_catalog_properties(catalog_properties))
+    # The addresses of a local cluster come from its store, which cannot be read inside an event loop.
+    first = Endpoint(target.addresses, target.settings)
+    first.validate()
+    access = Access(
+        functools.partial(_reload_endpoint, click.get_current_context(), first.servers),
+        functools.partial(_read_catalog_properties, catalog_properties),
+        schema_registry_properties,
+    )
+    stop = threading.Event()
+    with _log_to_stderr(logging.WARNING if once else logging.INFO), _stop_on_signals(stop):
+        status = write_table(spec, identity, access, stop, lambda _: None, once=once)
+    if once:
+        _print_result(spec, status, is_interrupted=stop.is_set())
+
+
+def _read_catalog_properties(path: Path) -> dict[str, str]:
+    try:
+        return client_settings.read_properties(path)
+    except ValueError as error:
+        raise CommandError(f"{path}: {error}") from None
+
+
+def _reload_endpoint(context: click.Context, servers: str) -> Endpoint:
+    """Read the client's properties again, because they may have a new password."""
+    try:
+        return Endpoint(servers, target_of(context).settings)
+    except click.UsageError as error:
+        raise CommandError(error.message) from None
+
+
+def _print_result(spec: TableSpec, status: TableStatus, *, is_interrupted: bool) -> None:
+    if status.problem is not None:
+        raise click.ClickException(f"{status.problem.reason}: {status.problem.message}")
+    if is_interrupted:
+        raise click.Abort
+    rows = f"{status.rows or 0:,} row{'' if status.rows == 1 else 's'}"
+    click.echo(f"{spec.table} has {rows}, {status.error_rows or 0:,} with errors")
+    for partition, offset in status.open_transactions:
+        warn(f"an open transaction holds back {spec.topic}-{partition} from offset {offset} on")
+
+
+class _Formatter(logging.Formatter):
+    def format(self, record: logging.LogRecord) -> str:
+        return printable(super().format(record))  # A message may quote records and responses.
+
+
+@contextlib.contextmanager
+def _log_to_stderr(level: int) -> Iterator[None]:
+    handler = logging.StreamHandler()
+    handler.setFormatter(_Formatter("%(asctime)s %(message)s", "%Y-%m-%d %H:%M:%S"))
+    logger.addHandler(handler)
+    logger.setLevel(level)
+    try:
+        yield
+    finally:
+        logger.removeHandler(handler)
+
+
+@contextlib.contextmanager
+def _stop_on_signals(stop: threading.Event) -> Iterator[None]:
+    """Let the first signal stop the writer after a last commit. A second one ends the process, which is safe too."""
+
+    def handle(number: int, _frame: FrameType | None) -> None:
+        signal.signal(number, signal.SIG_DFL)
+        # The interrupted thread may hold the event's lock.
+        threading.Thread(target=stop.set, name="table-stop").start()
+
+    numbers = _STOP_SIGNALS if threading.current_thread() is threading.main_thread() else ()
+    previous = {number: signal.signal(number, handle) for number in numbers}
+    try:
+        yield
+    finally:
+        for number, handler in previous.items():
+            signal.signal(number, handler)

@@ -1,0 +1,135 @@
+"""Opens a catalog, and turns the failures of a catalog or its storage into problems without credentials."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import re
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Any, Final
+from urllib.parse import quote, quote_plus
+
+import pydantic
+from pyiceberg.catalog import Catalog
+from pyiceberg.catalog.rest import RestCatalog
+
+from strandline_cli.errors import CommandError
+from strandline_cli.table.errors import ProblemError
+from strandline_cluster.model.table import TableReason
+
+REQUEST_TIMEOUT_S: Final = 30.0
+_NESTED_PREFIXES: Final = ("ssl.", "auth.")
+"""pyiceberg expects these properties as nested mappings."""
+_SECRET_NAME: Final = re.compile(
+    r"secret|token|credential|password|key|header\.|connection-string", re.IGNORECASE
+)
+_SECRET_IN_URL: Final = re.compile(r"(?<=://)[^/\s]*(?=@)|(?<=\?)[^\s'\"]*=[^\s'\"]*")
+_MIN_SECRET_CHARACTERS: Final = 4
+_MAX_SECRETS: Final = 1_000
+_MAX_CAUSE_CHARACTERS: Final = 500
+_HIDDEN: Final = "***"
+
+
+class _RestCatalog(RestCatalog):
+    """A catalog whose requests time out. pyiceberg has no property for that."""
+
+    def _config_headers(self, session: Any) -> None:
+        # This is the only method that sees each session before its first request, which may be one for a token.
+        session.request = functools.partial(session.request, timeout=REQUEST_TIMEOUT_S)
+        super()._config_headers(session)
+
+
+def check_properties(properties: Mapping[str, str]) -> str:
+    """Return the type of the catalog, `rest` or `sql`. Raises CommandError."""
+    uri = properties.get("uri", "")
+    if not uri:
+        raise CommandError(
+            "the catalog's properties lack uri, such as uri=https://catalog or uri=sqlite:///catalog.db"
+        )
+    kind = properties.get("type", "sql" if uri.startswith("sqlite:") else "rest").lower()
+    if kind == "rest" and uri.startswith(("http://", "https://")):
+        return kind
+    if kind != "sql" or not uri.startswith("sqlite:"):
+        raise CommandError(
+            "the catalog's properties need type=rest with an http(s) uri, or type=sql with a sqlite uri"
+        )
+    if not properties.get("warehouse"):
+        raise CommandError(
+            "the catalog's properties lack warehouse, which is a directory or a URL such as s3://lake"
+        )
+    return kind
+
+
+def open_catalog(properties: Mapping[str, str]) -> Catalog:
+    """Connect with exactly these properties. Unlike `load_catalog`, this ignores pyiceberg's configuration files."""
+    kind = check_properties(properties)
+    settings = _nested(properties)
+    name = settings.pop("name", "default")
+    if "s3.endpoint" in settings and "client.region" not in settings:
+        settings.setdefault("s3.region", "us-east-1")  # Otherwise pyiceberg asks AWS for the bucket's region.
+    if kind == "rest":
+        return _RestCatalog(name, **settings)
+    from pyiceberg.catalog.sql import SqlCatalog
+
+    if "://" not in settings["warehouse"]:
+        # The metadata stores locations, and readers have other working directories.
+        settings["warehouse"] = str(Path(settings["warehouse"]).expanduser().absolute())
+    return SqlCatalog(name, **settings)
+
+
+def _nested(properties: Mapping[str, str]) -> dict[str, Any]:
+    settings: dict[str, Any] = {}
+    for name, value in properties.items():
+        *parents, leaf = name.split(".") if name.startswith(_NESTED_PREFIXES) else [name]
+        mapping = settings
+        for parent in parents:
+            mapping = mapping.setdefault(parent, {})
+        mapping[leaf] = value
+    return settings
+
+
+class Failures:
+    """The boundary for the exceptions of pyiceberg and of the libraries below it, whose texts may quote credentials."""
+
+    def __init__(self) -> None:
+        self._secrets: dict[str, None] = {}
+        """An ordered set. The most recently seen secret is the last."""
+
+    def learn_secrets(self, properties: Mapping[str, Any]) -> None:
+        """Hide the credentials among these properties from now on. A catalog may issue new ones with every response."""
+        for name, value in properties.items():
+            if not isinstance(value, str) or not _SECRET_NAME.search(name):
+                continue
+            for part in (value, *re.split(r"[:\s]", value)):
+                for secret in (part, quote(part, safe=""), quote_plus(part)):
+                    self._secrets.pop(secret, None)
+                    self._secrets[secret] = None
+        self._secrets = dict.fromkeys(list(self._secrets)[-_MAX_SECRETS:])
+
+    def describe(self, error: Exception) -> str:
+        """Return an exception as one line without credentials."""
+        if isinstance(error, pydantic.ValidationError):
+            # Its text quotes the response, which may have credentials that were not seen before.
+            return f"the response is not a valid {error.title}"
+        text = str(error)
+        for secret in sorted(self._secrets, key=len, reverse=True):
+            if len(secret) >= _MIN_SECRET_CHARACTERS:
+                text = text.replace(secret, _HIDDEN)
+        text = " ".join(_SECRET_IN_URL.sub(_HIDDEN, text).split())
+        return f"{type(error).__name__}: {text[:_MAX_CAUSE_CHARACTERS]}"
+
+    @contextlib.contextmanager
+    def translated(self, action: str) -> Iterator[None]:
+        """Turn every failure into ProblemError. `action` completes the sentence "The writer cannot ..."."""
+        try:
+            yield
+        except ProblemError:
+            raise
+        except CommandError as error:
+            raise ProblemError(TableReason.CATALOG_UNAVAILABLE, error.message) from None
+        except Exception as error:  # noqa: BLE001 - the libraries have no common base class
+            raise ProblemError(
+                TableReason.CATALOG_UNAVAILABLE,
+                f"cannot {action} ({self.describe(error)}); check the catalog, its storage and its properties",
+            ) from None

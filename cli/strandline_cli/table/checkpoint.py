@@ -1,0 +1,106 @@
+"""The checkpoint, which says exactly which records a table has. Every commit stores it as JSON (docs/formats.md)."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, Final, NamedTuple
+
+import orjson
+
+from strandline_broker.wire.batch import BatchHeader
+from strandline_cluster.model.table import TableIdentity
+
+KEY: Final = "strandline.checkpoint"
+"""The name in a snapshot's summary, and of the table property."""
+SEQUENCE_KEY: Final = "strandline.checkpoint.sequence-number"
+"""The table property with the sequence number of the snapshot that the property `KEY` describes."""
+_VERSION: Final = 1
+
+
+class BatchDigest(NamedTuple):
+    """What identifies a record batch. Compaction changes only `record_count` and `crc`."""
+
+    base_offset: int
+    last_offset: int
+    leader_epoch: int
+    record_count: int
+    crc: int
+
+    @classmethod
+    def of(cls, header: BatchHeader) -> BatchDigest:
+        """Return the digest of a batch."""
+        return cls(
+            header.base_offset, header.last_offset, header.leader_epoch, header.record_count, header.crc
+        )
+
+
+class Position(NamedTuple):
+    """How far one partition has been read."""
+
+    next_offset: int
+    last_batch: BatchDigest | None = None
+    """The last batch that was read. It may reach beyond `next_offset`."""
+    complete_ms: int | None = None
+    """A time at which every tombstone for the records below `next_offset` had been read, or was not yet written."""
+
+
+@dataclass(frozen=True)
+class Checkpoint:
+    """The table has each committed record below the positions once, and no other record."""
+
+    owner: TableIdentity
+    topic: str
+    topic_id: str
+    positions: Mapping[int, Position]
+    rows: int
+    error_rows: int
+    committed_ms: int
+
+    def to_json(self) -> str:
+        """Return the stored form."""
+        partitions = {
+            str(partition): [position.next_offset, position.complete_ms, *(position.last_batch or ())]
+            for partition, position in sorted(self.positions.items())
+        }
+        fields = {
+            "version": _VERSION,
+            "namespace": self.owner.namespace,
+            "name": self.owner.name,
+            "topic": self.topic,
+            "topicId": self.topic_id,
+            "rows": self.rows,
+            "errorRows": self.error_rows,
+            "committedMs": self.committed_ms,
+            "partitions": partitions,
+        }
+        return orjson.dumps(fields).decode()
+
+    @classmethod
+    def from_json(cls, text: str) -> Checkpoint:
+        """Parse the stored form. Raises ValueError."""
+        try:
+            fields = orjson.loads(text)
+            if fields["version"] != _VERSION:
+                raise ValueError("a newer version of Strandline wrote it")
+            return cls(
+                TableIdentity(fields["namespace"], fields["name"]),
+                fields["topic"],
+                fields["topicId"],
+                {int(partition): _position(*entry) for partition, entry in fields["partitions"].items()},
+                int(fields["rows"]),
+                int(fields["errorRows"]),
+                int(fields["committedMs"]),
+            )
+        except (KeyError, TypeError, AttributeError, orjson.JSONDecodeError):
+            raise ValueError("it is damaged") from None
+
+
+def _position(next_offset: Any, complete_ms: Any, *digest: Any) -> Position:
+    last_batch = BatchDigest(*map(int, digest)) if digest else None
+    return Position(int(next_offset), last_batch, None if complete_ms is None else int(complete_ms))
+
+
+def offsets_of(positions: Mapping[int, Position]) -> dict[int, int]:
+    """Return the next offset of each partition."""
+    return {partition: position.next_offset for partition, position in positions.items()}

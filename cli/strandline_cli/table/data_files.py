@@ -1,0 +1,152 @@
+"""Writes the Parquet files of one commit, with one open file for each day of the records' timestamps.
+
+A file grows in memory and is uploaded when it is complete. So a killed writer rarely leaves an orphan, and slow storage
+cannot make uploads pile up.
+"""
+
+from __future__ import annotations
+
+import collections
+import io
+import uuid
+from collections.abc import Iterator
+from typing import Any, Final
+
+import pyarrow as pa
+import pyarrow.compute as pc
+import pyarrow.parquet as pq
+from pyiceberg.manifest import DataFile, DataFileContent, FileFormat
+from pyiceberg.typedef import Record
+
+from strandline_cli.table.iceberg_table import IcebergTable
+from strandline_cli.table.metrics import column_metrics
+
+MAX_OPEN_FILES: Final = 16
+MAX_DAYS_PER_WRITE: Final = 256
+"""With `MAX_OPEN_FILES`, this limits the files of a commit."""
+FULL_BYTES: Final = 48 << 20
+_FULL_COLUMN_CHUNKS: Final = 10_000
+"""An open file keeps about 1 KB for each column of each row group, however well the rows compress."""
+_US_PER_DAY: Final = 86_400_000_000
+
+
+class _Buffer(io.RawIOBase):
+    """Collects pieces, so that a growing file is never copied."""
+
+    def __init__(self) -> None:
+        self.pieces: collections.deque[bytes] = collections.deque()
+        self.size = 0
+
+    def writable(self) -> bool:
+        return True
+
+    def write(self, data: Any) -> int:
+        self.pieces.append(bytes(data))
+        self.size += len(self.pieces[-1])
+        return len(self.pieces[-1])
+
+
+class _OpenFile:
+    def __init__(self, schema: pa.Schema) -> None:
+        self.schema = schema
+        self.buffer = _Buffer()
+        self.footers: list[pq.FileMetaData] = []
+        """Receives the footer when the writer is closed."""
+        self.writer = pq.ParquetWriter(
+            self.buffer,
+            schema,
+            compression="zstd",
+            store_schema=False,
+            store_decimal_as_integer=True,  # as Iceberg's specification requires
+            metadata_collector=self.footers,
+        )
+
+
+class DataFiles:
+    """The methods that upload raise ProblemError, after which the files are incomplete and must not be committed."""
+
+    def __init__(self, table: IcebergTable) -> None:
+        self._table = table
+        self._open: dict[int | None, _OpenFile] = {}
+        """By day since 1970. The least recently written file is the first."""
+        self._uploaded: list[DataFile] = []
+        self._column_chunks = 0
+        self.rows = 0
+        self.error_rows = 0
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the files must be committed before more rows are written."""
+        size = sum(file.buffer.size for file in self._open.values())
+        return bool(self._uploaded) or size >= FULL_BYTES or self._column_chunks >= _FULL_COLUMN_CHUNKS
+
+    def write(self, rows: pa.RecordBatch) -> None:
+        """Add rows, which have at most `MAX_DAYS_PER_WRITE` days. See `count_writable`."""
+        for day, day_rows in _by_day(rows):
+            if day in self._open and not self._open[day].schema.equals(rows.schema):
+                self._upload(day)
+            if day not in self._open and len(self._open) == MAX_OPEN_FILES:
+                self._upload(next(iter(self._open)))
+            file = self._open.pop(day) if day in self._open else _OpenFile(rows.schema)
+            self._open[day] = file
+            file.writer.write_batch(day_rows)
+            self._column_chunks += _count_leaves(pa.struct(rows.schema))
+        self.rows += len(rows)
+        self.error_rows += len(rows) - rows["error"].null_count
+
+    def finish(self) -> list[DataFile]:
+        """Upload the open files, and return all files."""
+        for day in list(self._open):
+            self._upload(day)
+        return self._uploaded
+
+    def _upload(self, day: int | None) -> None:
+        file, table = self._open.pop(day), self._table
+        file.writer.close()
+        location = table.loaded.location_provider().new_data_location(f"{uuid.uuid4()}.parquet")
+        with (
+            table.failures.translated(f"write a file of {table.name}"),
+            table.loaded.io.new_output(location).create(overwrite=True) as output,
+        ):
+            while file.buffer.pieces:
+                output.write(file.buffer.pieces.popleft())
+        (footer,) = file.footers
+        data_file = DataFile.from_args(
+            content=DataFileContent.DATA,
+            file_path=location,
+            file_format=FileFormat.PARQUET,
+            partition=Record(day),
+            record_count=footer.num_rows,
+            file_size_in_bytes=file.buffer.size,
+            **column_metrics(footer, file.schema),
+        )
+        data_file.spec_id = table.metadata.default_spec_id
+        self._uploaded.append(data_file)
+
+
+def count_writable(rows: pa.RecordBatch) -> int:
+    """Return how many of the first rows have at most `MAX_DAYS_PER_WRITE` days."""
+    day_numbers = pc.dictionary_encode(_days(rows), null_encoding="encode").indices
+    first_excess: int = day_numbers.index(MAX_DAYS_PER_WRITE).as_py()
+    return len(rows) if first_excess < 0 else first_excess
+
+
+def _days(rows: pa.RecordBatch) -> pa.Array:
+    times_us = rows["timestamp"].cast(pa.int64())
+    # Arrow's division rounds towards zero, but a day before 1970 must be rounded down.
+    days = pc.divide(times_us, _US_PER_DAY)
+    return pc.subtract(days, pc.less(times_us, pc.multiply(days, _US_PER_DAY)).cast(pa.int64()))
+
+
+def _by_day(rows: pa.RecordBatch) -> Iterator[tuple[int | None, pa.RecordBatch]]:
+    days = _days(rows)
+    distinct = days.unique().to_pylist()
+    if len(distinct) == 1:
+        yield distinct[0], rows
+        return
+    for day in distinct:
+        yield day, rows.filter(days.is_null() if day is None else pc.equal(days, day))
+
+
+def _count_leaves(data_type: pa.DataType) -> int:
+    return sum(_count_leaves(data_type.field(index).type) for index in range(data_type.num_fields)) or 1

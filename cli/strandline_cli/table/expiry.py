@@ -1,0 +1,72 @@
+"""Expires the writer's own snapshots, and finds the metadata files that only they used.
+
+Every commit rewrites the list of all snapshots, so their number must be limited. Data files are never deleted here. The
+snapshots of other engines are left to those engines, whose expiry also deletes the data files that they have replaced.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from pyiceberg.table import Table
+from pyiceberg.table.metadata import TableMetadata
+from pyiceberg.table.snapshots import Snapshot
+
+from strandline_cli.table import lineage
+from strandline_cli.table.checkpoint import KEY
+from strandline_cli.table.snapshots import read_manifests
+
+MAX_AGE_MS: Final = 86_400_000
+MAX_SNAPSHOTS: Final = 150
+"""A day of commits at the default interval."""
+_MIN_SNAPSHOTS: Final = 10
+"""This many are kept whatever their age, so that a quiet table can still be rolled back."""
+_MAX_CHECKPOINT_BYTES: Final = 2 << 20
+"""The limit for the checkpoints of all kept snapshots, which only topics with hundreds of partitions reach."""
+_MAX_EXPIRED_AT_ONCE: Final = 20
+
+
+def choose_expired(metadata: TableMetadata, now_ms: int) -> list[Snapshot]:
+    """Return the snapshots that the next commit removes. A tag, a branch or `gc.enabled=false` protects a snapshot."""
+    if metadata.properties.get("gc.enabled", "true").lower() == "false":
+        return []
+    referenced = {reference.snapshot_id for reference in metadata.refs.values()}
+    expired = []
+    checkpoint_bytes = count = 0
+    for snapshot in sorted(metadata.snapshots, key=lineage.sequence_number, reverse=True):
+        if (checkpoint := lineage.summary_value(snapshot, KEY)) is None:
+            continue
+        count += 1
+        checkpoint_bytes += len(checkpoint)
+        if count < _MIN_SNAPSHOTS or snapshot.snapshot_id in referenced:
+            continue
+        is_old = now_ms - snapshot.timestamp_ms > MAX_AGE_MS
+        if is_old or count >= MAX_SNAPSHOTS or checkpoint_bytes > _MAX_CHECKPOINT_BYTES:
+            expired.append(snapshot)
+    return expired[-_MAX_EXPIRED_AT_ONCE:]
+
+
+def find_unused_files(table: Table, expired: Sequence[Snapshot]) -> list[str]:
+    """Return the manifests and manifest lists that no snapshot needs. `table` no longer has the expired snapshots."""
+    if not expired:
+        return []
+    unused = {manifest.manifest_path for snapshot in expired for manifest in read_manifests(table, snapshot)}
+    for snapshot in _possible_users(table.metadata, max(map(lineage.sequence_number, expired))):
+        if not unused:
+            break
+        unused -= {manifest.manifest_path for manifest in read_manifests(table, snapshot)}
+    return [*sorted(unused), *(snapshot.manifest_list for snapshot in expired)]
+
+
+def _possible_users(metadata: TableMetadata, newest_expired_number: int) -> list[Snapshot]:
+    """Return snapshots that together have every manifest of the expired snapshots that is still in use.
+
+    A snapshot gets an old manifest only from its parent. So the oldest of a line of snapshots stands for all of them, if it
+    is newer than the expired ones.
+    """
+    *descendants, oldest = lineage.ancestors(metadata)
+    if lineage.sequence_number(oldest) < newest_expired_number:
+        return list(metadata.snapshots)
+    covered = {snapshot.snapshot_id for snapshot in (*descendants, oldest)}
+    return [oldest, *(snapshot for snapshot in metadata.snapshots if snapshot.snapshot_id not in covered)]

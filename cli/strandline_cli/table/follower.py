@@ -1,0 +1,405 @@
+"""Follows the committed records of a topic from given positions, and never passes a record unnoticed.
+
+A partition is fetched only while it is *verified*: its log was compared with its position under the current cluster id and
+leader epoch. The leader rejects a fetch with another epoch, and a response counts only if the metadata after it still shows
+the same cluster. Every error ends the verification.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass
+from typing import Any, Final
+
+from strandline_broker.errors import DecodeError, ErrorCode
+from strandline_broker.seams.clock import Clock
+from strandline_broker.wire.batch import iter_batches
+from strandline_cli.client.protocol import reads
+from strandline_cli.client.protocol.errors import RequestError, check
+from strandline_cli.export.model import Abort, Slice, covered_offsets
+from strandline_cli.mirror import calls
+from strandline_cli.mirror.cluster import Cluster
+from strandline_cli.table import history, losses
+from strandline_cli.table.backlog import Backlog
+from strandline_cli.table.checkpoint import Checkpoint, Position
+from strandline_cli.table.errors import NEW_TABLE, ProblemError
+from strandline_cluster.model.table import OpenTransaction, TableProblem, TableReason, TableSpec
+
+GRACE_S: Final = 15.0
+"""How long requests may fail, as during an election, before that is a problem."""
+_ROUND_BYTES: Final = 8 << 20
+_LEADERS_PER_ROUND: Final = 8
+_PARTITIONS_PER_FETCH: Final = 256
+_BACKLOG_WAIT_MS: Final = 500
+"""A leader may need this time to read from its bucket."""
+_SETTINGS_AGE_S: Final = 10.0
+_DENIALS: Final = (ErrorCode.TOPIC_AUTHORIZATION_FAILED, ErrorCode.SASL_AUTHENTICATION_FAILED)
+
+
+class DivergedError(Exception):
+    """The logs of these partitions do not continue their positions."""
+
+    def __init__(self, partitions: Collection[int]) -> None:
+        super().__init__(partitions)
+        self.partitions = sorted(partitions)
+
+
+@dataclass
+class _Failure:
+    error: RequestError
+    """The latest error."""
+    since: float
+    """When the first error in a row occurred, on the monotonic clock."""
+
+
+@dataclass
+class _Partition:
+    position: Position | None
+    """None until the log start of a new table's partition is known."""
+    verified_epoch: int | None = None
+    high_watermark: int | None = None
+    stable_end: int | None = None
+    """The last stable offset, as of the last fetch."""
+    first_stable_end: int | None = None
+    """The last stable offset, as of the first fetch."""
+    failure: _Failure | None = None
+
+    def has_reached(self, offset: int | None) -> bool:
+        return self.position is not None and offset is not None and self.position.next_offset >= offset
+
+    @property
+    def has_backlog(self) -> bool:
+        return self.stable_end is not None and not self.has_reached(self.stable_end)
+
+
+class Follower:
+    """Call `poll` repeatedly, and `take_backlog` whenever the backlog is full."""
+
+    def __init__(
+        self, cluster: Cluster, clock: Clock, spec: TableSpec, checkpoint: Checkpoint | None
+    ) -> None:
+        self._cluster = cluster
+        self._clock = clock
+        self._spec = spec
+        self._topic = spec.topic
+        self.topic_id = None if checkpoint is None else checkpoint.topic_id
+        """None until the topic of a new table is found."""
+        self.start_positions = dict(checkpoint.positions) if checkpoint else {}
+        """The checkpoint's positions, or else the log starts."""
+        self.backlog = Backlog()
+        self._partitions = {number: _Partition(position) for number, position in self.start_positions.items()}
+        """In the order in which they are fetched."""
+        self._cluster_id: str | None = None
+        self._metadata_failure: _Failure | None = None
+        self._losses: list[losses.Loss] = []
+        self._settings: dict[str, str] = {}
+        self._settings_read_at: float | None = None
+
+    # -- results -----------------------------------------------------------------------------------------------------
+
+    @property
+    def positions(self) -> dict[int, Position]:
+        """The positions at the end of the backlog."""
+        return {number: state.position for number, state in self._partitions.items() if state.position}
+
+    @property
+    def has_started(self) -> bool:
+        """Whether every partition has a position."""
+        return bool(self._partitions) and all(state.position for state in self._partitions.values())
+
+    @property
+    def has_reached_first_end(self) -> bool:
+        """Whether all records are fetched that were committed when this follower started."""
+        states = self._partitions.values()
+        return bool(states) and all(state.has_reached(state.first_stable_end) for state in states)
+
+    def take_backlog(self) -> Backlog:
+        """Return the backlog, and begin an empty one."""
+        backlog, self.backlog = self.backlog, Backlog()
+        return backlog
+
+    def lag_of(self, positions: Mapping[int, Position]) -> int | None:
+        """Return the number of offsets after these positions, or None if the end of a partition is unknown."""
+        if not self._partitions or self._metadata_failure is not None:
+            return None
+        lag = 0
+        for number, state in self._partitions.items():
+            if state.high_watermark is None:
+                return None
+            lag += max(state.high_watermark - positions.get(number, Position(0)).next_offset, 0)
+        return lag
+
+    def open_transactions(self) -> tuple[OpenTransaction, ...]:
+        """Return the transactions that held a partition back at its last fetch."""
+        return tuple(
+            OpenTransaction(number, state.stable_end)
+            for number, state in sorted(self._partitions.items())
+            if state.stable_end is not None and state.stable_end < (state.high_watermark or 0)
+        )
+
+    def problem(self) -> TableProblem | None:
+        """Return why the topic or a partition cannot be read. The other partitions continue meanwhile."""
+        failures = {
+            f"{self._topic}-{number}": state.failure for number, state in sorted(self._partitions.items())
+        }
+        for name, failure in {self._topic: self._metadata_failure, **failures}.items():
+            if failure is None:
+                continue
+            if failure.error.code in _DENIALS:
+                step = "check the credentials, and the permissions Read and DescribeConfigs on the topic"
+                return TableProblem(TableReason.ACCESS_DENIED, f"cannot read {name}: {failure.error}; {step}")
+            if self._cluster_id is not None and self._clock.monotonic() - failure.since < GRACE_S:
+                continue
+            if name == self._topic and failure.error.code is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
+                message = f"there is no topic {name}; create it, or correct spec.topic"
+                return TableProblem(TableReason.TOPIC_NOT_FOUND, message)
+            step = "check the address and the client settings, or find the cause with: strandline status"
+            return TableProblem(
+                TableReason.SOURCE_UNAVAILABLE, f"cannot read {name}: {failure.error}; {step}"
+            )
+        return None
+
+    # -- one round ---------------------------------------------------------------------------------------------------
+
+    async def poll(self) -> bool:
+        """Fetch once, and return whether more records are ready. Raises ProblemError and DivergedError."""
+        try:
+            if self._cluster_id is None or self._metadata_failure is not None:
+                await self._refresh()
+            await self._verify_partitions()
+            requested_ms = self._clock.now_ms()
+            rows = await self._fetch_round() if self.has_started else {}
+            await self._refresh()
+        except RequestError as error:
+            self._metadata_failure = self._failed(self._metadata_failure, error)
+            for state in self._partitions.values():
+                state.verified_epoch = None
+            return False
+        self._metadata_failure = None
+        for number, row in rows.items():
+            if self._partitions[number].verified_epoch is None:
+                continue
+            try:
+                await self._accept(number, row, requested_ms)
+            except RequestError as error:
+                self._fail(number, error)
+        self._raise_losses()
+        return any(state.has_backlog and state.failure is None for state in self._partitions.values())
+
+    def _failed(self, previous: _Failure | None, error: RequestError) -> _Failure:
+        return _Failure(error, self._clock.monotonic() if previous is None else previous.since)
+
+    def _fail(self, number: int, error: RequestError) -> None:
+        state = self._partitions[number]
+        state.failure = self._failed(state.failure, error)
+        state.verified_epoch = state.high_watermark = None
+
+    def _raise_losses(self) -> None:
+        if self._losses:
+            found, self._losses = self._losses, []
+            raise losses.stall_for(self._topic, found)
+
+    async def _refresh(self) -> None:
+        """Read the metadata, and end the verifications that it outdates."""
+        cluster = self._cluster
+        await cluster.refresh([self._topic], bool)
+        if self._topic in cluster.topic_errors:
+            raise cluster.topic_errors[self._topic]
+        if (topic := cluster.topics.get(self._topic)) is None:
+            raise RequestError(cluster.side, "the topic does not exist", ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
+        if self.topic_id not in (None, topic.id_text):
+            for state in self._partitions.values():
+                state.high_watermark = None
+            raise ProblemError(
+                TableReason.TOPIC_RECREATED,
+                f"the table has the records of the topic with the id {self.topic_id}, but {self._topic} has the id "
+                f"{topic.id_text}; {NEW_TABLE}",
+            )
+        # A new table begins with what the topic has. A partition that is added later must be complete.
+        first_position = None if self.topic_id is None else Position(0)
+        for number in topic.leaders:
+            self._partitions.setdefault(number, _Partition(first_position))
+        for number, state in self._partitions.items():
+            if (
+                cluster.id != self._cluster_id
+                or cluster.leader((self._topic, number)).epoch != state.verified_epoch
+            ):
+                state.verified_epoch = None
+        self.topic_id, self._cluster_id = topic.id_text, cluster.id
+
+    # -- verification ------------------------------------------------------------------------------------------------
+
+    async def _verify_partitions(self) -> None:
+        keys = [
+            (self._topic, number)
+            for number, state in self._partitions.items()
+            if state.verified_epoch is None
+        ]
+        if not keys:
+            return
+        ranges = await reads.list_ranges(self._cluster, keys)
+        diverged: list[int] = []
+
+        async def verify(key: tuple[str, int]) -> None:
+            number, readable = key[1], ranges[key]
+            if isinstance(readable, RequestError):
+                self._fail(number, readable)
+                return
+            try:
+                if not await self._verify(number, readable):
+                    diverged.append(number)
+            except RequestError as error:
+                self._fail(number, error)
+
+        await calls.for_each(keys, verify)
+        if diverged:
+            raise DivergedError(diverged)
+        self._raise_losses()
+
+    async def _verify(self, number: int, readable: range) -> bool:
+        """Verify a partition, or note its loss. Return False if its log has diverged."""
+        state, key = self._partitions[number], (self._topic, number)
+        if state.position is None:
+            state.position = self.start_positions[number] = Position(await self._log_start(number, readable))
+        if not await history.continues(self._cluster, key, state.position, readable):
+            state.high_watermark = None
+            return False
+        state.high_watermark = readable.stop
+        if lost := range(state.position.next_offset, readable.start):
+            if not losses.is_accepted(number, lost, self._spec.accepted_losses):
+                self._losses.append(
+                    losses.before_log_start(number, lost, await self._log_start(number, readable))
+                )
+                return True
+            state.position = state.position._replace(next_offset=lost.stop)
+        state.verified_epoch = self._cluster.leader(key).epoch
+        return True
+
+    async def _log_start(self, number: int, readable: range) -> int:
+        """Return the true log start. It is below the readable offsets if the cluster's bucket has lost objects."""
+        if readable.start == 0:
+            return 0
+        position = self._fetch_position(number, readable.stop)
+        broker = self._cluster.leader(position.key).broker
+        row = (await reads.fetch(self._cluster, broker, [position], 1, 0)).get(position.key)
+        if row is None:
+            raise RequestError(self._cluster.side, "the broker throttles this client")
+        check(self._cluster.side, row)
+        return int(row.log_start_offset)
+
+    async def agrees_with(self, checkpoint: Checkpoint) -> bool:
+        """Return whether all logs continue an earlier checkpoint. Raises RequestError."""
+        keys = [(self._topic, number) for number in checkpoint.positions]
+        for key, readable in (await reads.list_ranges(self._cluster, keys)).items():
+            if isinstance(readable, RequestError):
+                raise readable
+            if not await history.continues(self._cluster, key, checkpoint.positions[key[1]], readable):
+                return False
+        return True
+
+    # -- records -----------------------------------------------------------------------------------------------------
+
+    def _fetch_position(self, number: int, offset: int) -> reads.Position:
+        key = self._topic, number
+        return reads.Position(
+            key, self._cluster.topics[self._topic].id, self._cluster.leader(key).epoch, offset
+        )
+
+    async def _fetch_round(self) -> dict[int, Any]:
+        """Fetch from some leaders, and return each partition's row of the responses."""
+        verified = [
+            (self._topic, number)
+            for number, state in self._partitions.items()
+            if state.verified_epoch is not None
+        ]
+        leaders = list(itertools.islice(reads.by_leader(self._cluster, verified).items(), _LEADERS_PER_ROUND))
+        responses = await asyncio.gather(
+            *(
+                self._fetch(
+                    broker,
+                    [number for _, number in keys[:_PARTITIONS_PER_FETCH]],
+                    _ROUND_BYTES // len(leaders),
+                )
+                for broker, keys in leaders
+            )
+        )
+        return {number: row for response in responses for number, row in response.items()}
+
+    async def _fetch(self, broker: int, numbers: list[int], max_bytes: int) -> dict[int, Any]:
+        positions = self.positions
+        wanted = [self._fetch_position(number, positions[number].next_offset) for number in numbers]
+        lagging = [number for number in numbers if self._partitions[number].has_backlog]
+        wait_ms = _BACKLOG_WAIT_MS if lagging else 0
+        try:
+            rows = await reads.fetch(self._cluster, broker, wanted, max_bytes, wait_ms, committed=True)
+        except RequestError as error:
+            for number in numbers:
+                self._fail(number, error)
+            return {}
+        if lagging and not any(row.records or row.error_code for row in rows.values()):
+            for number in lagging:
+                state = self._partitions[number]
+                silence = RequestError(self._cluster.side, "the leader returns no records")
+                state.failure = self._failed(state.failure, silence)
+        return {number: rows[self._topic, number] for number in numbers if (self._topic, number) in rows}
+
+    async def _accept(self, number: int, row: Any, requested_ms: int) -> None:
+        """Add a partition's records to the backlog, or note why they must not be added. Raises RequestError."""
+        check(self._cluster.side, row)
+        state = self._partitions[number]
+        assert state.position is not None, "only verified partitions are fetched"
+        state.high_watermark, state.stable_end = row.high_watermark, row.last_stable_offset
+        if state.first_stable_end is None:
+            state.first_stable_end = row.last_stable_offset
+        if state.position.last_batch is None:
+            # The table has no record of this partition, so it needs none of the tombstones that are already gone.
+            state.position = state.position._replace(complete_ms=requested_ms)
+        slice_ = self._slice_of(number, state.position.next_offset, row)
+        if slice_.offsets:
+            if (loss := await self._find_loss(slice_, state.position, row.last_stable_offset)) is not None:
+                self._losses.append(loss)
+                return
+            state.position = self.backlog.add(slice_, state.position)
+        if not state.has_backlog:
+            state.position = state.position._replace(complete_ms=requested_ms)
+        if slice_.offsets or not state.has_backlog:
+            # The partition moves to the end, because a broker serves the first partitions of a fetch first.
+            state.failure = None
+            self._partitions[number] = self._partitions.pop(number)
+
+    def _slice_of(self, number: int, offset: int, row: Any) -> Slice:
+        data = row.records or b""
+        try:
+            offsets = covered_offsets(data, range(offset, reads.MAX_OFFSET))
+            first_offset = next((header.base_offset for _, header in iter_batches(data)), offset)
+        except DecodeError as error:
+            raise RequestError(self._cluster.side, f"at offset {offset}, {error}") from None
+        if offset < min(first_offset, row.log_start_offset):
+            raise RequestError(
+                self._cluster.side, f"offset {offset} was deleted", ErrorCode.OFFSET_OUT_OF_RANGE
+            )
+        aborts = [Abort(abort.first_offset, abort.producer_id) for abort in row.aborted_transactions or ()]
+        return Slice(number, data, offsets, aborts)
+
+    async def _find_loss(self, slice_: Slice, position: Position, stable_end: int) -> losses.Loss | None:
+        for hole in losses.find_holes(slice_):
+            if losses.is_accepted(slice_.partition, hole.offsets, self._spec.accepted_losses):
+                continue
+            settings, now_ms = await self._read_settings(), self._clock.now_ms()
+            if loss := losses.judge_hole(
+                slice_.partition, hole, stable_end, position.complete_ms, now_ms, settings
+            ):
+                return loss
+        return None
+
+    async def _read_settings(self) -> Mapping[str, str]:
+        now = self._clock.monotonic()
+        if self._settings_read_at is None or now - self._settings_read_at > _SETTINGS_AGE_S:
+            settings = (await calls.describe_settings(self._cluster, [self._topic]))[self._topic]
+            if isinstance(settings, RequestError):
+                raise settings
+            self._settings = {name: setting.value for name, setting in settings.items()}
+            self._settings_read_at = now
+        return self._settings

@@ -1,0 +1,176 @@
+"""The Iceberg table of one Table: creates it, loads it, and checks that the writer may append to it."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import re
+from collections.abc import Iterable
+from typing import Final
+
+from pyiceberg.catalog import Catalog
+from pyiceberg.exceptions import NoSuchNamespaceError, NoSuchTableError, TableAlreadyExistsError
+from pyiceberg.partitioning import PartitionField, PartitionSpec
+from pyiceberg.table import Table
+from pyiceberg.table.metadata import TableMetadata
+from pyiceberg.transforms import DayTransform
+
+from strandline_cli.table import lineage, schema
+from strandline_cli.table.access import Access
+from strandline_cli.table.catalog import Failures, open_catalog
+from strandline_cli.table.checkpoint import KEY, Checkpoint
+from strandline_cli.table.errors import NEW_TABLE, ProblemError
+from strandline_cluster.model.table import TableIdentity, TableReason, TableSpec
+
+logger = logging.getLogger(__name__)
+
+FORMAT_VERSION: Final = 2
+DELETES_OLD_METADATA: Final = "write.metadata.delete-after-commit.enabled"
+_PROPERTIES: Final = {
+    "format-version": str(FORMAT_VERSION),
+    DELETES_OLD_METADATA: "true",
+    "write.metadata.previous-versions-max": "10",
+}
+_FIRST_PARTITION_FIELD_ID: Final = 1000
+
+
+class IcebergTable:
+    """The constructor and all methods block, and raise ProblemError."""
+
+    def __init__(self, spec: TableSpec, identity: TableIdentity, access: Access) -> None:
+        self.name = spec.table
+        self.failures = Failures()
+        self.cleanup_failure: str | None = None
+        """Why the last deletion of unused files failed."""
+        self._spec = spec
+        self._identity = identity
+        self._reserved_location = access.reserved_location
+        with self.failures.translated("open the catalog"):
+            properties = access.catalog()
+            self.failures.learn_secrets(properties)
+            self._check_location(properties.get("warehouse", ""))
+            self.catalog: Catalog = open_catalog(properties)
+        with contextlib.ExitStack() as on_failure, self.failures.translated(f"load or create {self.name}"):
+            on_failure.callback(self.close)
+            self.loaded: Table = self._load_or_create()
+            """The table as of the last load or commit."""
+            self.checkpoint: Checkpoint | None = self._inspect(self.loaded)
+            """The checkpoint of `loaded`."""
+            on_failure.pop_all()
+
+    @property
+    def metadata(self) -> TableMetadata:
+        """The metadata as of the last load or commit."""
+        return self.loaded.metadata
+
+    @property
+    def has_outdated_property(self) -> bool:
+        """Whether the table was rolled back, so that its property names records that it no longer has."""
+        return self.checkpoint is not None and self.metadata.properties.get(KEY) != self.checkpoint.to_json()
+
+    def close(self) -> None:
+        """Close the catalog's connections."""
+        self.catalog.close()
+
+    def reload(self) -> None:
+        """Load the table and its checkpoint again."""
+        with self.failures.translated(f"load {self.name}"):
+            try:
+                loaded = self.catalog.load_table(self.name)
+            except NoSuchTableError:
+                raise ProblemError(
+                    TableReason.CHECKPOINT_LOST, f"{self.name} was dropped; the writer creates it again"
+                ) from None
+            self.loaded, self.checkpoint = loaded, self._inspect(loaded)
+
+    def delete_files(self, locations: Iterable[str]) -> None:
+        """Delete files that no snapshot uses or can come to use. A failure only leaves orphans, so it is not raised."""
+        for location in locations:
+            try:
+                self.loaded.io.delete(location)
+            except FileNotFoundError:
+                continue
+            except Exception as error:  # noqa: BLE001 - the libraries have no common base class
+                self.cleanup_failure = (
+                    f"cannot delete unused files of {self.name} ({self.failures.describe(error)})"
+                )
+                return
+
+    def _load_or_create(self) -> Table:
+        with contextlib.suppress(NoSuchTableError, NoSuchNamespaceError):
+            return self.catalog.load_table(self.name)
+        levels = self.name.split(".")[:-1]
+        for depth in range(1, len(levels) + 1):
+            self._create_namespace(tuple(levels[:depth]))
+        columns = schema.first_schema()
+        day = PartitionField(
+            columns.find_field("timestamp").field_id,
+            _FIRST_PARTITION_FIELD_ID,
+            DayTransform(),
+            "timestamp_day",
+        )
+        with contextlib.suppress(TableAlreadyExistsError):  # A second writer was faster.
+            self.catalog.create_table(
+                self.name, columns, partition_spec=PartitionSpec(day), properties=dict(_PROPERTIES)
+            )
+            logger.info("created the table %s", self.name)
+        return self.catalog.load_table(self.name)
+
+    def _create_namespace(self, namespace: tuple[str, ...]) -> None:
+        # A user who may create tables need not have the permission to create namespaces.
+        try:
+            self.catalog.load_namespace_properties(namespace)
+        except NoSuchNamespaceError:
+            self.catalog.create_namespace_if_not_exists(namespace)
+
+    def _inspect(self, table: Table) -> Checkpoint | None:
+        """Return the table's checkpoint, if this Table may append to it."""
+        self.failures.learn_secrets(table.io.properties)
+        locations = table.location_provider()
+        for location in (table.location(), locations.data_path, locations.metadata_path):
+            self._check_location(location)
+        checkpoint = lineage.find_checkpoint(self.name, table.metadata)
+        if (difference := _layout_difference(table.metadata)) is not None:
+            raise ProblemError(
+                TableReason.FOREIGN_TABLE, f"{self.name} {difference}; change that, or {NEW_TABLE}"
+            )
+        if checkpoint is not None and checkpoint.owner != self._identity:
+            raise ProblemError(
+                TableReason.OWNED_BY_ANOTHER_TABLE,
+                f"{self.name} belongs to the Table {checkpoint.owner}, but this is {self._identity}; use that "
+                f"namespace and name in metadata, or {NEW_TABLE}",
+            )
+        if checkpoint is not None and checkpoint.topic != self._spec.topic:
+            raise ProblemError(
+                TableReason.TOPIC_RECREATED,
+                f"{self.name} has the records of {checkpoint.topic}, but spec.topic is {self._spec.topic}; {NEW_TABLE}",
+            )
+        return checkpoint
+
+    def _check_location(self, location: str) -> None:
+        if self._reserved_location and _as_prefix(location).startswith(_as_prefix(self._reserved_location)):
+            raise ProblemError(
+                TableReason.WAREHOUSE_NOT_ALLOWED,
+                f"{self.name} would be stored under {self._reserved_location}, which belongs to the cluster's tiered "
+                "storage; give the catalog a warehouse with another prefix or bucket",
+            )
+
+
+def _as_prefix(location: str) -> str:
+    """Return a location with a final slash, and with one spelling for the schemes that mean the same."""
+    return re.sub(r"^s3[an]:", "s3:", location).removeprefix("file://").rstrip("/") + "/"
+
+
+def _layout_difference(metadata: TableMetadata) -> str | None:
+    """Return how a table differs from one that the writer can append to."""
+    if metadata.format_version != FORMAT_VERSION:
+        return f"has format version {metadata.format_version} instead of {FORMAT_VERSION}"
+    columns = metadata.schema()
+    partitioning = [
+        (columns.find_column_name(field.source_id), field.transform) for field in metadata.spec().fields
+    ]
+    if partitioning != [("timestamp", DayTransform())]:
+        return "is not partitioned by the day of the column timestamp alone"
+    if (name := schema.find_required(columns.as_struct())) is not None:
+        return f"has the required field {name}, but all fields must be optional"
+    return None

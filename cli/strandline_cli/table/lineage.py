@@ -1,0 +1,82 @@
+"""Finds the checkpoint in a table's metadata, which other engines may have changed. This module does no I/O.
+
+A commit stores the checkpoint in its snapshot's summary and in a table property. After a rollback, only the summary is
+right. After a rewrite and an expiry, only the property is left.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from pyiceberg.table.metadata import TableMetadata
+from pyiceberg.table.snapshots import Operation, Snapshot
+
+from strandline_cli.table.checkpoint import KEY, SEQUENCE_KEY, Checkpoint
+from strandline_cli.table.errors import NEW_TABLE, ProblemError
+from strandline_cluster.model.table import TableReason
+
+
+def ancestors(metadata: TableMetadata) -> Iterator[Snapshot]:
+    """Yield the current snapshot and its ancestors, up to the first expired one."""
+    by_id: dict[int | None, Snapshot] = {snapshot.snapshot_id: snapshot for snapshot in metadata.snapshots}
+    snapshot = by_id.pop(metadata.current_snapshot_id, None)
+    while snapshot is not None:
+        yield snapshot
+        snapshot = by_id.pop(snapshot.parent_snapshot_id, None)
+
+
+def summary_value(snapshot: Snapshot, name: str) -> str | None:
+    """Return a value of a snapshot's summary."""
+    return None if snapshot.summary is None else snapshot.summary.additional_properties.get(name)
+
+
+def sequence_number(snapshot: Snapshot) -> int:
+    """Return a snapshot's sequence number. It is 0 for a snapshot of format version 1."""
+    return snapshot.sequence_number or 0
+
+
+def find_checkpoint(name: str, metadata: TableMetadata) -> Checkpoint | None:
+    """Return the checkpoint of the current snapshot, or None for an empty table without one. Raises ProblemError."""
+    stored = metadata.properties.get(KEY)
+    for snapshot in ancestors(metadata):
+        if (text := summary_value(snapshot, KEY)) is not None:
+            return parse(name, text)
+        if stored is not None and _appends_rows(snapshot):
+            raise ProblemError(
+                TableReason.FOREIGN_TABLE,
+                f"another program has appended rows to {name} in snapshot {snapshot.snapshot_id}; roll the table back "
+                f"to the snapshot before it, or {NEW_TABLE}",
+            )
+    current = metadata.current_snapshot()
+    if stored is None:
+        if current is None or summary_value(current, "total-records") == "0":
+            return None
+        raise ProblemError(
+            TableReason.FOREIGN_TABLE, f"{name} has rows that no Table has written; {NEW_TABLE}"
+        )
+    stored_number = metadata.properties.get(SEQUENCE_KEY, "")
+    if current is None or not stored_number.isdecimal() or sequence_number(current) < int(stored_number):
+        raise ProblemError(
+            TableReason.CHECKPOINT_LOST,
+            f"{name} was replaced, or rolled back to a snapshot whose checkpoint has expired; make a snapshot with "
+            f"{KEY} in its summary the current one, or {NEW_TABLE}",
+        )
+    return parse(name, stored)
+
+
+def _appends_rows(snapshot: Snapshot) -> bool:
+    """Rewrites and deletions are allowed, so that users can merge files and erase rows."""
+    is_append = snapshot.summary is not None and snapshot.summary.operation is Operation.APPEND
+    return is_append and summary_value(snapshot, "added-records") not in (None, "0")
+
+
+def parse(name: str, text: str) -> Checkpoint:
+    """Parse a stored checkpoint of the table `name`. Raises ProblemError."""
+    try:
+        return Checkpoint.from_json(text)
+    except ValueError as error:
+        raise ProblemError(
+            TableReason.CHECKPOINT_LOST,
+            f"the checkpoint of {name} cannot be read, because {error}; upgrade the writer, roll the table back, or "
+            f"{NEW_TABLE}",
+        ) from None

@@ -1,0 +1,104 @@
+"""Finds the offsets whose records a table would lack, and words the stall. This module does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Final, NamedTuple
+
+from strandline_broker.wire.batch import NO_PRODUCER_ID, iter_batches
+from strandline_cli.client.gaps import Cause
+from strandline_cli.export.model import Slice
+from strandline_cli.mirror.rules import may_lack_tombstones
+from strandline_cli.table.errors import ProblemError
+from strandline_cluster.model.table import AcceptedLoss, TableReason
+
+_MAX_LISTED: Final = 20
+
+
+class Hole(NamedTuple):
+    """Offsets of a slice of which some or all have no record."""
+
+    offsets: range
+    is_filler: bool
+    """Whether they are a batch without records and producer, as a restore writes for the records that it leaves out."""
+
+
+class Loss(NamedTuple):
+    """Offsets that the writer does not pass unless the spec accepts them."""
+
+    reason: TableReason
+    partition: int
+    offsets: range
+    cause: str
+    """Completes the sentence "The offsets ..."."""
+
+
+def find_holes(slice_: Slice) -> Iterator[Hole]:
+    """Yield the holes of a slice in their order."""
+    expected = slice_.offsets.start
+    for _, header in iter_batches(slice_.data):
+        if header.next_offset <= expected:
+            continue
+        if header.base_offset > expected:
+            yield Hole(range(expected, header.base_offset), is_filler=False)
+        if header.record_count <= header.last_offset_delta:
+            is_filler = not header.record_count and header.producer_id == NO_PRODUCER_ID
+            yield Hole(range(max(expected, header.base_offset), header.next_offset), is_filler)
+        expected = header.next_offset
+
+
+def judge_hole(
+    partition: int,
+    hole: Hole,
+    stable_end: int,
+    complete_ms: int | None,
+    now_ms: int,
+    settings: Mapping[str, str],
+) -> Loss | None:
+    """Return the loss that a hole may be, or None if it is harmless compaction. `settings` are the topic's."""
+    if may_lack_tombstones(complete_ms, now_ms, settings):
+        cause = (
+            "were compacted while the table was further behind than delete.retention.ms, so the table may lack "
+            "tombstones, and deleted keys may stay in it"
+        )
+        offsets = range(hole.offsets.start, max(stable_end, hole.offsets.stop))
+        return Loss(TableReason.TOMBSTONES_MAY_BE_MISSING, partition, offsets, cause)
+    if hole.is_filler and "compact" not in settings.get("cleanup.policy", ""):
+        return Loss(
+            TableReason.RECORDS_LOST, partition, hole.offsets, "were left out by a restore or a mirror"
+        )
+    return None
+
+
+def before_log_start(partition: int, offsets: range, log_start: int) -> Loss:
+    """Return the loss of the offsets below the first readable one. `log_start` is from a successful fetch."""
+    cause = Cause.DELETED.value
+    if log_start < offsets.stop:
+        cause = "are unavailable, until their objects are restored in the cluster's bucket"
+    return Loss(TableReason.RECORDS_LOST, partition, offsets, cause)
+
+
+def is_accepted(partition: int, offsets: range, accepted: Iterable[AcceptedLoss]) -> bool:
+    """Return whether the spec's ranges together cover the offsets."""
+    uncovered = offsets.start
+    for loss in sorted(accepted):
+        if loss.partition == partition and loss.first_offset <= uncovered <= loss.last_offset:
+            uncovered = loss.last_offset + 1
+    return uncovered >= offsets.stop
+
+
+def stall_for(topic: str, losses: Sequence[Loss]) -> ProblemError:
+    """Return the stall for at least one loss, with the entries that accept them."""
+    first, *others = sorted(
+        (loss for loss in losses if loss.reason is losses[0].reason), key=lambda loss: loss.partition
+    )
+    entries = ", ".join(
+        f"{{partition: {loss.partition}, firstOffset: {loss.offsets.start}, lastOffset: {loss.offsets.stop - 1}}}"
+        for loss in [first, *others][:_MAX_LISTED]
+    )
+    more = f" (and offsets of {len(others)} more partitions)" if others else ""
+    return ProblemError(
+        first.reason,
+        f"offsets {first.offsets.start} to {first.offsets.stop - 1} of {topic}-{first.partition}{more} {first.cause}; "
+        f"to continue without them, add to spec.acceptedLosses: [{entries}]",
+    )

@@ -1,0 +1,78 @@
+"""Derives a data file's column metrics from its Parquet footer. Engines use them to skip files.
+
+pyiceberg's own function converts each bound to a Python object, which fails for a timestamp after the year 9999.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterable, Iterator
+from typing import Any, Final, NamedTuple
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+
+_MAX_COLUMNS: Final = 100
+"""As in Iceberg's Java library, later columns have no metrics."""
+_MAX_TEXT_BYTES: Final = 40
+"""A longer bound is left out, because it would make the manifests large."""
+_INTEGER_BYTES: Final = {"INT32": 4, "INT64": 8}
+
+
+class _Leaf(NamedTuple):
+    """A column of a Parquet file."""
+
+    field: pa.Field
+    is_repeated: bool
+    """Whether it is inside a list or a map, where Iceberg has no metrics."""
+
+
+def column_metrics(footer: pq.FileMetaData, schema: pa.Schema) -> dict[str, Any]:
+    """Return the metrics as arguments for a DataFile. A bound that is not certain is left out."""
+    row_groups = [footer.row_group(index) for index in range(footer.num_row_groups)]
+    sizes, value_counts, null_counts, lower_bounds, upper_bounds = {}, {}, {}, {}, {}
+    for index, (field, is_repeated) in enumerate(itertools.islice(_leaves(schema), _MAX_COLUMNS)):
+        field_id = int(field.metadata[b"PARQUET:field_id"])
+        chunks = [row_group.column(index) for row_group in row_groups]
+        sizes[field_id] = sum(chunk.total_compressed_size for chunk in chunks)
+        statistics = [chunk.statistics for chunk in chunks]
+        if is_repeated or not all(entry is not None and entry.has_null_count for entry in statistics):
+            continue
+        value_counts[field_id] = footer.num_rows
+        null_counts[field_id] = sum(entry.null_count for entry in statistics)
+        if bounds := _bounds(field.type, [entry for entry in statistics if entry.num_values]):
+            lower_bounds[field_id], upper_bounds[field_id] = bounds
+    return {
+        "column_sizes": sizes,
+        "value_counts": value_counts,
+        "null_value_counts": null_counts,
+        "lower_bounds": lower_bounds,
+        "upper_bounds": upper_bounds,
+        "split_offsets": [
+            row_group.column(0).dictionary_page_offset or row_group.column(0).data_page_offset
+            for row_group in row_groups
+        ],
+    }
+
+
+def _leaves(fields: Iterable[pa.Field], *, is_repeated: bool = False) -> Iterator[_Leaf]:
+    for field in fields:
+        children = [field.type.field(index) for index in range(field.type.num_fields)]
+        if children:
+            yield from _leaves(children, is_repeated=is_repeated or not pa.types.is_struct(field.type))
+        else:
+            yield _Leaf(field, is_repeated)
+
+
+def _bounds(data_type: pa.DataType, statistics: list[pq.Statistics]) -> tuple[bytes, bytes] | None:
+    """Return the smallest and the largest value in Iceberg's serialization, for integers, times and short strings."""
+    if not statistics or not all(entry.has_min_max for entry in statistics):
+        return None
+    is_integer = pa.types.is_integer(data_type) or pa.types.is_temporal(data_type)
+    if not is_integer and not pa.types.is_large_string(data_type):
+        return None
+    lower, upper = min(entry.min_raw for entry in statistics), max(entry.max_raw for entry in statistics)
+    if is_integer:
+        size = _INTEGER_BYTES[statistics[0].physical_type]
+        return lower.to_bytes(size, "little", signed=True), upper.to_bytes(size, "little", signed=True)
+    return (lower, upper) if max(len(lower), len(upper)) <= _MAX_TEXT_BYTES else None

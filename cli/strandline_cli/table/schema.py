@@ -1,0 +1,178 @@
+"""Extends a table's schema for the Arrow types of new rows, and converts the rows to it. This module does no I/O.
+
+Fields are matched by name. A new field is added, a missing field stays and is null, and a type is widened where Iceberg
+allows that without rewriting a file. Every field is optional.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterator
+from typing import Final
+
+import pyarrow as pa
+from pyiceberg import types
+from pyiceberg.schema import Schema
+from pyiceberg.types import IcebergType, NestedField
+
+from strandline_cli.export import rows
+
+_UINT64_DIGITS: Final = 20
+_PLACEHOLDER: Final = "_empty"
+"""The only field of a record without fields. It is always null, and lets the record itself be null or not."""
+_PRIMITIVES: Final[dict[pa.DataType, IcebergType]] = {
+    pa.bool_(): types.BooleanType(),
+    pa.int32(): types.IntegerType(),
+    pa.int64(): types.LongType(),
+    pa.uint32(): types.LongType(),
+    pa.uint64(): types.DecimalType(_UINT64_DIGITS, 0),
+    pa.float32(): types.FloatType(),
+    pa.float64(): types.DoubleType(),
+    pa.string(): types.StringType(),
+    pa.binary(): types.BinaryType(),
+    pa.date32(): types.DateType(),
+    pa.time32("ms"): types.TimeType(),
+    pa.time64("us"): types.TimeType(),
+    pa.duration("ns"): types.LongType(),
+}
+_WIDENINGS: Final = ((types.IntegerType(), types.LongType()), (types.FloatType(), types.DoubleType()))
+
+
+class IncompatibleError(Exception):
+    """A column cannot take a type. The message names the field and both types."""
+
+
+def first_schema() -> Schema:
+    """Return the schema of a new table. The first rows add the columns whose types depend on the spec or the records."""
+    fields = [field for field in rows.SCHEMA if field.name not in ("key", "value")]
+    return extend(Schema(), pa.struct([*fields, pa.field("raw", pa.binary())]), last_field_id=0)
+
+
+def extend(columns: Schema, row_type: pa.StructType, last_field_id: int) -> Schema:
+    """Return a schema that can also take rows of this type. Raises IncompatibleError.
+
+    `last_field_id` is the highest id that the table has ever assigned, also to a field that was dropped since.
+    """
+    new_ids = itertools.count(max(last_field_id, columns.highest_field_id) + 1)
+    united = _unite_struct(columns.as_struct(), row_type, "", new_ids)
+    return columns if united is None or united == columns.as_struct() else Schema(*united.fields)
+
+
+def _unite(
+    existing: IcebergType | None, new: pa.DataType, path: str, new_ids: Iterator[int]
+) -> IcebergType | None:
+    """Return the type for both. It is None while only nulls were seen, because Iceberg has no type for those."""
+    if pa.types.is_null(new):
+        return existing
+    if pa.types.is_struct(new) and isinstance(existing, types.StructType | None):
+        return _unite_struct(existing, new, path, new_ids)
+    if pa.types.is_map(new) and isinstance(existing, types.MapType | None):
+        key = _unite(existing.key_type if existing else None, new.key_type, f"{path}.key", new_ids)
+        value = _unite(existing.value_type if existing else None, new.item_type, f"{path}.value", new_ids)
+        if key is None or value is None:
+            return None
+        key_id, value_id = (
+            (existing.key_id, existing.value_id) if existing else (next(new_ids), next(new_ids))
+        )
+        return types.MapType(key_id, key, value_id, value, value_required=False)
+    if pa.types.is_list(new) and isinstance(existing, types.ListType | None):
+        element = _unite(
+            existing.element_type if existing else None, new.value_type, f"{path}.element", new_ids
+        )
+        if element is None:
+            return None
+        return types.ListType(
+            existing.element_id if existing else next(new_ids), element, element_required=False
+        )
+    primitive = _primitive_for(new)
+    if primitive is not None and (wider := primitive if existing is None else _wider(existing, primitive)):
+        return wider
+    kind = (
+        type(existing).__name__.removesuffix("Type").lower()
+        if existing and not existing.is_primitive
+        else existing
+    )
+    raise IncompatibleError(
+        f"{path} is {kind} in the table, but {primitive or str(new).partition('<')[0]} in the record"
+    )
+
+
+def _unite_struct(
+    existing: types.StructType | None, new: pa.StructType, path: str, new_ids: Iterator[int]
+) -> types.StructType | None:
+    # Most engines ignore the case of names.
+    fields = {field.name.lower(): field for field in (existing.fields if existing is not None else ())}
+    for new_field in new:
+        name = new_field.name
+        field_path, old = f"{path}.{name}".lstrip("."), fields.get(name.lower())
+        if old is not None and old.name != name:
+            raise IncompatibleError(f"{field_path} differs only in case from the field {old.name}")
+        new_type = pa.bool_() if name == _PLACEHOLDER and existing is None else new_field.type
+        united = _unite(old.field_type if old else None, new_type, field_path, new_ids)
+        if united is not None and old is not None:
+            fields[name.lower()] = old.model_copy(update={"field_type": united})
+        elif united is not None:
+            fields[name.lower()] = NestedField(next(new_ids), name, united, required=False)
+    return types.StructType(*fields.values()) if fields else None
+
+
+def _primitive_for(data_type: pa.DataType) -> IcebergType | None:
+    if isinstance(data_type, pa.JsonType):
+        return types.StringType()
+    if pa.types.is_decimal(data_type):
+        return types.DecimalType(data_type.precision, data_type.scale)
+    if pa.types.is_timestamp(data_type):
+        return types.TimestamptzType() if data_type.tz else types.TimestampType()
+    return None if pa.types.is_nested(data_type) else _PRIMITIVES.get(data_type)
+
+
+def _wider(first: IcebergType, second: IcebergType) -> IcebergType | None:
+    if isinstance(first, types.DecimalType) and isinstance(second, types.DecimalType):
+        if first.scale != second.scale:
+            return None
+        return first if first.precision >= second.precision else second
+    for narrow, wide in _WIDENINGS:
+        if (first, second) in ((narrow, wide), (wide, narrow)):
+            return wide
+    return first if first == second else None
+
+
+def find_required(field_type: IcebergType) -> str | None:
+    """Return the name of a required field, if there is one at any depth. The key of a map does not count."""
+    children: tuple[NestedField, ...] = ()
+    if isinstance(field_type, types.StructType):
+        children = field_type.fields
+    elif isinstance(field_type, types.ListType):
+        children = (field_type.element_field,)
+    elif isinstance(field_type, types.MapType):
+        children = (field_type.value_field,)
+    for child in children:
+        if (name := child.name if child.required else find_required(child.field_type)) is not None:
+            return name
+    return None
+
+
+def conform(array: pa.Array, target: pa.DataType) -> pa.Array:
+    """Convert an array to the Arrow type of a column that was extended for it. Raises ArrowInvalid if a value overflows."""
+    if array.null_count == len(array):
+        return pa.nulls(len(array), target)
+    if pa.types.is_struct(target):
+        children = dict(zip(array.type.names, array.flatten(), strict=True))
+        missing = pa.nulls(len(array))
+        fields = [conform(children.get(field.name, missing), field.type) for field in target]
+        return pa.StructArray.from_arrays(fields, fields=list(target), mask=array.is_null())
+    if pa.types.is_nested(target):
+        array = pa.concat_arrays([array])  # A slice would keep the items of the other rows.
+    if pa.types.is_map(target):
+        keys, items = conform(array.keys, target.key_type), conform(array.items, target.item_type)
+        return pa.MapArray.from_arrays(array.offsets, keys, items, target, mask=array.is_null())
+    if pa.types.is_large_list(target):
+        items = conform(array.values, target.value_type)
+        return pa.LargeListArray.from_arrays(
+            array.offsets.cast(pa.int64()), items, target, mask=array.is_null()
+        )
+    if isinstance(array, pa.ExtensionArray):
+        array = array.storage
+    # Format version 2 has no nanoseconds, so they are cut off.
+    has_nanoseconds = pa.types.is_timestamp(array.type) and array.type.unit == "ns"
+    return array.cast(target, safe=not has_nanoseconds)

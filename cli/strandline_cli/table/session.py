@@ -1,0 +1,268 @@
+"""Writes from the table's checkpoint onwards, until a problem, a stop, or another writer's commit.
+
+Records move through three stages, each with its positions:
+
+    fetched (the follower's)  ≥  written to data files (`_written`)  ≥  committed (the checkpoint's)
+
+Everything before the last stage is only in memory. So the writer can always drop a session and begin another one.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+import pyarrow as pa
+
+from strandline_broker.seams.clock import Clock
+from strandline_cli.client.gaps import MissingRecordsError
+from strandline_cli.export.rows import convert_slices
+from strandline_cli.table import data_files
+from strandline_cli.table.backlog import Backlog
+from strandline_cli.table.checkpoint import Checkpoint, Position, offsets_of
+from strandline_cli.table.commit import Base, Commit, Outcome
+from strandline_cli.table.converter import Converter, IncompatibleRowError
+from strandline_cli.table.data_files import DataFiles
+from strandline_cli.table.errors import ProblemError
+from strandline_cli.table.follower import DivergedError
+from strandline_cli.table.iceberg_table import IcebergTable
+from strandline_cli.table.source import Source
+from strandline_cli.table.values import ValueDecoder
+from strandline_cluster.model.table import TableIdentity, TableProblem, TableReason, TableSpec, TableStatus
+
+logger = logging.getLogger(__name__)
+
+IDLE_PAUSE_S: Final = 0.5
+REPORT_INTERVAL_S: Final = 2.0
+_MAX_RELOAD_INTERVAL_S: Final = 60.0
+"""How soon an idle writer notices a rollback, or a catalog that has failed."""
+_OFFSETS_INTERVAL_S: Final = 3_600.0
+"""An idle writer repeats its group's offsets, so that they do not expire."""
+_MAX_COMMIT_PAUSE_S: Final = 15.0
+_CHUNK_BYTES: Final = 8 << 20
+
+
+class Job(NamedTuple):
+    """What all sessions of a writer have in common. See `write_table`."""
+
+    spec: TableSpec
+    identity: TableIdentity
+    clock: Clock
+    stop: threading.Event
+    report: Callable[[TableStatus], None]
+    is_once: bool
+
+
+class SupersededError(Exception):
+    """The table no longer has the checkpoint that the session continues."""
+
+
+class Session:
+    """Call `run` once. `status` stays valid after it."""
+
+    def __init__(
+        self,
+        job: Job,
+        table: IcebergTable,
+        source: Source,
+        decoder: ValueDecoder,
+        problem: TableProblem | None,
+    ) -> None:
+        """`problem` ended the previous session. It is reported until this one has shown that it can commit."""
+        self._spec, self._identity, self._clock, self._stop, self._report, self._is_once = job
+        self._table = table
+        self._source = source
+        self._follower = source.follower
+        self._decoder = decoder
+        self._problem = problem
+        self._written: dict[int, Position] = {}
+        """The positions that differ from the follower's start positions."""
+        self._offsets_warning: str | None = None
+        self._interval_s = self._spec.commit_interval_ms / 1000
+        # These are times on the monotonic clock.
+        now = self._clock.monotonic()
+        self._commit_due = now + self._interval_s
+        self._reload_due = now + min(self._interval_s, _MAX_RELOAD_INTERVAL_S)
+        self._offsets_due = self._report_due = now
+        self._begin_files()
+
+    def _begin_files(self) -> None:
+        self._base = Base(self._table.checkpoint, self._table.metadata)
+        self._converter = Converter(self._spec, self._decoder, self._table.metadata)
+        self._files = DataFiles(self._table)
+
+    def status(self) -> TableStatus:
+        """Return the current status."""
+        checkpoint = self._table.checkpoint
+        return TableStatus(
+            lag=self._follower.lag_of(self._committed_positions()),
+            rows=checkpoint.rows if checkpoint else 0,
+            error_rows=checkpoint.error_rows if checkpoint else 0,
+            last_commit_ms=checkpoint.committed_ms if checkpoint else None,
+            open_transactions=self._follower.open_transactions(),
+            problem=self._follower.problem() or self._problem,
+            warning=self._offsets_warning or self._table.cleanup_failure,
+        )
+
+    def _committed_positions(self) -> dict[int, Position]:
+        checkpoint = self._base.checkpoint
+        return dict(checkpoint.positions) if checkpoint else self._follower.start_positions
+
+    def _publish(self) -> None:
+        self._report_due = self._clock.monotonic() + REPORT_INTERVAL_S
+        self._report(self.status())
+
+    # -- the loop ----------------------------------------------------------------------------------------------------
+
+    def run(self) -> None:
+        """Return at a stop, or with `once` at the topic's end. Raises ProblemError and SupersededError."""
+        has_caught_up = False
+        while not self._stop.is_set():
+            has_more = self._poll()
+            if self._is_once and (problem := self._follower.problem()) is not None:
+                self._write_and_commit()
+                raise ProblemError(*problem)
+            # The first commit does not wait for the interval, so that a writer that is often restarted still advances.
+            is_first_end = not has_caught_up and self._follower.has_reached_first_end
+            is_recovering = self._problem is not None and self._follower.backlog.is_full
+            if is_first_end or is_recovering or self._clock.monotonic() >= self._commit_due:
+                self._write_and_commit()
+                if is_recovering or self._follower.has_reached_first_end:
+                    self._problem = None
+                self._report_due = self._clock.monotonic()
+            elif self._follower.backlog.is_full:
+                self._write_backlog()
+            has_caught_up = has_caught_up or is_first_end
+            if self._follower.has_started:
+                self._do_periodic_work()
+            if self._is_once and has_caught_up:
+                return
+            if self._clock.monotonic() >= self._report_due and self._is_status_known():
+                self._publish()
+            if not has_more:
+                self._stop.wait(IDLE_PAUSE_S)
+        self._write_and_commit()
+
+    def _is_status_known(self) -> bool:
+        status = self.status()
+        return status.lag is not None or status.problem is not None or self._follower.has_reached_first_end
+
+    def _poll(self) -> bool:
+        """Fetch once. Before a stall, commit what was fetched, because the topic may no longer have it."""
+        try:
+            return self._source.poll()
+        except DivergedError as divergence:
+            self._write_and_commit()
+            raise self._source.explain(divergence, self._table.metadata) from None
+        except ProblemError:
+            self._write_and_commit()
+            raise
+
+    def _do_periodic_work(self) -> None:
+        if self._clock.monotonic() >= self._reload_due:
+            self._reload_due = self._clock.monotonic() + min(self._interval_s, _MAX_RELOAD_INTERVAL_S)
+            self._table.reload()
+            if self._table.checkpoint != self._base.checkpoint:
+                raise SupersededError
+            if self._offsets_warning is not None:
+                self._offsets_due = self._clock.monotonic()
+        if self._clock.monotonic() >= self._offsets_due and self._follower.has_reached_first_end:
+            self._commit_offsets()
+
+    def _commit_offsets(self) -> None:
+        self._offsets_due = self._clock.monotonic() + _OFFSETS_INTERVAL_S
+        self._offsets_warning = self._source.commit_offsets(offsets_of(self._committed_positions()))
+
+    # -- rows --------------------------------------------------------------------------------------------------------
+
+    def _write_and_commit(self) -> None:
+        if self._follower.has_started:
+            self._write_backlog()
+            self._commit()
+
+    def _write_backlog(self) -> None:
+        """Write all fetched records to the data files, and commit whenever the files are full."""
+        backlog = self._follower.take_backlog()
+        try:
+            for raw_rows in convert_slices(self._spec.topic, backlog.slices, _CHUNK_BYTES):
+                self._write_chunk(raw_rows, backlog)
+        except MissingRecordsError as error:
+            self._commit()
+            raise ProblemError(TableReason.SOURCE_UNAVAILABLE, error.message) from None
+        self._written = self._follower.positions
+
+    def _write_chunk(self, raw_rows: pa.RecordBatch, backlog: Backlog) -> None:
+        try:
+            rows = self._converter.convert(raw_rows)
+        except ProblemError as error:
+            if isinstance(error, IncompatibleRowError) and error.row:
+                self._write_chunk(raw_rows[: error.row], backlog)
+            self._commit()
+            raise
+        while len(rows):
+            count = data_files.count_writable(rows)
+            self._files.write(rows[:count])
+            partition, offset = rows["partition"][count - 1].as_py(), rows["offset"][count - 1].as_py()
+            self._written |= backlog.positions_after(partition, offset)
+            rows = rows[count:]
+            if self._files.is_full:
+                self._commit()
+                self._problem = None
+                self._publish()
+
+    # -- commits -----------------------------------------------------------------------------------------------------
+
+    def _commit(self) -> None:
+        """Commit the written rows, unless the checkpoint would not change."""
+        self._commit_due = self._clock.monotonic() + self._interval_s
+        positions, base = self._follower.start_positions | self._written, self._base.checkpoint
+        if (
+            offsets_of(positions) == offsets_of(self._committed_positions())
+            and not self._table.has_outdated_property
+        ):
+            return
+        assert self._follower.topic_id is not None, "records were fetched, or the table has a checkpoint"
+        files = self._files.finish()
+        checkpoint = Checkpoint(
+            self._identity,
+            self._spec.topic,
+            self._follower.topic_id,
+            positions,
+            rows=self._files.rows + (base.rows if base else 0),
+            error_rows=self._files.error_rows + (base.error_rows if base else 0),
+            committed_ms=self._clock.now_ms(),
+        )
+        self._complete(Commit(self._table, self._base, self._converter.columns, files, checkpoint))
+        logger.info(
+            "committed %d rows to %s, %d with errors",
+            self._files.rows,
+            self._table.name,
+            self._files.error_rows,
+        )
+        self._begin_files()
+        self._commit_offsets()
+
+    def _complete(self, commit: Commit) -> None:
+        """Repeat a commit until its outcome is known. Raises SupersededError, and ProblemError if the writer gives up."""
+        pause_s = IDLE_PAUSE_S
+        failure: ProblemError | None = None
+        while True:
+            try:
+                outcome = commit.attempt(self._clock.now_ms())
+            except ProblemError as error:
+                is_repeated, failure = failure is not None, error
+                if error.problem.reason.is_stall or (is_repeated and (self._is_once or self._stop.is_set())):
+                    raise
+                if is_repeated:
+                    self._problem = error.problem
+                    self._publish()
+                self._stop.wait(pause_s)
+                pause_s = min(2 * pause_s, _MAX_COMMIT_PAUSE_S)
+                continue
+            if outcome is Outcome.COMMITTED:
+                return
+            if outcome is Outcome.ABANDONED:
+                is_unchanged = self._table.checkpoint == self._base.checkpoint
+                raise failure if failure is not None and is_unchanged else SupersededError

@@ -1,0 +1,122 @@
+"""Writes the manifests and the manifest list of a snapshot that appends data files.
+
+Each commit adds a manifest, and each manifest list repeats all manifests. So manifests are merged in tiers: 16 with fewer
+than 16 files become one, 16 of those become one, and 16 of those become a final one. A file's entry is thus rewritten three
+times at most, and the list grows by one manifest for every 4,096 files.
+"""
+
+from __future__ import annotations
+
+import secrets
+import uuid
+from collections.abc import Mapping, Sequence
+from typing import Final, NamedTuple
+
+from pyiceberg.manifest import (
+    DataFile,
+    ManifestContent,
+    ManifestEntry,
+    ManifestEntryStatus,
+    ManifestFile,
+    ManifestWriter,
+    read_manifest_list,
+    write_manifest,
+    write_manifest_list,
+)
+from pyiceberg.schema import Schema
+from pyiceberg.table import Table
+from pyiceberg.table.snapshots import Operation, Snapshot, Summary, update_snapshot_summaries
+
+_MERGE_COUNT: Final = 16
+_TIER_LIMITS: Final = (16, 256, 4_096)
+"""The manifests of each tier have fewer files than this."""
+_MAX_MERGED_MANIFEST_BYTES: Final = 1 << 20
+"""A larger manifest is final, whatever its number of files."""
+_COMPRESSION: Final = "deflate"
+
+
+class StagedSnapshot(NamedTuple):
+    """A snapshot that is not yet committed."""
+
+    snapshot: Snapshot
+    metadata_files: Sequence[str]
+    """The manifests and the manifest list that were written for it."""
+
+
+def read_manifests(table: Table, snapshot: Snapshot) -> list[ManifestFile]:
+    """Return the manifests of a snapshot."""
+    return list(read_manifest_list(table.io.new_input(snapshot.manifest_list)))
+
+
+def stage_append(
+    table: Table, columns: Schema, files: Sequence[DataFile], summary: Mapping[str, str], now_ms: int
+) -> StagedSnapshot:
+    """Write a child of the table's current snapshot that adds the files, which may be none."""
+    parent, snapshot_id = table.current_snapshot(), secrets.randbits(62) + 1
+    parent_id = None if parent is None else parent.snapshot_id
+    written: list[ManifestFile] = []
+    if files:
+        with _new_manifest(table, columns, snapshot_id) as writer:
+            for file in files:
+                writer.add(ManifestEntry.from_args(status=ManifestEntryStatus.ADDED, data_file=file))
+        written.append(writer.to_manifest_file())
+    inherited = [] if parent is None else read_manifests(table, parent)
+    inherited = [
+        manifest for manifest in inherited if manifest.has_added_files() or manifest.has_existing_files()
+    ]
+    if merged := _choose_merge(inherited, table.metadata.default_spec_id):
+        with _new_manifest(table, columns, snapshot_id) as writer:
+            for manifest in merged:
+                for entry in manifest.fetch_manifest_entry(table.io):
+                    writer.existing(entry)
+        written.append(writer.to_manifest_file())
+        inherited = [manifest for manifest in inherited if manifest not in merged]
+
+    number = table.metadata.next_sequence_number()
+    location = table.location_provider().new_metadata_location(f"snap-{snapshot_id}-0-{uuid.uuid4()}.avro")
+    with write_manifest_list(
+        2, table.io.new_output(location), snapshot_id, parent_id, number, _COMPRESSION
+    ) as output:
+        output.add_manifests(written + inherited)
+    snapshot = Snapshot.model_validate(
+        {
+            "snapshot-id": snapshot_id,
+            "parent-snapshot-id": parent_id,
+            "sequence-number": number,
+            # Iceberg's Java library rejects a snapshot that is older than the metadata, as from a slower clock.
+            "timestamp-ms": max(now_ms, table.metadata.last_updated_ms),
+            "manifest-list": location,
+            "summary": _summarize(files, summary, parent),
+            "schema-id": columns.schema_id,
+        }
+    )
+    return StagedSnapshot(snapshot, [location, *(manifest.manifest_path for manifest in written)])
+
+
+def _new_manifest(table: Table, columns: Schema, snapshot_id: int) -> ManifestWriter:
+    location = table.location_provider().new_metadata_location(f"{uuid.uuid4()}-m0.avro")
+    return write_manifest(2, table.spec(), columns, table.io.new_output(location), snapshot_id, _COMPRESSION)
+
+
+def _choose_merge(manifests: Sequence[ManifestFile], spec_id: int) -> list[ManifestFile]:
+    """Return the manifests of the lowest full tier, or none."""
+    tiers: dict[int, list[ManifestFile]] = {limit: [] for limit in _TIER_LIMITS}
+    for manifest in manifests:
+        is_ordinary = manifest.content == ManifestContent.DATA and manifest.partition_spec_id == spec_id
+        if not is_ordinary or manifest.manifest_length > _MAX_MERGED_MANIFEST_BYTES:
+            continue
+        file_count = (manifest.added_files_count or 0) + (manifest.existing_files_count or 0)
+        if limits := [limit for limit in _TIER_LIMITS if file_count < limit]:
+            tiers[limits[0]].append(manifest)
+    return next((tier[:_MERGE_COUNT] for tier in tiers.values() if len(tier) >= _MERGE_COUNT), [])
+
+
+def _summarize(files: Sequence[DataFile], extra: Mapping[str, str], parent: Snapshot | None) -> Summary:
+    added = {
+        "added-data-files": str(len(files)),
+        "added-records": str(sum(file.record_count for file in files)),
+        "added-files-size": str(sum(file.file_size_in_bytes for file in files)),
+    }
+    return update_snapshot_summaries(
+        Summary(Operation.APPEND, **added, **extra), parent.summary if parent else None
+    )

@@ -1,0 +1,98 @@
+"""The writer's blocking connection to the cluster. Decoding and commits happen between requests, outside the event loop."""
+
+from __future__ import annotations
+
+import asyncio
+import bisect
+import random
+from collections.abc import Mapping
+
+from pyiceberg.table.metadata import TableMetadata
+from pyiceberg.table.snapshots import Snapshot
+
+from strandline_broker.seams.clock import Clock
+from strandline_broker.seams.local_network import LocalNetwork
+from strandline_cli.client.protocol.connections import Connections
+from strandline_cli.client.protocol.errors import RequestError
+from strandline_cli.mirror import calls
+from strandline_cli.mirror.cluster import Cluster
+from strandline_cli.mirror.errors import Side
+from strandline_cli.table import lineage
+from strandline_cli.table.access import Access
+from strandline_cli.table.checkpoint import KEY, Checkpoint
+from strandline_cli.table.errors import NEW_TABLE, ProblemError
+from strandline_cli.table.follower import DivergedError, Follower
+from strandline_cluster.model.table import TableReason, TableSpec
+
+
+class Source:
+    """Runs a follower from a checkpoint."""
+
+    def __init__(self, spec: TableSpec, access: Access, clock: Clock, checkpoint: Checkpoint | None) -> None:
+        self._spec = spec
+        self._runner = asyncio.Runner(loop_factory=asyncio.new_event_loop)
+        self._connections = Connections(
+            "cluster", access.source, LocalNetwork(), clock, random.SystemRandom()
+        )
+        # Only a mirror's target may be sent offset commits.
+        self._cluster = Cluster(Side.TARGET, self._connections)
+        self.follower = Follower(self._cluster, clock, spec, checkpoint)
+
+    def close(self) -> None:
+        """Close the connections."""
+
+        async def close_connections() -> None:
+            self._connections.close()
+
+        with self._runner:
+            self._runner.run(close_connections())
+
+    def poll(self) -> bool:
+        """See `Follower.poll`."""
+        return self._runner.run(self.follower.poll())
+
+    def commit_offsets(self, offsets: Mapping[int, int]) -> str | None:
+        """Commit the offsets of the table's group. Return a warning if that fails."""
+        spec = self._spec
+        committed = {
+            (spec.topic, partition): calls.Committed(offset) for partition, offset in offsets.items()
+        }
+        try:
+            self._runner.run(calls.commit_offsets(self._cluster, spec.group, committed))
+        except RequestError as error:
+            return (
+                f"cannot commit the offsets of the group {spec.group} ({error}), so alerts on lag do not cover the "
+                "table; the user needs the permission Read on that group"
+            )
+        return None
+
+    def explain(self, divergence: DivergedError, metadata: TableMetadata) -> ProblemError:
+        """Return the stall for a divergence, with the last snapshot that the topic still continues."""
+        spec = self._spec
+        try:
+            snapshot = self._last_agreeing_snapshot(metadata)
+        except RequestError as error:
+            step = f"the last snapshot that agrees with the topic is not yet known ({error})"
+        else:
+            step = f"no snapshot that the table still has agrees with the topic, so {NEW_TABLE}"
+            if snapshot is not None:
+                step = (
+                    f"save them, and then roll the table back to snapshot {snapshot.snapshot_id} to continue"
+                )
+        first, *others = divergence.partitions
+        more = f" (and {len(others)} more partitions)" if others else ""
+        return ProblemError(
+            TableReason.DIVERGED,
+            f"{spec.topic}-{first}{more} has lost or replaced records that {spec.table} has, as after a restore or an "
+            f"unclean election. The table's later rows may be their only copy; {step}",
+        )
+
+    def _last_agreeing_snapshot(self, metadata: TableMetadata) -> Snapshot | None:
+        def agrees(snapshot: Snapshot) -> bool:
+            checkpoint = lineage.parse(self._spec.table, lineage.summary_value(snapshot, KEY) or "")
+            return self._runner.run(self.follower.agrees_with(checkpoint))
+
+        # The newest snapshot is the first. If a snapshot agrees, all older ones do.
+        own = [snapshot for snapshot in lineage.ancestors(metadata) if lineage.summary_value(snapshot, KEY)]
+        index = bisect.bisect_left(own, x=True, key=agrees)
+        return own[index] if index < len(own) else None
