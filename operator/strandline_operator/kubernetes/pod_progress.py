@@ -119,4 +119,4 @@ def _restarted_container(pod: Object) -> Object | None:
 
 def _running_for_less_than(status: Object, duration_ms: int, now_ms: int) -> bool:
     started_at = (status["state"]["running"] or {}).get("startedAt")
-    return bool(started_at) and now_ms < parse_time_ms(started_at) + duration_ms
+    return started_at is not None and now_ms < parse_time_ms(started_at) + duration_ms
