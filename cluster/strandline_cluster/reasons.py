@@ -260,6 +260,11 @@ class Reason(StrEnum):
         "Apply the remedy in the message before the listener's certificate expires.",
         Effect.NEEDS_ACTION,
     )
+    LISTENER_CA_EXPIRING = (
+        "ListenerCaExpiring",
+        "Give the CA a validity of several years, and restart all clients with its new certificate.",
+        Effect.WARNING,
+    )
     REQUEST_REFUSED = "RequestRefused", "Fix the API server error in the message.", Effect.BLOCKED
     TOPOLOGY_KEY_REFUSED = (
         "TopologyKeyRefused",

@@ -41,6 +41,7 @@ from strandline_operator.controller.conditions import Problem, is_namespace_term
 from strandline_operator.controller.loop import Controller
 from strandline_operator.controller.world import ANNOTATION_PAUSED, is_paused
 from strandline_operator.kopf_app.issuer import Issuance, issue_certificates
+from strandline_operator.kopf_app.listener_cas import expiring_cas
 from strandline_operator.kopf_app.listeners import (
     authentication_problems,
     closing_problems,
@@ -202,6 +203,7 @@ class ResourceLoop:
         # The requests that the API server rejected in this pass.
         self._rejected: list[Problem] = []
         self._issuance = Issuance()
+        self._expiring_cas: list[Problem] = []
         turns = turns if turns is not None else Turns(settings.clusters_at_once)
         self._rolling = RollingUpdate(client, controller, namespace, cluster_name, notify, turns)
         self.pods = PodWatcher(
@@ -402,6 +404,7 @@ class ResourceLoop:
         hosts = hosts_to_certify(blueprint, services)
         issuing = issue_certificates(self._client, blueprint, hosts, self._notify, datetime.now(UTC))
         self._issuance = await self._attempt("the listeners' certificates", issuing, default=Issuance())
+        self._expiring_cas = await expiring_cas(self._client, blueprint, datetime.now(UTC))
 
     async def _paused_pass(
         self, blueprint: Blueprint, observed: dict[Key, Object], state: ClusterState | None
@@ -702,7 +705,7 @@ class ResourceLoop:
     ) -> None:
         services = _services_by_name(observed)
         problems += tuple(authentication_problems(blueprint, observed))
-        problems = (*self._issuance.problems, *problems)
+        problems = (*self._issuance.problems, *problems, *self._expiring_cas)
         listeners = listener_statuses(blueprint, services, self.pods.pods.values(), self._issuance.expiries)
         has_ready_pod = any(is_ready(pod) for pod in self.pods.pods.values() if broker_id_of(pod) is not None)
         self._controller.report_platform(

@@ -119,6 +119,21 @@ def load_key_pair(files: Files) -> tuple[PrivateKey, list[x509.Certificate]]:
     return key, chain
 
 
+def trust_anchor(files: Files) -> x509.Certificate | None:
+    """Return the CA with which clients verify a server certificate, or None if the files do not include that CA."""
+    try:
+        certificates = _load_certificates(files, CHAIN_FILE)
+        trusted = _load_certificates(files, ROOTS_FILE) if files.get(ROOTS_FILE) else []
+    except UnusableCertificateError:
+        return None
+    chain = _chain_to_root(certificates[0], [*certificates, *trusted])
+    for certificate in reversed(chain):
+        if certificate in trusted:
+            return certificate
+    is_root = chain[-1].issuer == chain[-1].subject
+    return chain[-1] if is_root else None
+
+
 def alternative_name(host: str) -> x509.GeneralName:
     """Return the subject alternative name for a host name or an IP address."""
     try:
