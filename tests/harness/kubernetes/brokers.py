@@ -68,10 +68,10 @@ class Processes:
 
 
 @contextlib.asynccontextmanager
-async def controlled(store: KubernetesStore) -> AsyncIterator[ClusterView]:
+async def controlled(store: KubernetesStore, cluster: str = "dev") -> AsyncIterator[ClusterView]:
     controller = Controller(
         store,
-        "dev",
+        cluster,
         monotonic=time.monotonic,
         now_ms=lambda: time.time_ns() // 1_000_000,
         notify=lambda notice: None,
