@@ -55,7 +55,7 @@ run: $(if $(wildcard $(STAMP)),$(STAMP),$(PRODUCT)) ## start three brokers on lo
 	@$(BIN)/strandline dev --manifests examples $(if $(PORT),--port $(PORT)) $(OPTIONS)
 
 .PHONY: kind kind-check kind-down
-kind: kind-check $(if $(wildcard $(STAMP)),$(STAMP),$(PRODUCT)) ## three brokers and MinIO on kind, at localhost:9092; PORT=19092 S3_IMAGE=name:tag [docker, kind, kubectl, helm]
+kind: kind-check $(if $(wildcard $(STAMP)),$(STAMP),$(PRODUCT)) ## three brokers and MinIO on kind, at localhost:9092; PORT=19092 S3_IMAGE=name:tag NODE_IMAGE=name:tag [docker, kind, kubectl, helm]
 	@$(BIN)/python -m e2e.kind up $(if $(PORT),--port $(PORT))
 
 # Reports a missing program or a busy port before .venv is created.
@@ -266,8 +266,8 @@ manifests: $(STAMP) ## regenerate the config rules in crds/, the chart's CRDs an
 IMAGE ?= $(shell awk '$$1 == "repository:" {print $$2}' charts/strandline/values.yaml):$(shell awk \
   '$$1 == "appVersion:" {print $$2}' charts/strandline/Chart.yaml)
 .PHONY: image
-image: ## build the container image that the chart names, also as strandline:dev; or IMAGE=name:tag [docker]
-	docker build --tag $(IMAGE) --tag strandline:dev .
+image: ## build the container image that the chart names, also as strandline:dev; IMAGE=name:tag PLATFORM=linux/amd64 [docker]
+	docker build $(if $(PLATFORM),--platform $(PLATFORM)) --tag $(IMAGE) --tag strandline:dev .
 
 .PHONY: lock
 lock: ## pin the image's dependencies in requirements.lock; OPTIONS=--upgrade takes the newest versions [uv]

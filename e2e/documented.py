@@ -48,6 +48,13 @@ def commands(name: str) -> list[str]:
     return re.findall(r"^\$ ((?:.*\\\n)*.*)", textwrap.dedent(blocks[0]), re.MULTILINE)
 
 
+def kinds_excluded_from_velero_restore() -> set[str]:
+    """Return the resources that the backup guide's Velero command does not restore."""
+    (command,) = commands("velero-restore")
+    words = command.split()
+    return set(words[words.index("--exclude-resources") + 1].split(","))
+
+
 def run(
     environment: Environment, name: str, directory: Path = ROOT, placeholders: Mapping[str, str] = {}
 ) -> str:

@@ -20,6 +20,13 @@ _LOOK_INTERVAL_S = 0.2
 
 T = TypeVar("T")
 
+_BROKER_HTTP_PORT = 10092
+_PRINT_RESPONSE = """\
+import sys, urllib.request
+direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+sys.stdout.buffer.write(direct.open(sys.argv[1], timeout=30).read())
+"""
+
 
 class Kube:
     """Performs all operations with the permissions of the kubeconfig."""
@@ -34,6 +41,14 @@ class Kube:
     def kubectl(self, *arguments: str, stdin: IO[bytes] | None = None, timeout_s: float = 120.0) -> str:
         """Run kubectl with `stdin` as its input, and return its output. Raises AssertionError with its error output."""
         return self._run(self.environment.kubectl, arguments, stdin, timeout_s)
+
+    def get_from_broker(self, namespace: str, pod: str, path: str) -> str:
+        """Return the response of a broker's HTTP port to a GET request.
+
+        The request starts inside the pod, because an enforced NetworkPolicy can block the API server's pod proxy.
+        """
+        program = ("python3", "-c", _PRINT_RESPONSE, f"http://127.0.0.1:{_BROKER_HTTP_PORT}{path}")
+        return self.kubectl("exec", "--namespace", namespace, pod, "--container=broker", "--", *program)
 
     def with_objects(self, objects: Sequence[dict[str, Any]], *arguments: str) -> str:
         """Run a kubectl command such as `apply` on these objects. Raises AssertionError with its error output."""

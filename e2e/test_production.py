@@ -45,8 +45,7 @@ class Production:
         in_client(self.kube, TENANT, *JAVA, "Application", *arguments)
 
     def metrics(self, broker_id: int = 0) -> str:
-        path = f"/api/v1/namespaces/{HOME}/pods/{CLUSTER}-broker-{broker_id}:10092/proxy/metrics"
-        return self.kube.kubectl("get", "--raw", path)
+        return self.kube.get_from_broker(HOME, f"{CLUSTER}-broker-{broker_id}", "/metrics")
 
     def reports(self, reason: str, broker_id: int = 0) -> bool:
         return bool(re.search(rf'strandline_problems{{reason="{reason}".*}} 1', self.metrics(broker_id)))

@@ -248,7 +248,9 @@ def test_etcd_is_restored(shop: Shop, hooks: Hooks, measured: Measured, tmp_path
 def test_objects_are_recreated_as_by_velero(shop: Shop, measured: Measured) -> None:
     with drill_of(shop, measured, "velero") as drill:
         shop.follow_guide("back-up-volumes")
-        backup = shop.kube.kubectl("get", VELERO_KINDS, "--namespace", NAMESPACE, "--output=json")
+        excluded = documented.kinds_excluded_from_velero_restore()
+        kinds = ",".join(kind for kind in VELERO_KINDS.split(",") if kind not in excluded)
+        backup = shop.kube.kubectl("get", kinds, "--namespace", NAMESPACE, "--output=json")
         drill.outdate_backup()
         installation.remove_namespace(shop.kube, NAMESPACE, by_force=False)
         shop.follow_guide("bind-volumes")

@@ -71,10 +71,8 @@ def _tiered(kube: Kube, cluster: Demo) -> list[dict[str, Any]]:
     """Return the leaders' rows of /v1/partitions once almost all data is uploaded, and nothing before that."""
     found = []
     for pod in cluster.brokers():
-        path = (
-            f"/api/v1/namespaces/{cluster.namespace}/pods/{pod.name}:10092/proxy/v1/partitions?topic={TOPIC}"
-        )
-        rows = json.loads(kube.kubectl("get", "--raw", path))["partitions"]
+        response = kube.get_from_broker(cluster.namespace, pod.name, f"/v1/partitions?topic={TOPIC}")
+        rows = json.loads(response)["partitions"]
         found += [row for row in rows if row["role"] == "leader"]
     settled = all(
         row.get("tier", {}).get("state") == "ready" and row["sizeBytes"] <= 3 * SEGMENT_BYTES for row in found

@@ -1,4 +1,5 @@
 # Proposes the newest versions of the image's dependencies once a week.
+# It needs the repository setting "Allow GitHub Actions to create and approve pull requests".
 name: lock
 on:
   schedule:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import os
 import shutil
 import time
 from dataclasses import replace
@@ -16,6 +17,9 @@ from e2e.kind.ports import KAFKA_NODE_PORT, LOOPBACK, S3_NODE_PORT, HostPorts
 from e2e.kind.programs import ROOT, SetupError, announce, run, succeeds
 
 QUICKSTART = "strandline"
+# The version of Kubernetes on which the end-to-end tests have run. kind's own default changes with each release.
+# The digest is from the history of pkg/apis/config/defaults/image.go in kind v0.31.0 (commit 36ee7a61).
+NODE_IMAGE = "kindest/node:v1.34.3@sha256:08497ee19eace7b4b5348db5c6a1591d7752b164530a36f855cb0f2bdcbadd48"
 _INSTALL_HINTS = {
     "docker": "https://docs.docker.com/get-started/get-docker/",
     "kind": "brew install kind, or https://kind.sigs.k8s.io/docs/user/quick-start/#installation",
@@ -172,14 +176,20 @@ def has_image(image: str) -> bool:
 
 
 def kind_config(ports: HostPorts, workers: int) -> dict[str, Any]:
-    """Return kind's configuration. The control plane has the mappings, because tests power the workers off."""
+    """Return kind's configuration. The control plane has the mappings, because tests power the workers off.
+
+    The variable NODE_IMAGE replaces the nodes' image.
+    """
+    image = os.environ.get("NODE_IMAGE", "").strip() or NODE_IMAGE
     mappings = [
         {"containerPort": node_port, "hostPort": port, "listenAddress": LOOPBACK}
         for node_port, port in ports.by_node_port().items()
     ]
+    control_plane = {"role": "control-plane", "image": image, "extraPortMappings": mappings}
+    worker = {"role": "worker", "image": image}
     return {
         "apiVersion": "kind.x-k8s.io/v1alpha4",
         "kind": "Cluster",
         "networking": {"apiServerAddress": LOOPBACK},
-        "nodes": [{"role": "control-plane", "extraPortMappings": mappings}, *[{"role": "worker"}] * workers],
+        "nodes": [control_plane, *[worker] * workers],
     }

@@ -16,6 +16,8 @@ runs:
         dirname "$MAMBA_EXE" >> "$GITHUB_PATH"
         sudo apt-get update
         sudo apt-get install --yes --no-install-recommends haproxy kcat postgresql prometheus strace
+        # The runner lets a process trace only its descendants, but a test attaches strace to running brokers.
+        sudo sysctl --write kernel.yama.ptrace_scope=0
     - name: Fetch the CRDs of Gateway API and cert-manager
       shell: bash
       working-directory: ${{ runner.temp }}

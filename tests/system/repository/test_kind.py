@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import socket
 import subprocess
 import sys
@@ -109,6 +110,19 @@ def test_deleting_does_not_use_the_kubeconfig_of_the_user(tools):
     assert "with all its records" in done.stdout
     own = tools / "checkout" / ".cache" / "kind" / "strandline.kubeconfig"
     assert (tools / "calls").read_text() == f"delete cluster --name strandline KUBECONFIG={own} context=\n"
+
+
+def test_every_node_has_a_pinned_image_of_a_tested_version(monkeypatch):
+    monkeypatch.delenv("NODE_IMAGE", raising=False)
+    (image,) = {node["image"] for node in kind_config(HostPorts(9092, 5), workers=2)["nodes"]}
+    version, minor = re.fullmatch(r"kindest/node:v((1\.\d+)\.\d+)@sha256:[0-9a-f]{64}", image).groups()
+    assert f"Kubernetes {version}" in (ROOT / "docs/guides/local.md").read_text()
+    assert f"Kubernetes {minor}" in (ROOT / "docs/reference/platforms.md").read_text()
+
+
+def test_a_variable_replaces_the_image_of_the_nodes(monkeypatch):
+    monkeypatch.setenv("NODE_IMAGE", "own:1")
+    assert [node["image"] for node in kind_config(HostPorts(9092, 5), workers=1)["nodes"]] == ["own:1"] * 2
 
 
 def test_every_port_is_bound_to_the_loopback_address():
