@@ -12,6 +12,7 @@ so an unavailable target holds no records in memory.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
@@ -43,6 +44,7 @@ MAX_LETTER_BYTES: Final = (16 << 20) - 1024
 REPORT_AFTER_S: Final = 10.0
 """Failures become a problem after this time, which is longer than an ordinary election."""
 _MAX_RETRY_DELAY_S: Final = 3.0
+_REFRESH_TIMEOUT_S: Final = 30.0
 
 
 class Leader(Protocol):
@@ -144,11 +146,21 @@ class DeadLetterWriter:
         This broker's view may be older than that of the leader which stored ARCHIVING.
         """
         offsets = list(state.due_letters(state.archiving_count))
-        for kind in GROUP_CONFIG_KINDS:
-            if not await self._env.view.refresh(kind):
-                raise _BlockedError("the group's configs cannot be read from the cluster store")
+        if not await self._refresh_configs():
+            raise _BlockedError("the group's configs cannot be read from the cluster store")
         if self._target() is None:
             self._leader.finish_archiving(offsets, has_letters=False)
+
+    async def _refresh_configs(self) -> bool:
+        """List the sources of group configs again, and return whether that succeeded."""
+        # The view does not count as stale if only the AccessRules are unavailable, so `refresh` would wait for them.
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(_REFRESH_TIMEOUT_S):
+                for kind in GROUP_CONFIG_KINDS:
+                    if not await self._env.view.refresh(kind):
+                        return False
+                return True
+        return False
 
     async def _write_letters(self, state: SharePartition) -> None:
         """Archive some of the records that wait for a letter. Raises _BlockedError."""

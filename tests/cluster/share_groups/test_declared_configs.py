@@ -20,12 +20,14 @@ from tests.harness.letter_queue import (
 from tests.harness.older_store import site_with_topic
 from tests.harness.share_client import RELEASE, Ack, acquired
 from tests.harness.share_queue import Queue, queue
+from tests.harness.trio import TOPIC, patch_spec
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.share.state import UNSET
 from strandline_broker.wire.apis import ApiKey
 from strandline_cluster.effective_group_configs import resolve
 from strandline_cluster.model import ACCESS_RULES, AccessRules, GroupDeclaration
+from strandline_cluster.model import TOPIC as TOPIC_KIND
 from strandline_cluster.store import Event, EventType, Unavailable
 
 RESET = "share.auto.offset.reset"
@@ -114,6 +116,8 @@ def test_no_group_starts_while_the_declarations_are_unknown(tmp_path, monkeypatc
 def test_a_leader_whose_view_lacks_the_declaration_drops_no_waiting_record(tmp_path, monkeypatch):
     async def scenario():
         async with queue(tmp_path) as q:
+            # The record's timestamp is old, and the outage outlasts a retention check.
+            await patch_spec(q.made.store, TOPIC_KIND, TOPIC, "config", {"retention.ms": "-1"})
             obj, list_objects = await declare(q, SETTINGS), q.made.store.list
 
             async def without_access_rules(kind, *selector):
@@ -126,7 +130,8 @@ def test_a_leader_whose_view_lacks_the_declaration_drops_no_waiting_record(tmp_p
             with monkeypatch.context() as outage:
                 outage.setattr(q.made.store, "list", without_access_rules)
                 q.broker.view.apply(ACCESS_RULES, Event(EventType.DELETED, obj))
-                await asyncio.sleep(15)
+                await asyncio.sleep(40)
+                assert "cluster store" in "".join(problems(q.broker))
             await q.made.create_topic(TARGET, config=CONSENT)
             await asyncio.sleep(30)
             await until(lambda: not problems(q.broker))
