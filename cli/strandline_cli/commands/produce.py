@@ -2,6 +2,9 @@
 
 Byte-order marks, UTF-16, line ending style, a missing final newline and blank lines do not affect the records. A line
 that cannot be decoded is rejected with its line number, because a corrupt record cannot be withdrawn.
+
+The command enforces the delivery timeout itself, and then stops. After a timeout of its own, librdkafka would send the
+later records again with a new producer epoch, so that the broker could not recognize them as duplicates.
 """
 
 from __future__ import annotations
@@ -11,6 +14,7 @@ import binascii
 import codecs
 import functools
 import io
+import math
 import re
 import select
 import shlex
@@ -18,6 +22,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import nullcontext, suppress
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, NamedTuple
@@ -32,13 +37,13 @@ from strandline_cli.client.connection import (
     Target,
     cluster_options,
     explain,
-    failed,
     is_error,
     no_topic,
     result_of,
     topic_argument,
 )
 from strandline_cli.client.denials import advice, needs
+from strandline_cli.commands.produce_outcomes import Line, Outcome, Outcomes, outcome_of
 from strandline_cli.commands.words import files, is_spelled
 from strandline_cli.output import plural, printable, warn
 from strandline_cli.progress_line import ProgressLine
@@ -69,6 +74,9 @@ _LIKE_SECONDS = range(10**9, 10**10)
 _TOPIC_POLLS = 10
 _BROKER_POLL_S = 0.5
 _FIRST_INPUT_WAIT_S = 0.5
+_DELIVERY_TIMEOUT_MS = 30_000
+_TIMEOUT_SETTINGS = ("delivery.timeout.ms", "message.timeout.ms")
+_TIMEOUT_CHECK_S = 0.1
 _INVALID_TIMESTAMP = (
     'has a "timestamp" that is neither milliseconds since 1970 nor a time such as 2026-12-24T18:00:00Z'
 )
@@ -192,16 +200,29 @@ def _connect(target: Target, admin: AdminClient, topic: str, description: Any) -
     """Return a producer. If `description` is None, its first request may create the topic. Raises ClickException."""
     settings = {
         "enable.idempotence": _allows_idempotence(target.settings),
-        "delivery.timeout.ms": 30_000,
+        "delivery.timeout.ms": 0,
         "message.max.bytes": _MAX_RECORD_BYTES + 4096,
         "queue.buffering.max.kbytes": _QUEUE_KIB,
     }
+    if any(name in target.settings for name in _TIMEOUT_SETTINGS):
+        others = {name: value for name, value in target.settings.items() if name not in _TIMEOUT_SETTINGS}
+        target = replace(target, settings=others)
     producer = target.producer(topic, settings)
     _check_topic(producer, topic)
     if description is None:
         _note_creation(admin, topic)
     _check_permission(topic, description or _describe(admin, topic))
     return producer
+
+
+def _delivery_timeout_s(settings: Mapping[str, str]) -> float:
+    """Return how long a record may wait for its acknowledgement. As in librdkafka, 0 means no limit. Raises UsageError."""
+    for name in _TIMEOUT_SETTINGS:
+        if name in settings:
+            if not re.fullmatch(r"[0-9]{1,10}", settings[name].strip()):
+                raise click.UsageError(f"{name}={settings[name]}: expected milliseconds, or 0 for no limit")
+            return int(settings[name]) / 1000 or math.inf
+    return _DELIVERY_TIMEOUT_MS / 1000
 
 
 def _is_idle_pipe(stream: BinaryIO) -> bool:
@@ -313,9 +334,9 @@ class _Writer:
         self._partition = -1 if partition is None else partition
         self._warn_about_keys = partition is None and "partitioner" not in target.settings
         self._warn_about_partition_field = partition is None
-        self._written = 0
-        self._failure = ""
-        self._error: KafkaError | None = None
+        self._outcomes = Outcomes()
+        self._timeout_s = _delivery_timeout_s(target.settings)
+        self._next_timeout_check_at = 0.0
 
     def _producer(self) -> Producer:
         """Return the producer. A new topic is created only now, so that rejected input leaves no empty topic."""
@@ -329,37 +350,46 @@ class _Writer:
             self._connected = _connect(self._target, self._admin, self._topic, description)
         else:
             self._target.warn_about_deleted([self._topic])
-        stopped = False
+        problem = ""
         try:
             for name in names:
-                self._send_file(name, split, read)
+                if not self._outcomes.failures:
+                    self._send_file(name, split, read)
             self._producer()  # Empty input also creates the topic.
         except KeyboardInterrupt:
             # Ctrl-C is the normal way to end input from a terminal or `tail -f`, but it leaves a file incomplete.
-            stopped = list(names) != [_STDIN]
+            if list(names) != [_STDIN]:
+                last_line = self._outcomes.last_line
+                problem = "stopped" if last_line is None else f"stopped after {last_line}"
         except InputError as error:
-            self._failure = self._failure or str(error)
+            problem = str(error)
         except OSError as error:
-            self._failure = (
-                self._failure or f"{error.filename or 'the input'} cannot be read: {error.strerror}"
-            )
-        while self._connected is not None and self._connected.flush(0.5):
-            self._show_progress()
+            problem = f"{error.filename or 'the input'} cannot be read: {error.strerror}"
+        try:
+            self._wait_for_outcomes()
+        except KeyboardInterrupt:
+            self._abandon("stopped")
         self._progress.clear()
         if self._expired > 1:
             warn(f"{self._expired:,} records of the input have already expired")
-        count = f"{self._written} record{'' if self._written == 1 else 's'} written to {self._topic}"
-        if self._error:
-            raise failed(f"{self._failure} ({count})", self._error)
-        if self._failure or stopped:
-            raise click.ClickException(f"{self._failure or 'stopped'} ({count})")
+        self._report(problem)
+
+    def _report(self, input_problem: str) -> None:
+        """Print the number of written records. Raises ClickException unless that is all of the input."""
+        outcomes = self._outcomes
+        written = outcomes.written_count
+        count = f"{written} record{'' if written == 1 else 's'} written to {self._topic}"
+        if outcomes.failures:
+            lines = [f"{outcomes.headline()} ({count})", *filter(None, [input_problem]), *outcomes.details()]
+            # The advice of NoResponseError is to try again, which would store the written records twice.
+            raise click.ClickException("\n  ".join(lines))
+        if input_problem:
+            raise click.ClickException(f"{input_problem} ({count})")
         click.echo(count)
 
     def _send_file(self, name: str, split: Splitter, read: Callable[[bytes], Record]) -> None:
-        def location(line_number: int) -> str:
-            if split is read_whole:
-                return "standard input" if name == _STDIN else name
-            return f"line {line_number}" if name == _STDIN else f"{name}: line {line_number}"
+        def location(line_number: int) -> Line:
+            return Line(None if name == _STDIN else name, None if split is read_whole else line_number)
 
         if name == _STDIN and sys.stdin.isatty():
             wanted = "the record" if split is read_whole else "one record per line"
@@ -372,19 +402,23 @@ class _Writer:
             try:
                 for number, line in split(stream):
                     self._send(read(line), location(number))
-                    if self._failure:
+                    if self._outcomes.failures:
                         return
             except (InputError, SchemaError) as error:
                 line_number = error.args[1] if len(error.args) > 1 else number
                 raise InputError(f"{location(line_number)} {error.args[0]}") from None
 
-    def _send(self, record: Record, location: str) -> None:
-        producer = self._producer()
+    def _send(self, record: Record, location: Line) -> None:
+        producer, outcomes = self._producer(), self._outcomes
         self._warn_about_placement(record)
         if record.timestamp and self._expiry.has_expired(record.timestamp):
             self._note_expired(location)
-        while True:
-            self._show_progress()
+        # This reveals the failures that have happened while the command waited for input.
+        self._poll(producer, 0)
+        if outcomes.failures:
+            return
+        number = outcomes.add(location, time.monotonic())
+        while not outcomes.failures:
             try:
                 producer.produce(
                     self._topic,
@@ -393,22 +427,49 @@ class _Writer:
                     headers=record.headers,
                     partition=self._partition,
                     timestamp=record.timestamp,
-                    on_delivery=functools.partial(self._delivered, location),
+                    on_delivery=functools.partial(self._delivered, number),
                 )
             except BufferError:
-                producer.poll(0.5)
+                self._poll(producer, _TIMEOUT_CHECK_S)
             except self._kafka_exception as error:
-                self._fail(location, error.args[0])
-                return
+                self._fail(number, Outcome.NOT_WRITTEN, error.args[0])
             else:
-                producer.poll(0)
                 return
+        outcomes.fail(number, Outcome.NOT_WRITTEN, "an earlier record has failed")
+
+    def _wait_for_outcomes(self) -> None:
+        while self._connected is not None and self._outcomes.has_pending:
+            self._poll(self._connected, _TIMEOUT_CHECK_S, flush=True)
+
+    def _poll(self, producer: Producer, wait_s: float, *, flush: bool = False) -> None:
+        """Collect delivery reports, and give up if a record has waited for too long."""
+        self._show_progress()
+        try:
+            if not flush:
+                producer.poll(wait_s)
+            elif producer.flush(wait_s) == 0:
+                self._outcomes.abandon("stopped")  # Ctrl-C may have interrupted a send or a delivery report.
+        except self._kafka_exception as error:  # a fatal error of the idempotent producer
+            self._abandon(explain(error.args[0]))
+        now = time.monotonic()
+        if now < self._next_timeout_check_at:
+            return
+        self._next_timeout_check_at = now + _TIMEOUT_CHECK_S
+        if self._outcomes.longest_wait_s(now) > self._timeout_s:
+            step = self._target.unreachable() or "; check the brokers with: strandline status"
+            self._abandon(f"no acknowledgement within {self._timeout_s:g} s{step}")
+
+    def _abandon(self, reason: str) -> None:
+        """Stop sending. A record in the queue may be waiting for a retry, so its outcome is unknown too."""
+        self._outcomes.abandon(reason)
+        if self._connected is not None:
+            self._connected.purge(blocking=False)
 
     def _show_progress(self) -> None:
         if self._progress.is_due():
-            self._progress.show(f"{plural(self._written, 'record')} written")
+            self._progress.show(f"{plural(self._outcomes.written_count, 'record')} written")
 
-    def _note_expired(self, location: str) -> None:
+    def _note_expired(self, location: Line) -> None:
         self._expired += 1
         if self._expired == 1:
             warn(
@@ -445,19 +506,18 @@ class _Writer:
                 self._producer().poll(0.1)
         return False
 
-    def _delivered(self, location: str, error: KafkaError | None, _: object) -> None:
+    def _delivered(self, number: int, error: KafkaError | None, _: object) -> None:
         if error is None:
-            self._written += 1
+            self._outcomes.acknowledge(number)
         else:
-            self._fail(location, error)
+            self._fail(number, outcome_of(error.name()), error)
 
-    def _fail(self, location: str, error: KafkaError) -> None:
-        if not self._failure:
-            self._failure = f"{location} was not written: {explain(error)}"
-            # librdkafka drops the broker's message, and brokers give this error for no other reason.
-            if error.name() == "POLICY_VIOLATION":
-                self._failure += "; a mirror copies this topic, so write to its source, or promote it"
-            self._error = error
+    def _fail(self, number: int, outcome: Outcome, error: KafkaError) -> None:
+        reason = explain(error)
+        # librdkafka drops the broker's message, and brokers give this error for no other reason.
+        if error.name() == "POLICY_VIOLATION":
+            reason += "; a mirror copies this topic, so write to its source, or promote it"
+        self._outcomes.fail(number, outcome, reason)
 
 
 # -- lines ----------------------------------------------------------------------------------------------------------

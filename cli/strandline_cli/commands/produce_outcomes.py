@@ -1,0 +1,180 @@
+"""Tracks which lines of `produce` are written, and describes them after a failure. This module does no I/O.
+
+A producer has many records in flight, in several partitions, so lines after a failed one may be written too. A record that
+got no response may be stored all the same. Each line that was sent therefore ends as written, not written or unknown.
+"""
+
+from __future__ import annotations
+
+from enum import Enum
+from typing import Final, NamedTuple
+
+_MAX_RANGES: Final = 50
+"""A report names this many ranges of failed lines. It treats all lines from there to the last failure as unknown."""
+_REJECTIONS: Final = frozenset(
+    {
+        "CLUSTER_AUTHORIZATION_FAILED",
+        "INVALID_MSG",
+        "INVALID_RECORD",
+        "INVALID_REQUIRED_ACKS",
+        "INVALID_TIMESTAMP",
+        "MSG_SIZE_TOO_LARGE",
+        "POLICY_VIOLATION",
+        "RECORD_LIST_TOO_LARGE",
+        "TOPIC_AUTHORIZATION_FAILED",
+        "TOPIC_EXCEPTION",
+        "UNKNOWN_TOPIC_OR_PART",
+        "UNSUPPORTED_COMPRESSION_TYPE",
+        "UNSUPPORTED_FOR_MESSAGE_FORMAT",
+        "_INVALID_DIFFERENT_RECORD",
+        "_UNKNOWN_PARTITION",
+        "_UNKNOWN_TOPIC",
+    }
+)
+"""librdkafka's names of the errors which prove that the topic does not have a record. All others leave that open."""
+
+
+class Outcome(Enum):
+    """What is known about a record that was not acknowledged."""
+
+    UNKNOWN = "unknown"
+    NOT_WRITTEN = "not written"
+
+
+class Line(NamedTuple):
+    """Where a record is in the input."""
+
+    file: str | None
+    """None for standard input."""
+    number: int | None
+    """None if the record is the whole file."""
+
+    def __str__(self) -> str:
+        if self.number is None:
+            return self.file or "standard input"
+        return f"{self.file}: line {self.number}" if self.file else f"line {self.number}"
+
+
+class _Pending(NamedTuple):
+    line: Line
+    sent_at: float
+    """Seconds on the monotonic clock."""
+
+
+class Failure(NamedTuple):
+    """A record that was not acknowledged."""
+
+    line: Line
+    outcome: Outcome
+    reason: str
+
+
+class _Range(NamedTuple):
+    """Consecutive records with the same outcome."""
+
+    first: Line
+    last: Line
+    outcome: Outcome
+
+    def __str__(self) -> str:
+        first, last = self.first, self.last
+        if first == last:
+            return str(first)
+        if first.file != last.file or first.number is None:
+            return f"{first} to {last}"
+        lines = f"lines {first.number} to {last.number}"
+        return f"{first.file}: {lines}" if first.file else lines
+
+
+def outcome_of(error_name: str) -> Outcome:
+    """Return what a delivery error proves."""
+    return Outcome.NOT_WRITTEN if error_name in _REJECTIONS else Outcome.UNKNOWN
+
+
+class Outcomes:
+    """The records of one run, numbered in the order of the input.
+
+    The caller stops sending at the first failure, so the producer's queue limits both tables.
+    """
+
+    def __init__(self) -> None:
+        self.written_count = 0
+        self.failures: dict[int, Failure] = {}
+        self._pending: dict[int, _Pending] = {}
+        self._sent_count = 0
+        self.last_line: Line | None = None
+
+    @property
+    def has_pending(self) -> bool:
+        """Whether a record is waiting for its outcome."""
+        return bool(self._pending)
+
+    def add(self, line: Line, now: float) -> int:
+        """Note a record that is about to be sent, and return its number."""
+        number = self._sent_count
+        self._pending[number] = _Pending(line, now)
+        self._sent_count, self.last_line = number + 1, line
+        return number
+
+    def acknowledge(self, number: int) -> None:
+        """Note that a record is written, unless it has an outcome already."""
+        if self._pending.pop(number, None) is not None:
+            self.written_count += 1
+
+    def fail(self, number: int, outcome: Outcome, reason: str) -> None:
+        """Note a failure, unless the record has an outcome already."""
+        if (pending := self._pending.pop(number, None)) is not None:
+            self.failures[number] = Failure(pending.line, outcome, reason)
+
+    def abandon(self, reason: str) -> None:
+        """Stop waiting for the pending records, whose outcome is then unknown."""
+        for number in list(self._pending):
+            self.fail(number, Outcome.UNKNOWN, reason)
+
+    def longest_wait_s(self, now: float) -> float:
+        """Return how long the oldest pending record has waited, or 0 if none is pending."""
+        oldest = next(iter(self._pending.values()), None)
+        return 0.0 if oldest is None else now - oldest.sent_at
+
+    def headline(self) -> str:
+        """Describe the failure that comes first in the input. There must be one."""
+        line, outcome, reason = self.failures[min(self.failures)]
+        verb = "may have been written" if outcome is Outcome.UNKNOWN else "was not written"
+        return f"{line} {verb}: {reason}"
+
+    def details(self) -> list[str]:
+        """Return the outcome of every line and how to resume, or nothing if `headline` has it all."""
+        ranges = self._ranges()
+        has_only_last_failed = list(self.failures) == [self._sent_count - 1]
+        if not ranges or (has_only_last_failed and ranges[0].outcome is Outcome.NOT_WRITTEN):
+            return []
+        unknown = [str(lines) for lines in ranges if lines.outcome is Outcome.UNKNOWN]
+        not_written = [str(lines) for lines in ranges if lines.outcome is Outcome.NOT_WRITTEN]
+        not_written.append(f"everything after {self.last_line}")
+        first = ranges[0].first
+        has_later_records = self.written_count > min(self.failures)
+        report = []
+        if self.written_count:
+            report.append(f"written: everything {'else' if has_later_records else f'before {first}'}")
+        if unknown:
+            report.append(f"unknown: {', '.join(unknown)}")
+        report.append(f"not written: {', '.join(not_written)}")
+        step = "to resume, send what is not written"
+        if unknown:
+            step += (
+                "; look for the unknown records in the topic first, or accept that they may be stored twice"
+            )
+        return [*report, step]
+
+    def _ranges(self) -> list[_Range]:
+        ranges: list[_Range] = []
+        previous = None
+        for number, (line, outcome, _) in sorted(self.failures.items()):
+            if len(ranges) > _MAX_RANGES:
+                ranges[-1] = _Range(ranges[-1].first, line, Outcome.UNKNOWN)
+            elif previous == number - 1 and ranges[-1].outcome is outcome:
+                ranges[-1] = ranges[-1]._replace(last=line)
+            else:
+                ranges.append(_Range(line, line, outcome))
+            previous = number
+        return ranges

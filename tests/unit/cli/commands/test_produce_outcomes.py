@@ -1,0 +1,96 @@
+"""After a failure, `produce` says which lines are written, unknown and not written."""
+
+import io
+from types import SimpleNamespace
+
+import click
+import pytest
+from confluent_kafka import KafkaError
+
+from strandline_cli.commands import produce
+from strandline_cli.commands.produce_outcomes import _REJECTIONS, Line, Outcome, Outcomes
+
+SILENT = object()
+
+
+class Producer:
+    """Reports deliveries only while it is flushed. `results` has an error code or SILENT for the values that fail."""
+
+    def __init__(self, results):
+        self.results, self.queue, self.is_purged, self.now = results, [], False, 0.0
+
+    def produce(self, _topic, *, value, on_delivery, **_):
+        self.queue.append((self.results.get(value), on_delivery))
+
+    def poll(self, _wait_s):
+        pass
+
+    def flush(self, wait_s):
+        self.now += wait_s
+        for result, on_delivery in reversed(self.queue):
+            if result is not SILENT:
+                on_delivery(result and KafkaError(result), None)
+        self.queue = [entry for entry in self.queue if entry[0] is SILENT]
+        return len(self.queue)
+
+    def purge(self, **_):
+        self.is_purged = True
+
+
+@pytest.fixture
+def report_of(monkeypatch):
+    def run(text, results):
+        producer = Producer(results)
+        monkeypatch.setattr(produce, "_describe", lambda *_: True)
+        monkeypatch.setattr(produce, "_connect", lambda *_: producer)
+        monkeypatch.setattr(produce, "time", SimpleNamespace(monotonic=lambda: producer.now))
+        monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BufferedReader(io.BytesIO(text))))
+        target = SimpleNamespace(admin=lambda: None, unreachable=str, settings={"message.timeout.ms": "5000"})
+        with pytest.raises(click.ClickException) as caught:
+            produce._Writer(target, "t", None).run(["-"], produce.read_lines, produce.Record)
+        assert producer.is_purged == (SILENT in results.values())
+        return [line.strip() for line in caught.value.message.splitlines()]
+
+    return run
+
+
+def test_lines_without_a_response_are_unknown(report_of):
+    report = report_of(b"a\nb\n\nc\n", {b"b": SILENT, b"c": SILENT})
+    assert report[0].startswith("line 2 may have been written: no acknowledgement within 5 s")
+    assert report[0].endswith("(1 record written to t)")
+    assert report[1:4] == [
+        "written: everything before line 2",
+        "unknown: lines 2 to 4",
+        "not written: everything after line 4",
+    ]
+
+
+def test_lines_after_a_rejected_one_may_be_written(report_of):
+    results = {b"a": KafkaError.MSG_SIZE_TOO_LARGE, b"c": KafkaError.NOT_ENOUGH_REPLICAS_AFTER_APPEND}
+    report = report_of(b"a\nb\nc\nd\n", results)
+    assert report[0].startswith("line 1 was not written: ")
+    assert report[1:4] == [
+        "written: everything else",
+        "unknown: line 3",
+        "not written: line 1, everything after line 4",
+    ]
+
+
+def test_an_invalid_line_does_not_hide_an_earlier_failure(report_of):
+    report = report_of(b"a\n\xff\n", {b"a": KafkaError.INVALID_RECORD})
+    assert [line[:22] for line in report] == ["line 1 was not written", "line 2 has a byte that"]
+
+
+def test_a_long_report_ends_with_one_unknown_range():
+    outcomes = Outcomes()
+    for number in range(1000):
+        outcomes.add(Line("in.txt", number + 1), 0)
+        if number % 2:
+            outcomes.fail(number, Outcome.NOT_WRITTEN, "rejected")
+        else:
+            outcomes.acknowledge(number)
+    assert "unknown: in.txt: lines 102 to 1000" in outcomes.details()
+
+
+def test_the_rejections_are_librdkafkas_names():
+    assert {KafkaError(getattr(KafkaError, name)).name() for name in _REJECTIONS} == _REJECTIONS
