@@ -9,7 +9,8 @@ offset after the loss, exactly as after a deletion. Only a *successful* fetch, o
        DELETED        UNAVAILABLE      COMPACTED, if a successful read passes        TRUNCATED
                                        the offsets; UNAVAILABLE, if the read fails
 
-Only COMPACTED is harmless. It includes the empty batches of a mirror, and of a restore that was allowed to leave gaps.
+Exports, mirrors, `topics copy` and `consume` all use this rule. Only COMPACTED is harmless.
+It includes the empty batches of a mirror, and of a restore that was allowed to leave gaps.
 An export counts those batches, and warns about them unless the topic is compacted.
 """
 
@@ -48,14 +49,19 @@ class Gap(NamedTuple):
     offsets: range
     cause: Cause
 
+    def describe(self, partition_name: str) -> str:
+        """Return a sentence about the gap in a partition, such as `orders-0`."""
+        return (
+            f"offsets {self.offsets.start} to {self.offsets.stop - 1} of {partition_name} {self.cause.value}"
+        )
+
 
 class MissingRecordsError(CommandError):
     """A reader cannot get records that it was asked to read."""
 
     def __init__(self, topic: str, partition: int, gap: Gap, detail: str) -> None:
         """`detail` has the evidence, if there is any, and the next step."""
-        first, last = gap.offsets.start, gap.offsets.stop - 1
-        super().__init__(f"offsets {first} to {last} of {topic}-{partition} {gap.cause.value}; {detail}")
+        super().__init__(f"{gap.describe(f'{topic}-{partition}')}; {detail}")
         self.partition = partition
         self.gap = gap
 
@@ -71,6 +77,12 @@ def first_gap(wanted: range, extent: Extent) -> Gap | None:
         if overlap := range(max(start, wanted.start), min(stop, wanted.stop)):
             return Gap(overlap, cause)
     return None
+
+
+def unavailable_in(wanted: range, extent: Extent) -> Gap | None:
+    """Return the wanted offsets that are unavailable, for a reader that starts wherever the log does."""
+    gap = first_gap(range(max(wanted.start, extent.log_start), wanted.stop), extent)
+    return gap if gap is not None and gap.cause is Cause.UNAVAILABLE else None
 
 
 def explain(offsets: range, extent: Extent, *, has_read_failed: bool) -> Gap:

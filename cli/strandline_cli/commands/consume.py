@@ -39,7 +39,7 @@ from strandline_cli.client.positions import (
     PositionType,
     list_offsets,
 )
-from strandline_cli.commands.consume_losses import GapWatch, warn_if_overtaken
+from strandline_cli.commands.consume_losses import GapWatch, watch_group_start, watch_start
 from strandline_cli.commands.words import has_option
 from strandline_cli.output import printable, warn
 from strandline_cli.progress_line import ProgressLine
@@ -196,9 +196,10 @@ def consume(
         reader = _Reader(consumer, gaps, wanted, formatter.format, follow=follow, commit=bool(group))
         try:
             if group:
-                warn_if_overtaken(target, admin, group, topic)
+                watch_group_start(gaps, target, admin, group, partitions)
                 reader.join(topic, blocked)
             else:
+                watch_start(gaps, admin, first, start)
                 reader.assign(first, ends)
             printed = reader.run(count)
             if not printed and (key is not None or headers):
@@ -316,6 +317,12 @@ class _Reader:
         self._unfinished = {
             partition for partition, offset in first.items() if not ends or offset < ends[partition]
         }
+        # A partition looks empty if all of its wanted records are unavailable.
+        self._unfinished |= {
+            partition
+            for partition, end in ends.items()
+            if first[partition] == end and self._gaps.needs_fetch(partition)
+        }
         self._consumer.assign(
             [TopicPartition(*partition, first[partition]) for partition in self._unfinished]
         )
@@ -343,9 +350,11 @@ class _Reader:
         """Print at most `count` records and return their number. Raises ClickException or BrokenPipeError."""
         progress = ProgressLine(is_wanted=not self._follow)
         try:
-            return self._print_records(count, progress)
+            printed = self._print_records(count, progress)
         finally:
             progress.clear()
+        self._gaps.check()
+        return printed
 
     def _print_records(self, count: int | None, progress: ProgressLine) -> int:
         printed = scanned = 0
@@ -360,6 +369,7 @@ class _Reader:
             message = self._consumer.poll(0)
             if message is None:
                 output.flush()
+                self._gaps.check_when_due()
                 message = self._consumer.poll(_POLL_S)
             if message is None:
                 idle_since = idle_since or time.monotonic()

@@ -1,14 +1,17 @@
-"""Warns on standard error when `consume` skips records because they were deleted or lost."""
+"""Warns on standard error when `consume` skips records because they were deleted or are unavailable."""
 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Mapping
-from typing import TYPE_CHECKING
+import time
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import click
 
-from strandline_cli.client.positions import Partition, known_offsets
+from strandline_cli.client import gaps
+from strandline_cli.client.gaps import Cause, Extent, Gap
+from strandline_cli.client.positions import Kind, Partition, Position, known_offsets
 from strandline_cli.output import plural, printable, warn
 
 if TYPE_CHECKING:
@@ -17,35 +20,25 @@ if TYPE_CHECKING:
 
     from strandline_cli.client.connection import Target
 
+_CHECK_INTERVAL_S: Final = 1.0
+_MAX_UNCHECKED_GAPS: Final = 50_000
 
-def warn_if_overtaken(target: Target, admin: AdminClient, name: str, topic: str) -> None:
-    """Warn if a group is about to resume from deleted offsets. A failure does not prevent consuming."""
-    from strandline_cli.client.admin.all_groups import AllGroups
-    from strandline_cli.client.admin.groups import committed_offsets
-    from strandline_cli.client.admin.protocol_admin import ProtocolAdmin
 
-    # If the offsets cannot be read, the consumer reports the reason.
-    committed = committed_offsets(admin, [name], skip_failed=True).get(name, {})
-    starts = known_offsets(admin, [partition for partition in committed if partition[0] == topic], "earliest")
-    gaps = {
-        partition: start - committed[partition]
-        for partition, start in starts.items()
-        if start > committed[partition]
-    }
-    if not gaps:
-        return
-    # The coordinator knows whether a gap had records. If it does not respond, the gap is the best estimate.
-    with contextlib.suppress(click.ClickException), contextlib.closing(ProtocolAdmin(target)) as protocol:
-        groups = AllGroups(target, admin, protocol)
-        for row in groups.partition_lags(groups.find(name)):
-            if (partition := (row.topic, row.partition)) in gaps and row.lost is not None:
-                gaps[partition] = min(gaps[partition], row.lost)
-    if lost := sum(gaps.values()):
-        _warn(name, lost, topic)
+class _UncheckedGap(NamedTuple):
+    """Offsets without records, which are compacted unless ListOffsets shows that they are unavailable."""
+
+    partition: Partition
+    offsets: range
+    log_start: int
+    """As reported by the fetch that passed the offsets."""
 
 
 class GapWatch:
-    """Notices when the log start overtakes a running consumer, which then resets its position without an error."""
+    """Notices the offsets that a consumer passes over without an error, and warns unless compaction explains them.
+
+    librdkafka keeps the log start of the last fetch, which reveals a deletion at once. Unavailable records also need the
+    earliest offset of ListOffsets (`client.gaps`). Compacted topics have many gaps, so one request checks several.
+    """
 
     def __init__(self, consumer: Consumer, admin: AdminClient, group: str | None) -> None:
         self._consumer = consumer
@@ -54,37 +47,139 @@ class GapWatch:
         self._positions: dict[Partition, int] = {}
         self._unread_starts: dict[Partition, int] = {}
         """The start offsets of the partitions from which nothing has arrived yet."""
+        self._before_start: dict[Partition, range] = {}
+        """The wanted offsets below the earliest offset, until the partition's first fetch shows why they are missing."""
+        self._unchecked: list[_UncheckedGap] = []
+        self._next_check_at = 0.0
 
     def reset(self, start_offsets: Mapping[Partition, int]) -> None:
         """Begin a new assignment. The start offsets of a group are unknown, because other members may have read on."""
         self._positions.clear()
         self._unread_starts = dict(start_offsets)
 
+    def expect(self, wanted: Mapping[Partition, int], earliest: Mapping[Partition, int]) -> None:
+        """Note the offsets from which the user wants to read, for the partitions that may start after them."""
+        for partition, offset in wanted.items():
+            if missing := range(offset, earliest.get(partition, 0)):
+                self._before_start[partition] = missing
+
+    def needs_fetch(self, partition: Partition) -> bool:
+        """Return whether only a fetch can tell if wanted records of a partition are unavailable."""
+        return partition in self._before_start
+
     def advance(self, partition: Partition, offset: int, next_offset: int) -> None:
         """Note a record, or the end of a partition, at `offset`."""
         start = self._unread_starts.pop(partition, offset)
         expected = self._positions.get(partition, offset)
         self._positions[partition] = next_offset
+        if self._before_start and (missing := self._before_start.pop(partition, None)):
+            log_start = self._log_start(partition)
+            if log_start >= 0:
+                self._warn_about(
+                    partition, gaps.unavailable_in(missing, Extent(log_start, missing.stop, offset))
+                )
         if offset > start:
-            # The fetch may have revealed that the bucket lost the oldest records. Only ListOffsets reports their end.
-            earliest = known_offsets(self._admin, [partition], "earliest").get(partition)
-            if earliest is not None:
-                self._warn_about_gap(partition, range(start, min(earliest, offset)))
+            self._note_gap(partition, range(start, offset))
         elif offset > expected + 1:  # A gap of one offset is usually a transaction marker.
-            from confluent_kafka import TopicPartition
+            self._note_gap(partition, range(expected, offset))
 
-            log_start, _ = self._consumer.get_watermark_offsets(TopicPartition(*partition), cached=True)
-            self._warn_about_gap(partition, range(expected, min(log_start, offset)))
+    def check_when_due(self) -> None:
+        """Call `check` unless that would send too many requests."""
+        is_full = len(self._unchecked) >= _MAX_UNCHECKED_GAPS
+        if is_full or (self._unchecked and time.monotonic() >= self._next_check_at):
+            self.check()
 
-    def _warn_about_gap(self, partition: Partition, gap: range) -> None:
+    def check(self) -> None:
+        """Warn about the gaps since the last check whose records are unavailable."""
+        unchecked, self._unchecked = self._unchecked, []
+        if not unchecked:
+            return
+        earliest = known_offsets(self._admin, {gap.partition for gap in unchecked}, "earliest")
+        self._next_check_at = time.monotonic() + _CHECK_INTERVAL_S
+        for partition, offsets, log_start in unchecked:
+            # A consumer resumes at or after the earliest offset. A later one results from a deletion since the fetch.
+            if partition in earliest and earliest[partition] <= offsets.stop:
+                extent = Extent(log_start, earliest[partition], offsets.stop)
+                self._warn_about(partition, gaps.unavailable_in(offsets, extent))
+
+    def _note_gap(self, partition: Partition, offsets: range) -> None:
+        log_start = max(self._log_start(partition), 0)
+        self._warn_about(partition, gaps.first_gap(offsets, Extent(log_start, log_start, offsets.stop)))
+        if log_start < offsets.stop:
+            self._unchecked.append(_UncheckedGap(partition, offsets, log_start))
+            self.check_when_due()
+
+    def _log_start(self, partition: Partition) -> int:
+        """Return the log start of the last fetch. It is negative if the broker does not report one."""
+        from confluent_kafka import TopicPartition
+
+        log_start, _ = self._consumer.get_watermark_offsets(TopicPartition(*partition), cached=True)
+        return log_start
+
+    def _warn_about(self, partition: Partition, gap: Gap | None) -> None:
+        if gap is None:
+            return
         topic, number = partition
-        if gap and self._group:
-            _warn(self._group, len(gap), topic)
-        elif gap:
+        skipped = f"skipped {plural(len(gap.offsets), 'offset')} of {topic}-{number} before offset {gap.offsets.stop}"
+        if gap.cause is Cause.UNAVAILABLE:
             warn(
-                f"skipped {plural(len(gap), 'offset')} of {topic}-{number} before offset {gap.stop}, because the records "
-                f"were deleted or lost; check the topic with: strandline topics describe {topic}"
+                f"{skipped}, because the records {gap.cause.value}; the output is incomplete, so find the cause with: "
+                "strandline status"
             )
+        elif self._group:
+            _warn(self._group, len(gap.offsets), topic)
+        else:
+            warn(
+                f"{skipped}, because the records {gap.cause.value}; check the topic with: "
+                f"strandline topics describe {topic}"
+            )
+
+
+def watch_start(
+    watch: GapWatch, admin: AdminClient, first: Mapping[Partition, int], position: Position
+) -> None:
+    """Prepare the warning about unavailable records before the offsets in `first`, which `position` has selected."""
+    if position.kind is Kind.END:
+        return
+    earliest = first if position.kind is Kind.BEGINNING else known_offsets(admin, first, "earliest")
+    is_absolute = position.kind is Kind.OFFSET and position.number >= 0
+    # For any other position, unavailable records may be wanted if it has selected the first readable offset.
+    wanted = {
+        partition: position.number if is_absolute else 0
+        for partition, offset in first.items()
+        if offset == earliest.get(partition)
+    }
+    watch.expect(wanted, earliest)
+
+
+def watch_group_start(
+    watch: GapWatch, target: Target, admin: AdminClient, name: str, partitions: Sequence[Partition]
+) -> None:
+    """Warn if a group is about to resume from deleted offsets. A failure does not prevent consuming."""
+    from strandline_cli.client.admin.all_groups import AllGroups
+    from strandline_cli.client.admin.groups import committed_offsets
+    from strandline_cli.client.admin.protocol_admin import ProtocolAdmin
+
+    # If the offsets cannot be read, the consumer reports the reason.
+    committed = committed_offsets(admin, [name], skip_failed=True).get(name, {})
+    starts = known_offsets(admin, partitions, "earliest")
+    watch.expect({partition: committed.get(partition, 0) for partition in partitions}, starts)
+    overtaken = {
+        partition: start - committed[partition]
+        for partition, start in starts.items()
+        if start > committed.get(partition, start)
+    }
+    if not overtaken:
+        return
+    # The coordinator knows whether a gap had records. If it does not respond, the gap is the best estimate.
+    with contextlib.suppress(click.ClickException), contextlib.closing(ProtocolAdmin(target)) as protocol:
+        groups = AllGroups(target, admin, protocol)
+        for row in groups.partition_lags(groups.find(name)):
+            if (partition := (row.topic, row.partition)) in overtaken and row.lost is not None:
+                overtaken[partition] = min(overtaken[partition], row.lost)
+    if lost := sum(overtaken.values()):
+        topic, _ = partitions[0]
+        _warn(name, lost, topic)
 
 
 def _warn(group: str, lost: int, topic: str) -> None:

@@ -46,7 +46,9 @@ _PROGRESS_INTERVAL_S: Final = 5.0
     help="Copy a group's offsets to the group NEW, at most up to the end of the copy. Repeatable.",
 )
 @click.option(
-    "--allow-incomplete", is_flag=True, help="Copy even if compaction has removed older values or tombstones."
+    "--allow-incomplete",
+    is_flag=True,
+    help="Copy even if compaction has removed older values or tombstones, or if the oldest records are unavailable.",
 )
 @click.option(
     "--source-server",

@@ -27,7 +27,7 @@ from strandline_cli.client.gaps import Cause, Extent, Gap, MissingRecordsError
 from strandline_cli.client.protocol import reads
 from strandline_cli.client.protocol.connections import Connections
 from strandline_cli.client.protocol.endpoint import Endpoint
-from strandline_cli.client.protocol.errors import TEMPORARY_ERRORS, RequestError, check, error_of
+from strandline_cli.client.protocol.errors import TEMPORARY_ERRORS, RequestError, error_of
 from strandline_cli.client.protocol.topic_router import TopicRouter
 from strandline_cli.errors import CommandError
 from strandline_cli.export.model import (
@@ -175,18 +175,9 @@ class ProtocolSource:
         """Return the partitions' extents. A fetch at the end reports the true log start, and needs the permission Read."""
         earliest = await self._list_offsets(topic, partitions, reads.EARLIEST)
         ends = await self._list_offsets(topic, partitions, reads.LATEST)
-        extents = {}
-        for broker, keys in reads.by_leader(self._router, ((topic, number) for number in partitions)).items():
-            positions = [self._position(topic, partition, ends[partition]) for _, partition in keys]
-            rows = await reads.fetch(self._router, broker, positions, 1, 0, committed=True)
-            for _, partition in keys:
-                if (row := rows.get((topic, partition))) is None:
-                    raise RequestError(
-                        SIDE, "the broker throttles this client", ErrorCode.THROTTLING_QUOTA_EXCEEDED
-                    )
-                check(SIDE, row)
-                extents[partition] = Extent(row.log_start_offset, earliest[partition], ends[partition])
-        return extents
+        readable = {(topic, number): range(earliest[number], ends[number]) for number in partitions}
+        extents = await reads.read_extents(self._router, readable)
+        return {number: reads.result_of(extents[topic, number]) for number in partitions}
 
     def _position(self, topic: str, partition: int, offset: int) -> reads.Position:
         key = topic, partition

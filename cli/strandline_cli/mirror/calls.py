@@ -19,9 +19,11 @@ from strandline_cli.client.protocol.reads import MAX_OFFSET as MAX_OFFSET
 from strandline_cli.client.protocol.reads import Position as Position
 from strandline_cli.client.protocol.reads import by_leader as by_leader
 from strandline_cli.client.protocol.reads import fetch as fetch
+from strandline_cli.client.protocol.reads import list_extents as list_extents
 from strandline_cli.client.protocol.reads import list_offset as list_offset
 from strandline_cli.client.protocol.reads import list_offsets as list_offsets
 from strandline_cli.client.protocol.reads import list_ranges as list_ranges
+from strandline_cli.client.protocol.reads import result_of as result_of
 from strandline_cli.client.protocol.reads import rows_of as rows_of
 from strandline_cli.mirror.cluster import Cluster, Key, TopicInfo, by_topic
 from strandline_cli.mirror.errors import RequestError, check, error_of

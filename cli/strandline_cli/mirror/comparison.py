@@ -15,7 +15,7 @@ from typing import Final
 from strandline_cli.mirror import calls, differences, older_sources, rules
 from strandline_cli.mirror.acls import read_acls
 from strandline_cli.mirror.cluster import Key
-from strandline_cli.mirror.errors import RequestError, Side, check, problem_of
+from strandline_cli.mirror.errors import RequestError, problem_of
 from strandline_cli.mirror.groups import BothOffsets, Groups
 from strandline_cli.mirror.resume import resume
 from strandline_cli.mirror.spec import Selector
@@ -145,12 +145,13 @@ class _Comparison:
             await calls.for_each(partitions.values(), self._compare_history)
         # The target is read first, because a copier only moves it towards the source.
         ours = await calls.list_ranges(mirror.target, [partition.key for partition in partitions.values()])
-        theirs = await calls.list_ranges(mirror.source, list(partitions))
+        theirs = await calls.list_extents(mirror.source, list(partitions))
         follows_deletions = "log start" in mirror.attempted and mirror.problem("log start") is None
 
         async def compare_log(partition: Partition) -> None:
             try:
-                logs = await self._read_logs(partition, theirs[partition.source_key], ours[partition.key])
+                source = calls.result_of(theirs[partition.source_key])
+                logs = differences.Logs(source, calls.result_of(ours[partition.key]), partition.state.cut)
             except RequestError as error:
                 self._fail([partition.topic], "records", problem_of(error, partition.name))
                 return
@@ -173,26 +174,6 @@ class _Comparison:
             self._name(partition.topic, rules.without_advice(partition.state.problem))
         elif partition.verified_epoch is None and partition.tracked.problem is not None:
             self._fail([partition.topic], "records", partition.tracked.problem)
-
-    async def _read_logs(
-        self, partition: Partition, theirs: range | RequestError, ours: range | RequestError
-    ) -> differences.Logs:
-        """Find out whether the source has deleted or lost what only the target has. Raises RequestError."""
-        if isinstance(theirs, RequestError):
-            raise theirs
-        if isinstance(ours, RequestError):
-            raise ours
-        source, key, deleted_below = self._mirror.source, partition.source_key, theirs.start
-        if ours.start < theirs.start and (topic := partition.topic.source) is not None:
-            leader = source.leader(key)
-            end = calls.Position(key, topic.id, leader.epoch, theirs.stop)
-            if (row := (await calls.fetch(source, leader.broker, [end], 1, 0)).get(key)) is None:
-                raise RequestError(Side.SOURCE, "the leader reports no log start")
-            check(Side.SOURCE, row)
-            deleted_below = row.log_start_offset
-        if partition.state.cut is not None:
-            theirs = range(theirs.start, min(theirs.stop, partition.state.cut))
-        return differences.Logs(theirs, ours, deleted_below)
 
     async def _compare_settings(self) -> None:
         mirror = self._mirror

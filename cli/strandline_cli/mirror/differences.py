@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
+from strandline_cli.client import gaps
+from strandline_cli.client.gaps import Cause, Extent
 from strandline_cli.mirror import rules
 from strandline_cli.mirror.acls import BothAcls
 from strandline_cli.mirror.calls import Committed
@@ -16,27 +18,43 @@ from strandline_cluster.acl import NO_PRINCIPAL, AclRule
 
 
 class Logs(NamedTuple):
-    """The readable offsets of one partition in both clusters."""
+    """The offsets of one partition in both clusters."""
 
-    theirs: range
+    source: Extent
     ours: range
-    deleted_below: int
-    """The source has deleted the records below this offset. It has lost those from here to the start of `theirs`."""
+    """The readable offsets of the target."""
+    cut: int | None
+    """The end of a topic copy. The source's later offsets do not count."""
+
+    @property
+    def theirs(self) -> range:
+        """The readable offsets of the source."""
+        end = self.source.end if self.cut is None else min(self.source.end, self.cut)
+        return range(self.source.readable_from, end)
 
     @property
     def purged(self) -> range:
         """The offsets that the source has deleted and the target still has."""
-        return range(self.ours.start, min(self.deleted_below, self.ours.stop))
+        gap = gaps.first_gap(self.ours, self.source)
+        return gap.offsets if gap is not None and gap.cause is Cause.DELETED else range(0)
+
+    def unavailable_in(self, offsets: range) -> range:
+        """Return those of the offsets that belong to the source's log, but that it cannot serve."""
+        gap = gaps.unavailable_in(offsets, self.source)
+        return range(0) if gap is None else gap.offsets
 
 
 def of_records(name: str, logs: Logs, *, final: bool, is_copying: bool) -> Iterator[str]:
-    """Describe the offsets that only one cluster has. `is_copying` is whether a copier will follow deletions."""
+    """Describe the offsets that a cluster lacks. `is_copying` is whether a copier will follow deletions."""
     theirs, ours = logs.theirs, logs.ours
-    lost = range(max(ours.start, logs.deleted_below), min(theirs.start, ours.stop))
+    lost = logs.unavailable_in(ours)
+    # An empty target has not moved its log start yet, so it also lacks the offsets after its end.
+    not_copied = logs.unavailable_in(range(ours.start if ours else theirs.stop))
     expired = range(theirs.start, min(ours.start, theirs.stop))
     for offsets, is_named, text in (
         (logs.purged, final or not is_copying, "the source has deleted {}, which the target still has"),
         (lost, True, "the source has lost {}, which the target keeps"),
+        (not_copied, True, "the source has lost {}, which the target lacks too"),
         # Each cluster applies retention at its own pace. Until a promotion, DeletedInTarget reports other deletions.
         (expired, final, "the target has deleted {}, which the source still has"),
         (range(max(ours.stop, theirs.start), theirs.stop), final, "only the source has {}"),

@@ -13,8 +13,10 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from strandline_broker.errors import DecodeError
+from strandline_broker.errors import DecodeError, ErrorCode
 from strandline_broker.wire import batch
+from strandline_cli.client import gaps
+from strandline_cli.client.gaps import Cause
 from strandline_cli.mirror import calls, rules
 from strandline_cli.mirror.checkpoint import Checkpoint
 from strandline_cli.mirror.cluster import TopicInfo
@@ -97,7 +99,10 @@ async def _resume(mirror: Mirror, partition: Partition) -> None:
     # `check_history` needs the source's previous end offset, which `observe_source` overwrites.
     history_problem = rules.check_history(partition.name, partition.state, evidence)
     partition.observe_source(source.end, source.requested_at, mirror.clock)
-    if problem := history_problem or _check_remaining_records(mirror, partition, source, seam):
+    problem = history_problem or _check_remaining_records(partition, source, seam)
+    if problem is not None and problem.reason is Reason.RECORDS_EXPIRED:
+        problem = await _check_availability(mirror, partition, problem)
+    if problem is not None:
         partition.fail(problem, mirror.clock.monotonic())
     elif topic.source is not None and topic.source.id == source_topic.id:
         # The source's topic was not deleted or replaced during the requests.
@@ -143,6 +148,34 @@ async def _read_seam(
     return _Seam(target_batch, source_batch)
 
 
+async def _check_availability(mirror: Mirror, partition: Partition, expired: Problem) -> Problem | None:
+    """Return the problem of a partition whose next records the source does not serve. `expired` applies to a deletion."""
+    key, copy = partition.source_key, mirror.spec.copy
+    extent = calls.result_of((await calls.list_extents(mirror.source, [key]))[key])
+    needed_from = max(partition.copied or 0, partition.state.first_offset or 0)
+    needed_until = extent.end if partition.state.cut is None else partition.state.cut
+    gap = gaps.first_gap(range(needed_from, needed_until), extent)
+    if gap is None:
+        raise RequestError(Side.SOURCE, "the log start is changing", ErrorCode.OFFSET_NOT_AVAILABLE)
+    if gap.cause is not Cause.UNAVAILABLE:
+        topic = partition.topic
+        if copy is not None or not rules.is_repartition_topic(topic.name, topic.settings):
+            return expired
+        logger.info(
+            "%s: skipping to offset %d; Kafka Streams has processed and deleted earlier records",
+            partition.name,
+            gap.offsets.stop,
+        )
+        return None
+    if copy is not None and copy.allow_incomplete and not partition.copied:
+        return None  # The copy starts after the gap, and the final comparison names the gap.
+    return Problem(
+        Reason.SOURCE_DAMAGED,
+        f"{partition.name}: {gap.describe('the source')}; copying continues once they are repaired, see "
+        "`strandline status` for the source",
+    )
+
+
 # -- decisions ---------------------------------------------------------------------------------------------------------
 
 
@@ -155,9 +188,7 @@ def _evidence_from(seam: _Seam, source: _SourceLog, target: _TargetLog) -> rules
     )
 
 
-def _check_remaining_records(
-    mirror: Mirror, partition: Partition, source: _SourceLog, seam: _Seam
-) -> Problem | None:
+def _check_remaining_records(partition: Partition, source: _SourceLog, seam: _Seam) -> Problem | None:
     """Return a problem if the source lacks records that remain to be copied."""
     final_offset = partition.state.cut  # Set if the copy must stop at a fixed offset.
     if final_offset is not None and source.end < final_offset:
@@ -167,16 +198,7 @@ def _check_remaining_records(
     if seam.source_batch is not None:
         # A log can start inside a batch, and the source still returns the whole batch.
         available_from = min(available_from, batch.read_header(seam.source_batch).base_offset)
-    problem = rules.check_retention(partition.name, partition.copied or 0, partition.state, available_from)
-    topic = partition.topic
-    if problem and mirror.spec.copy is None and rules.is_repartition_topic(topic.name, topic.settings):
-        logger.info(
-            "%s: skipping to offset %d; Kafka Streams has processed and deleted earlier records",
-            partition.name,
-            available_from,
-        )
-        return None
-    return problem
+    return rules.check_retention(partition.name, partition.copied or 0, partition.state, available_from)
 
 
 def _updated_checkpoint(

@@ -48,7 +48,7 @@ class TopicCopy:
     starts: Mapping[int, int] = field(default_factory=dict)
     """The source's log start offsets when the copy was planned. The copy stalls if records after them are deleted."""
     allow_incomplete: bool = False
-    """Whether the copy continues although compaction may have removed a tombstone before it was copied."""
+    """Whether the copy may lack tombstones that compaction has removed, and oldest records that are unavailable."""
 
 
 @dataclass(frozen=True)

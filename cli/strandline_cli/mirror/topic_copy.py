@@ -19,6 +19,7 @@ from strandline_broker.seams.clock import Clock
 from strandline_broker.seams.network import Network
 from strandline_broker.wire import batch
 from strandline_broker.wire.apis import ApiKey
+from strandline_cli.client import gaps
 from strandline_cli.client.offsets import LOOKAHEAD_OFFSETS, name_offsets
 from strandline_cli.client.protocol.connections import Connections
 from strandline_cli.client.protocol.endpoint import Endpoint
@@ -73,7 +74,7 @@ class CopyPlan(NamedTuple):
     ends: Mapping[int, int]
     """The first offset of each partition that is not copied."""
     starts: Mapping[int, int]
-    """The source's log start offsets."""
+    """The first offset of each partition that must be copied."""
     is_resumed: bool
     cut_ms: int | None
     """No record at or after `ends` was written before this time. None if an earlier run chose other ends."""
@@ -304,6 +305,7 @@ class TopicCopier:
             ends = {
                 index: stored.get(index, ends[index]) for index in self._target.topics[request.name].leaders
             }
+        starts = await self._find_starts(ends, is_resumed=bool(stored))
         first = await self._list_offsets(0)
         times = [row.timestamp for index, row in first.items() if 0 <= row.offset < ends.get(index, 0)]
         if not times and not stored:
@@ -311,7 +313,6 @@ class TopicCopier:
             raise CommandError(f"{request.source} has no records{before}, so there is nothing to copy")
         theirs = await self._source_settings()
         settings = rules.copied_settings(theirs) | {MIRROR_SOURCE: origin}
-        starts = {index: row.offset for index, row in (await self._list_offsets(calls.EARLIEST)).items()}
         oldest_ms = min(times, default=now_ms)
         warnings = [*await self._access_warnings(), *self._expiry_warnings(settings, now_ms - oldest_ms)]
         plan = CopyPlan(ends, starts, bool(stored), cut_ms if is_same_cut else None, {}, warnings)
@@ -320,6 +321,25 @@ class TopicCopier:
         if theirs.get(_UPLOADS) == rules.Setting("false", is_explicit=True):
             return plan._replace(settings={**plan.settings, _UPLOADS: "false"})
         return plan
+
+    async def _find_starts(self, ends: Mapping[int, int], *, is_resumed: bool) -> dict[int, int]:
+        """Return where the copy of each partition starts. Raises CommandError if that would omit unavailable records."""
+        source, allow_incomplete = self._request.source, self._request.allow_incomplete
+        keys = [(source, index) for index in self._source.topics[source].leaders]
+        starts = {}
+        for (_, index), result in sorted((await calls.list_extents(self._source, keys)).items()):
+            extent = calls.result_of(result)
+            gap = gaps.unavailable_in(range(ends.get(index, 0)), extent)
+            # An earlier run may have copied these records. Otherwise the copier stalls at them.
+            if gap is not None and not allow_incomplete and not is_resumed:
+                step = (
+                    "find the cause with `strandline status`, or pass --allow-incomplete to copy what remains"
+                )
+                raise gaps.MissingRecordsError(source, index, gap, step)
+            starts[index] = (
+                max(extent.log_start, extent.readable_from) if allow_incomplete else extent.log_start
+            )
+        return starts
 
     def _expiry_warnings(self, settings: Mapping[str, str], oldest_age_ms: int) -> list[str]:
         """Report expired records in another cluster. They are common in one that was restored to an earlier time."""

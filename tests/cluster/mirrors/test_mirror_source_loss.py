@@ -1,6 +1,7 @@
 """A mirror copies the deletions of its source, but not its losses."""
 
 import asyncio
+import contextlib
 
 import pytest
 from tests.harness.doubles.memory_store import MemoryStore
@@ -10,10 +11,12 @@ from tests.harness.raw_client import PRODUCE_V, batch, produce
 from tests.harness.tiered_trio import CONFIG, texts
 from tests.harness.trio import TOPIC
 
+from strandline_broker.tiering.scrub import LOSSES_INTERVAL_S
 from strandline_broker.wire.apis import ApiKey
 from strandline_cli.mirror import calls
 from strandline_cli.mirror.cluster import _READS
 from strandline_cli.mirror.spec import MirrorSpec, Selector
+from strandline_cli.mirror.status import Reason
 
 
 def test_a_standby_keeps_the_records_that_the_sources_bucket_has_lost(tmp_path):
@@ -45,6 +48,66 @@ def test_a_standby_keeps_the_records_that_the_sources_bucket_has_lost(tmp_path):
                 assert "the source has lost offsets 0 to" in difference
                 assert await target.offset(TOPIC, calls.EARLIEST) == 0
                 await both.kill()
+
+    run(scenario())
+
+
+@contextlib.asynccontextmanager
+async def tiered_source(tmp_path):
+    """Yield a pair whose source has an empty topic, its bucket, and a function that fills the topic and loses an object."""
+    bucket = MemoryStore()
+    settings = {"tiering_scrub_interval_ms": "2000", "log_retention_check_interval_ms": "500"}
+    async with cluster(tmp_path) as made, site(tmp_path, "target", made.machines.network) as target:
+        made.bucket = bucket
+        async with running(made, **settings) as broker:
+            await made.create_topic(TOPIC, 1, CONFIG)
+            await leads(broker, TOPIC)
+            client, partition = await made.connect(broker), broker.replicas.find(TOPIC, 0)
+
+            async def fill_and_lose():
+                """Return the lost object's key and bytes."""
+                for value in texts(0, 30):
+                    await client.ask(ApiKey.PRODUCE, PRODUCE_V, produce(TOPIC, {0: batch(value)}))
+                await until(lambda: partition.log.start_offset > 0)
+                key = min(key for key in bucket.objects if key.endswith(".seg"))
+                lost = {key: bucket.objects.pop(key)}
+                await until(lambda: partition.earliest_offset > 0)
+                return lost
+
+            both = Pair(site_of(made, broker), target)
+            yield both, bucket, fill_and_lose
+            await both.kill()
+
+
+def test_a_new_mirror_names_the_records_that_its_source_cannot_serve(tmp_path):
+    async def scenario():
+        async with tiered_source(tmp_path) as (both, _, fill_and_lose):
+            await fill_and_lose()
+            await both.start(MirrorSpec((Selector(TOPIC),)))
+            await both.copied(30)
+            await asyncio.sleep(31)
+            (difference,) = both.copier.status().topics[0].differences
+            assert "the source has lost offsets 0 to" in difference
+            assert difference.endswith("which the target lacks too")
+
+    run(scenario())
+
+
+def test_a_mirror_waits_for_unavailable_records_instead_of_calling_them_deleted(tmp_path):
+    async def scenario():
+        async with tiered_source(tmp_path) as (both, bucket, fill_and_lose):
+            await both.start(MirrorSpec((Selector(TOPIC),)))
+            await asyncio.sleep(10)
+            await both.kill()
+            lost = await fill_and_lose()
+            await both.start(MirrorSpec((Selector(TOPIC),)))
+            (problem,) = (await both.until(lambda status: status.all_problems())).all_problems()
+            assert problem.reason is Reason.SOURCE_DAMAGED
+            assert "of the source are unavailable" in problem.message
+            bucket.objects.update(lost)
+            await asyncio.sleep(LOSSES_INTERVAL_S)
+            await both.copied(30)
+            assert await both.target.offset(TOPIC, calls.EARLIEST) == 0
 
     run(scenario())
 

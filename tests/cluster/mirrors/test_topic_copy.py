@@ -7,6 +7,8 @@ from datetime import timedelta
 from unittest import mock
 
 import pytest
+from tests.harness import tiered_trio
+from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.in_process import cluster, eventually, leads, run, running, until
 from tests.harness.points.cluster import COMPACTED, SMALL_SEGMENTS, consume, source
 from tests.harness.raw_client import PRODUCE_V, produce, row
@@ -447,5 +449,32 @@ def test_a_copy_of_a_topic_that_opted_out_of_uploads_opts_out_too(tmp_path):
             await place.write((place.now_ms(), None, b"private"))
             await place.copy(None)
             assert place.broker.view.topic_by_name(place.name).config["remote.storage.enable"] == "false"
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("is_known", [True, False])
+def test_a_copy_lacks_unavailable_records_only_if_it_may_be_incomplete(tmp_path, capsys, is_known):
+    async def scenario():
+        async with cluster(tmp_path) as made:
+            made.bucket = bucket = MemoryStore()
+            scrub = {"tiering_scrub_interval_ms": "2000"} if is_known else {}
+            async with running(made, log_retention_check_interval_ms="500", **scrub) as broker:
+                await made.create_topic("orders", 1, tiered_trio.CONFIG)
+                await leads(broker, "orders")
+                place = Place(made, broker)
+                place.client = await made.connect(broker)
+                for value in tiered_trio.texts(0, 30):
+                    await place.write((place.now_ms(), None, value))
+                partition = broker.replicas.find("orders", 0)
+                await until(lambda: partition.log.start_offset > 0)
+                del bucket.objects[min(key for key in bucket.objects if key.endswith(".seg"))]
+                await until(lambda: partition.earliest_offset > 0 or not is_known)
+
+                with pytest.raises(CommandError, match=r"offsets 0 to \d+ of .* are unavailable"):
+                    await place.copy(None)
+                await place.copy(None, allow_incomplete=True)
+                assert "the source has lost offsets 0 to" in capsys.readouterr().err
+                assert broker.replicas.find(place.name, 0).high_watermark == 30
 
     run(scenario())

@@ -3,20 +3,23 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Iterable
-from typing import Any, Final, NamedTuple
+from collections.abc import Collection, Iterable, Mapping
+from typing import Any, Final, NamedTuple, TypeVar
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
+from strandline_cli.client.gaps import Extent
 from strandline_cli.client.protocol.errors import RequestError, check, error_of
 from strandline_cli.client.protocol.router import Key, by_topic
 from strandline_cli.client.protocol.topic_router import TopicRouter
 
+T = TypeVar("T")
 EARLIEST: Final = -2
 LATEST: Final = -1
 MAX_OFFSET: Final = (1 << 63) - 1
 _FETCH_TIMEOUT_S: Final = 30.0
 _LAST_FETCH_BY_NAME: Final = 12
+_EXTENTS_PER_FETCH: Final = 500
 
 
 def by_leader(cluster: TopicRouter, keys: Iterable[Key]) -> dict[int, list[Key]]:
@@ -69,10 +72,7 @@ async def list_offsets(
 
 async def list_offset(cluster: TopicRouter, key: Key, which: int, *, committed: bool = False) -> int:
     """Return the `EARLIEST` or `LATEST` offset of one partition."""
-    found = (await list_offsets(cluster, [key], which, committed=committed))[key]
-    if isinstance(found, RequestError):
-        raise found
-    return found
+    return result_of((await list_offsets(cluster, [key], which, committed=committed))[key])
 
 
 async def list_ranges(cluster: TopicRouter, keys: Collection[Key]) -> dict[Key, range | RequestError]:
@@ -144,3 +144,65 @@ async def fetch(
             )
         found.update({(name, row.partition_index): row for row in topic.partitions})
     return found
+
+
+async def read_extents(
+    cluster: TopicRouter, readable: Mapping[Key, range]
+) -> dict[Key, Extent | RequestError]:
+    """Return each partition's extent or error, given its result of `list_ranges`. This function does not raise.
+
+    Only a fetch reports the true log start (`client.gaps`), so this needs the permission Read.
+    """
+    extents: dict[Key, Extent | RequestError] = {}
+
+    async def request(broker: int, keys: list[Key]) -> None:
+        positions = []
+        for key in keys:
+            if (topic := cluster.topics.get(key[0])) is None:
+                raise RequestError(
+                    cluster.side, "the topic was deleted", ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+                )
+            positions.append(Position(key, topic.id, cluster.leader(key).epoch, readable[key].stop))
+        rows = await fetch(cluster, broker, positions, 1, 0)
+        for key in keys:
+            row = rows.get(key)
+            if row is None:
+                message = "the broker throttles this client"
+                extents[key] = RequestError(cluster.side, message, ErrorCode.THROTTLING_QUOTA_EXCEEDED)
+            elif row.error_code:
+                extents[key] = error_of(cluster.side, row)
+            else:
+                log_start = row.log_start_offset if row.log_start_offset >= 0 else readable[key].start
+                extents[key] = Extent(log_start, readable[key].start, readable[key].stop)
+
+    async def request_all(broker: int, led: list[Key]) -> None:
+        for start in range(0, len(led), _EXTENTS_PER_FETCH):
+            try:
+                await request(broker, led[start : start + _EXTENTS_PER_FETCH])
+            except RequestError as error:
+                extents.update(dict.fromkeys(led[start:], error))
+                return
+
+    await asyncio.gather(*(request_all(broker, led) for broker, led in by_leader(cluster, readable).items()))
+    return extents
+
+
+async def list_extents(cluster: TopicRouter, keys: Collection[Key]) -> dict[Key, Extent | RequestError]:
+    """Like `list_ranges`, with the true log starts. A log that is readable from offset 0 needs no fetch."""
+    extents: dict[Key, Extent | RequestError] = {}
+    moved: dict[Key, range] = {}
+    for key, readable in (await list_ranges(cluster, keys)).items():
+        if isinstance(readable, RequestError):
+            extents[key] = readable
+        elif readable.start == 0:
+            extents[key] = Extent(0, 0, readable.stop)
+        else:
+            moved[key] = readable
+    return extents | await read_extents(cluster, moved)
+
+
+def result_of(result: T | RequestError) -> T:
+    """Return one partition's result, or raise its error."""
+    if isinstance(result, RequestError):
+        raise result
+    return result
