@@ -5898,6 +5898,11 @@ data:
               "refId": "B",
               "expr": "topk(10, sum by (group, topic) (strandline_group_lost_records{job=~\"$job\"}) > 0)",
               "legendFormat": "{{group}} · {{topic}} · lost"
+            },
+            {
+              "refId": "C",
+              "expr": "topk(10, max by (group, topic) (strandline_group_skipped_records{job=~\"$job\"}) > 0)",
+              "legendFormat": "{{group}} · {{topic}} · skipped"
             }
           ],
           "options": {"tooltip": {"mode": "multi", "sort": "desc"}, "legend": {"displayMode": "list", "placement": "bottom"}}

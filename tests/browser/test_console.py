@@ -356,12 +356,25 @@ def test_a_loss_and_a_slowly_growing_lag_are_not_called_healthy(console: Page) -
         groups = [
             {**group, "name": "slow", "lags": {"orders": next(growing)}, "losses": {"orders": None}},
             {**group, "name": "late", "lags": {"orders": 0}, "losses": {"orders": 48}},
+            {**group, "name": "jobs", "type": "share", "lags": {"orders": 0}, "dropped": 1, "deadLetters": 2},
         ]
         route.fulfill(json={"groups": groups, "errors": []})
 
     console.route("**/v1/groups", respond)
     visit(console, "groups")
     expect(rows(console, "Groups")).to_contain_text(["/min", "48after a loss"])
+    expect(rows(console, "Groups").filter(has_text="jobs")).to_contain_text("1 dropped, 2 dead letters")
+
+
+def test_skipped_records_come_with_their_reset(console: Page) -> None:
+    partition = {"topic": "orders", "partition": 0, "committed": 510, "end": 510, "lag": 0, "members": []}
+    partitions = [{**partition, "lost": 10, "skipped": 490, "recoverFrom": 20}]
+    group = {"name": "it's", "type": "classic", "state": "empty", "members": [], "partitions": partitions}
+    console.route("**/v1/group?*", lambda route: route.fulfill(json=group))
+    visit(console, "groups/late")
+    expect(console.get_by_role("columnheader", name="Skipped")).to_be_visible()
+    reset = "strandline groups reset 'it'\\''s' --topic orders --partition 0 --to 20"
+    expect(console.get_by_text(reset)).to_be_visible()
 
 
 def test_an_unknown_loss_does_not_look_like_none(console: Page) -> None:

@@ -65,7 +65,7 @@ def test_any_broker_reports_the_whole_cluster(tmp_path: Path) -> None:
                     )
                     assert found["broker"] == broker_id
                     assert found["groups"] == [
-                        {"group": GROUP, "type": "classic", "topic": TOPIC, "lag": 1, "lost": 0}
+                        {"group": GROUP, "type": "classic", "topic": TOPIC, "lag": 1, "lost": 0, "skipped": 0}
                     ]
                     (topic,) = (one for one in found["topics"] if one["name"] == TOPIC)
                     assert sorted(topic["leaders"]) == [0, 1, 2]

@@ -204,7 +204,15 @@ def test_describe_starts_with_the_contents(reader: Reader) -> None:
     expected = {"first": 0, "end": 3, "records": 3, "volumeStart": 0, "bucketEnd": None}
     assert expected.items() <= found["partitions"][0].items()
     assert found["consumers"] == [
-        {"group": "watch", "state": "empty", "members": 0, "lag": 2, "lost": 0, "type": "classic"}
+        {
+            "group": "watch",
+            "state": "empty",
+            "members": 0,
+            "lag": 2,
+            "lost": 0,
+            "skipped": 0,
+            "type": "classic",
+        }
     ]
     assert reader.admin("describe levels").startswith("topic levels: 1 partition, 3 records\nPARTITION")
     assert reader.run("strandline tier flush").exit_code == 0

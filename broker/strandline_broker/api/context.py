@@ -16,6 +16,7 @@ from strandline_broker.errors import ErrorCode
 from strandline_broker.log.lookup import OffsetAt
 from strandline_broker.replica.skips import Skips
 from strandline_broker.seams.clock import Clock
+from strandline_broker.share.failures import FailedRecords
 from strandline_broker.wire.apis import Registry
 from strandline_cluster.store import ClusterStore
 from strandline_cluster.view import ClusterView
@@ -215,6 +216,10 @@ class PartitionHandle(Protocol):
         """Return how many records a consumer receives from `offset` on, and the offset at which the count stopped."""
         ...
 
+    async def count_jump(self, skip_start: int, max_batches: int) -> tuple[int, int]:
+        """Return the number of records in the jump after a skip, and the jump's end, or (-1, -1)."""
+        ...
+
     def epoch_end_offset(self, epoch: int) -> tuple[int, int]:
         """Return (largest epoch not above `epoch`, its end offset), or (-1, -1) (OffsetForLeaderEpoch)."""
         ...
@@ -391,6 +396,10 @@ class BrokerApi(Protocol):
 
     def share_losses(self) -> dict[str, dict[tuple[str, int], int]] | None:
         """Return the deleted offsets that share groups have passed here, by group and partition. None means unknown."""
+        ...
+
+    def share_failures(self) -> dict[str, dict[tuple[str, int], FailedRecords]] | None:
+        """Return the records that share groups have given up here, by group and partition. None means unknown."""
         ...
 
     def dropped_records(self, group_id: str, topic: str, index: int) -> int | None:

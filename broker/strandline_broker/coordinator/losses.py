@@ -1,4 +1,4 @@
-"""Checks committed offsets against the partitions' leaders, to count the records that groups have lost.
+"""Checks committed offsets against the partitions' leaders, to count the records that groups have lost or skipped.
 
 `group.losses` has the terms and the rules. Offsets that have moved are checked in the background, because leaders forget
 skips. Other offsets are checked only when a client or a scrape requests their count, so idle groups cause no requests.
@@ -14,15 +14,16 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias, TypeVar
 from strandline_broker.coordinator.offset_queries import (
     COUNT_FROM,
     EARLIEST,
+    JUMP_AFTER,
     LATEST,
     MAX_QUERIED_OFFSET,
     SKIP_FROM,
     OffsetQueries,
     Query,
 )
-from strandline_broker.group.records import OffsetKey
+from strandline_broker.group.records import OffsetKey, Skipped
 from strandline_broker.replica.skips import MAX_SKIPS
-from strandline_cluster.formats import FORMAT_7
+from strandline_cluster.formats import FORMAT_7, FORMAT_8
 from strandline_cluster.mirroring import MIRROR_SOURCE, is_copier_group_of, is_following
 
 if TYPE_CHECKING:
@@ -50,6 +51,17 @@ _SLICE: Final = 250
 _Item = TypeVar("_Item")
 Losses: TypeAlias = "dict[str, dict[tuple[str, int], int | None]]"
 """Lost records by group, then by topic and partition. None means unknown, and partitions without a loss are omitted."""
+
+
+class LossReport(NamedTuple):
+    """What the groups of this coordinator never read."""
+
+    lost: Losses
+    skipped: dict[str, dict[tuple[str, int], Skipped]] | None
+    """Like `lost`, without the groups that have skipped nothing. A count is unknown if it is unknown in `lost`.
+
+    None until all brokers support format 8, because older leaders report no jumps.
+    """
 
 
 class _Offset(NamedTuple):
@@ -99,7 +111,7 @@ class LossChecker:
             if is_round:
                 next_round_at = loop.time() + max(CHECK_INTERVAL_S, len(due) * _PAUSE_PER_OFFSET_S)
 
-    async def report(self, group_ids: Collection[str] | None = None) -> Losses:
+    async def report(self, group_ids: Collection[str] | None = None) -> LossReport:
         """Return the current losses of these groups, or of all. A group is omitted unless this broker coordinates it."""
         unavailable: set[int] = set()
         groups = [
@@ -130,7 +142,16 @@ class LossChecker:
             add(key, None if key in failed else shard.losses.count(key, topic_id))
         # A shard that was unloaded meanwhile is empty, which would look like no loss.
         active = set(self._shards())
-        return {group_id: losses[group_id] for shard, group_id in groups if shard in active}
+        lost = {group_id: losses[group_id] for shard, group_id in groups if shard in active}
+        return LossReport(lost, self._skipped(lost) if self._view.format_version >= FORMAT_8 else None)
+
+    def _skipped(self, lost: Losses) -> dict[str, dict[tuple[str, int], Skipped]]:
+        skipped: dict[str, dict[tuple[str, int], Skipped]] = {}
+        for shard in self._shards():
+            for (group_id, topic, index), loss in shard.losses.skipped():
+                if group_id in lost and loss.topic_id == self._consumed_topic_id(group_id, topic):
+                    skipped.setdefault(group_id, {})[topic, index] = loss.skipped
+        return skipped
 
     async def log_ranges(
         self, partitions: Collection[tuple[str, int]], unavailable: set[int]
@@ -197,6 +218,8 @@ class LossChecker:
                 passed_deleted.append(check)
         if self._view.format_version >= FORMAT_7:
             failed |= await self._add_skips(passed_deleted, unavailable)
+        if self._view.format_version >= FORMAT_8:
+            failed |= await self._add_jumps(passed_deleted, unavailable)
         async for shard, check in _paced(checks):
             topic = self._view.topic_by_name(check.key.topic)
             if check.key not in failed and topic is not None and topic.topic_id == check.loss.topic_id:
@@ -219,7 +242,7 @@ class LossChecker:
                 check.empty_until = 0 if records else end
 
     async def _add_skips(self, checks: Sequence[Check], unavailable: set[int]) -> set[OffsetKey]:
-        """Sum the skips that each offset has passed, one per request. Return the offsets whose leader did not respond."""
+        """Find the skips that each offset has passed, one per request. Return the offsets whose leader did not respond."""
         failed = set()
         searches = [(check, check.passed.start) for check in checks]
         for _ in range(MAX_SKIPS):
@@ -236,12 +259,30 @@ class LossChecker:
                     continue
                 start, end = skip
                 if start in check.passed:
-                    check.skipped += max(
-                        0, min(end, check.passed.stop) - max(start, check.loss.settled_until)
-                    )
+                    check.skips.append(range(start, end))
                     if end < min(check.log_start, check.passed.stop):
                         unfinished.append((check, end))
             searches = unfinished
+        return failed
+
+    async def _add_jumps(self, checks: Sequence[Check], unavailable: set[int]) -> set[OffsetKey]:
+        """Find the jumps that each offset has passed. Return the offsets whose leader did not respond."""
+        searches = [
+            (check, skip) for check in checks for skip in check.skips if skip.stop < check.passed.stop
+        ]
+        jumps = await self._queries.run(
+            (_query(check, JUMP_AFTER - skip.start) for check, skip in searches), unavailable
+        )
+        failed = set()
+        for check, skip in searches:
+            jump = jumps.get(_query(check, JUMP_AFTER - skip.start))
+            if jump is None:
+                failed.add(check.key)
+                continue
+            records, end = jump
+            # A consumer commits no offset inside its jump. Such a jump belongs to another consumer.
+            if records > 0 and end <= check.passed.stop:
+                check.jumps.append(Skipped(records, skip.stop, end))
         return failed
 
     def _store(self) -> None:

@@ -1,11 +1,12 @@
 """Queries the leaders of many partitions for offsets, whether a leader is this broker or another one.
 
-A query has the form of a row in ListOffsets. Two ranges of timestamps are Strandline's own, and work only between brokers:
+A query has the form of a row in ListOffsets. Three ranges of timestamps are Strandline's own, for brokers only:
 
 | timestamp | `timestamp` of the result | `offset` of the result |
 |---|---|---|
 | `COUNT_FROM - offset` | the number of records from that offset (`replica.record_count`) | where the count stopped |
 | `SKIP_FROM - offset` | the start of the first skip from that offset (`replica.skips`), or -1 | the end of the skip |
+| `JUMP_AFTER - offset` | the number of records in the jump after the skip that starts there, or -1 | the end of the jump |
 """
 
 from __future__ import annotations
@@ -36,8 +37,9 @@ LATEST: Final = -1
 EARLIEST: Final = -2
 COUNT_FROM: Final = -1000
 SKIP_FROM: Final = -(1 << 62)
-MAX_QUERIED_OFFSET: Final = COUNT_FROM - SKIP_FROM - 1
-"""The highest offset that both ranges can express. Clients can commit higher ones."""
+JUMP_AFTER: Final = SKIP_FROM - (1 << 61)
+MAX_QUERIED_OFFSET: Final = SKIP_FROM - JUMP_AFTER - 1
+"""The highest offset that all ranges can express. Clients can commit higher ones."""
 TIMEOUT_S: Final = 2.0
 _QUERIES_PER_REQUEST: Final = 250
 _VERSION: Final = 7
@@ -131,6 +133,8 @@ class OffsetQueries:
 
 
 async def _look_up(partition: Partition, timestamp: int, max_batches: int) -> Result:
+    if timestamp <= JUMP_AFTER:
+        return Result(*await partition.count_jump(JUMP_AFTER - timestamp, max_batches))
     if timestamp <= SKIP_FROM:
         return Result(*partition.skips.first_from(SKIP_FROM - timestamp))
     if timestamp <= COUNT_FROM:

@@ -8,6 +8,7 @@ from uuid import UUID
 from strandline_broker.delivery.leader import SharePartitionLeader, not_acquired
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.limits import LimitReached, note_reached
+from strandline_broker.share.failures import FailedRecords
 from strandline_broker.share.state import SharePartitionKey
 
 if TYPE_CHECKING:
@@ -29,11 +30,11 @@ class SharePartitions:
         self._env = env
         self._leaders: dict[tuple[str, TopicIdPartition], SharePartitionLeader] = {}
         self._range_count = 0
-        self._dropped: dict[tuple[str, TopicIdPartition], int] = {}
-        """Offsets dropped since this broker started. A count outlives its share partition, which closes when it is idle."""
-        self._has_all_dropped = True
+        self._failed: dict[tuple[str, TopicIdPartition], FailedRecords] = {}
+        """Counted since this broker started. A count outlives its share partition, which closes when it is idle."""
+        self._has_all_failed = True
         self._lost: dict[tuple[str, TopicIdPartition], int] = {}
-        """Like `_dropped`, for the offsets that were deleted before the group finished them."""
+        """Like `_failed`, for the offsets that were deleted before the group finished them."""
         self._has_all_lost = True
 
     def __len__(self) -> int:
@@ -100,16 +101,32 @@ class SharePartitions:
 
     def count_dropped(self, leader: SharePartitionLeader, count: int) -> None:
         """Add to the number of offsets that a share partition dropped at the delivery limit."""
+        self._count_failed(leader, FailedRecords(dropped=count))
+
+    def count_dead_letters(self, leader: SharePartitionLeader, count: int) -> None:
+        """Add to the number of dead letters that a share partition has written."""
+        self._count_failed(leader, FailedRecords(dead_letters=count))
+
+    def _count_failed(self, leader: SharePartitionLeader, added: FailedRecords) -> None:
         key = leader.key.group_id, (leader.partition.topic_id, leader.partition.index)
-        if key in self._dropped or (self._has_all_dropped and len(self._dropped) < MAX_SHARE_PARTITIONS):
-            self._dropped[key] = self._dropped.get(key, 0) + count
+        if key in self._failed or (self._has_all_failed and len(self._failed) < MAX_SHARE_PARTITIONS):
+            self._failed[key] = self._failed.get(key, FailedRecords()).plus(added)
         else:
-            self._has_all_dropped = False
+            self._has_all_failed = False
+
+    def failures(self) -> dict[str, dict[tuple[str, int], FailedRecords]] | None:
+        """Like `losses`, for dropped records and dead letters."""
+        failures: dict[str, dict[tuple[str, int], FailedRecords]] = {}
+        for (group_id, name), failed in self._failed.items():
+            if (partition := self._replicas.find(*name)) is not None:
+                failures.setdefault(group_id, {})[partition.topic, partition.index] = failed
+        return failures if self._has_all_failed else None
 
     def deliveries(self, group_id: str, name: TopicIdPartition) -> tuple[int, int | None]:
         """Return the numbers of offsets that members hold and that were dropped. The second may be unknown."""
         leader = self._leaders.get((group_id, name))
-        dropped = self._dropped.get((group_id, name), 0 if self._has_all_dropped else None)
+        failed = self._failed.get((group_id, name), FailedRecords() if self._has_all_failed else None)
+        dropped = None if failed is None else failed.dropped
         return leader.acquired_count if leader is not None else 0, dropped
 
     def remove(self, leader: SharePartitionLeader) -> None:
@@ -126,7 +143,7 @@ class SharePartitions:
         for (_, name), leader in list(self._leaders.items()):
             if not leader.is_current or self._replicas.find(*name) is not leader.partition:
                 leader.close(None)
-        for counts in (self._dropped, self._lost):
+        for counts in (self._failed, self._lost):
             for key in [key for key in counts if self._replicas.find(*key[1]) is None]:
                 del counts[key]
 

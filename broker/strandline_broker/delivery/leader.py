@@ -74,6 +74,10 @@ class Owner(Protocol):
         """Add to the number of offsets that a share partition dropped at the delivery limit."""
         ...
 
+    def count_dead_letters(self, leader: SharePartitionLeader, count: int) -> None:
+        """Add to the number of dead letters that a share partition has written."""
+        ...
+
     def remove(self, leader: SharePartitionLeader) -> None:
         """Remove a share partition that has closed."""
         ...
@@ -347,6 +351,7 @@ class SharePartitionLeader:
         self._state.finish_archiving(offsets)
         if has_letters:
             self._env.counters.dead_letters += len(offsets)
+            self._owner.count_dead_letters(self, len(offsets))
         else:
             self._owner.count_dropped(self, len(offsets))
             text = (

@@ -1,4 +1,4 @@
-"""Counts the records that were deleted before a group read them.
+"""Counts the records that a group never read: *lost* ones were deleted first, and *skipped* ones still existed.
 
 A committed offset below the log start is *overtaken*. The offsets in between are reported as lost at once, but the count is
 provisional, because a consumer may have fetched them already. The commit that passes them decides:
@@ -13,14 +13,18 @@ provisional, because a consumer may have fetched them already. The commit that p
 So a late commit loses nothing, and neither does an application that deletes what it has read. Compaction does not move the
 log start. Deleted records cannot be examined, so the unit is offsets.
 
+A consumer with `auto.offset.reset=latest` follows a skip with a *jump* to the end of the partition. A consumer's commit
+adds the records of the jumps that it passes to the skipped records. A reset adds none, because it is deliberate. A reset
+backwards removes the skipped records that are ahead of the group again.
+
 A commit only notes that the offset has moved. `coordinator.losses` later opens a `Check`, completes it with the responses
 of the partition's leader, and passes it to `LossLedger.settle`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
 from itertools import islice
 from typing import Final, NamedTuple, Protocol
 from uuid import UUID
@@ -30,6 +34,7 @@ from strandline_broker.group.records import (
     LossValue,
     OffsetKey,
     OffsetValue,
+    Skipped,
     encode_loss_key,
     encode_loss_value,
 )
@@ -78,8 +83,10 @@ class Check:
     """The count when the check began."""
     log_start: int = -1
     leader_epoch: int = -1
-    skipped: int = 0
-    """The number of offsets in `passed` that belong to skips and were not settled before."""
+    skips: list[range] = field(default_factory=list)
+    """The skips that start in `passed`."""
+    jumps: list[Skipped] = field(default_factory=list)
+    """The jumps after these skips that end in `passed`."""
     empty_until: int = 0
     """There is no record from `unread_from` up to this offset."""
     has_unread_records: bool = False
@@ -205,6 +212,7 @@ class LossLedger:
             return
         overtaken = self._overtaken.get(key)
         loss = _rebased(check, 0) if is_exempt else _loss_after(check, overtaken)
+        loss = loss._replace(skipped=_skipped_after(check, overtaken))
         if loss != check.loss:
             self._losses[key] = loss
             self._unstored[key] = None
@@ -233,6 +241,10 @@ class LossLedger:
         return check.loss.lost + max(
             0, overtaken.log_start - max(check.passed.start, check.loss.settled_until)
         )
+
+    def skipped(self) -> Iterator[tuple[OffsetKey, LossValue]]:
+        """Yield the offsets with skipped records, as of their last check. The caller must compare the topic id."""
+        return ((key, loss) for key, loss in self._losses.items() if loss.skipped.records)
 
     def _loss(self, key: OffsetKey, topic_id: UUID) -> LossValue:
         loss = self._losses.get(key)
@@ -282,17 +294,43 @@ def is_same_topic(stored_id: UUID, topic_id: UUID) -> bool:
 
 def _loss_after(check: Check, overtaken: _Overtaken | None) -> LossValue:
     """Apply the table in the module's docstring."""
-    loss, passed, added = check.loss, check.passed, check.skipped
-    if overtaken is not None and passed.stop >= overtaken.log_start:
-        may_lack_skips = not overtaken.had_members or overtaken.leader_epoch != check.leader_epoch
-        if may_lack_skips:
-            added = max(added, overtaken.log_start - max(passed.start, loss.settled_until))
+    loss, passed = check.loss, check.passed
+    in_skips = sum(
+        len(range(max(skip.start, loss.settled_until), min(skip.stop, passed.stop))) for skip in check.skips
+    )
+    added = max(in_skips, _presumed_lost_until(check, overtaken) - max(passed.start, loss.settled_until))
     if check.move is not None and check.move.reset_from is not None:
         return _rebased(check, added + max(0, check.log_start - max(passed.stop, loss.settled_until)))
     # The leader also finds no records in offsets that it has already deleted.
     if check.log_start <= check.unread_from < check.empty_until:
         loss = loss._replace(settled_until=check.empty_until)
     return loss._replace(lost=loss.lost + added) if added else loss
+
+
+def _presumed_lost_until(check: Check, overtaken: _Overtaken | None) -> int:
+    """Return the offset below which the passed offsets are lost even without a skip, or 0."""
+    if overtaken is None or check.passed.stop < overtaken.log_start:
+        return 0
+    may_lack_skips = not overtaken.had_members or overtaken.leader_epoch != check.leader_epoch
+    return overtaken.log_start if may_lack_skips else 0
+
+
+def _skipped_after(check: Check, overtaken: _Overtaken | None) -> Skipped:
+    """Add the jumps that the commits have passed, and remove the records that a reset has recovered."""
+    skipped = check.loss.skipped
+    for jump in check.jumps:
+        # Records that were deleted between the jump and the commit may count as lost already.
+        start = max(jump.start, _presumed_lost_until(check, overtaken))
+        records = min(jump.records, jump.end - start)
+        if records > 0 and skipped.records:
+            skipped = Skipped(skipped.records + records, min(skipped.start, start), jump.end)
+        elif records > 0:
+            skipped = Skipped(records, start, jump.end)
+    if check.offset >= skipped.end:
+        return skipped
+    readable_from = min(max(check.offset, check.log_start), skipped.end)
+    records = min(skipped.records, readable_from - skipped.start)
+    return Skipped(records, skipped.start, readable_from) if records > 0 else Skipped()
 
 
 def _rebased(check: Check, added: int) -> LossValue:

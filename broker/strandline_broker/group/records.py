@@ -37,6 +37,7 @@ MAX_STRING_BYTES = 0x7FFF
 _OFFSET_V3_HEAD = struct.Struct(">hqi")
 _OFFSET_V1_HEAD = struct.Struct(">hq")
 _LOSS_VALUE = struct.Struct(">h16sqq")
+_SKIPPED_FIELDS = struct.Struct(">qqq")
 _TWO_INT64 = struct.Struct(">qq")
 _TWO_INT32 = struct.Struct(">ii")
 
@@ -72,6 +73,16 @@ class LossKey(NamedTuple):
     offset_key: OffsetKey
 
 
+class Skipped(NamedTuple):
+    """Records that existed when a group's consumers jumped over them (`group.losses`). The default is none."""
+
+    records: int = 0
+    start: int = 0
+    """The first offset of the first jump. A reset to this offset recovers the records that still exist."""
+    end: int = 0
+    """The offset after the last jump. The group may have read records between two jumps."""
+
+
 class LossValue(NamedTuple):
     """The number of offsets that were deleted before a group read them (`group.losses`)."""
 
@@ -79,6 +90,7 @@ class LossValue(NamedTuple):
     lost: int
     settled_until: int
     """Offsets below this add nothing. They are counted, have no records, or were deleted before the group began there."""
+    skipped: Skipped = Skipped()
 
 
 class MemberValue(NamedTuple):
@@ -135,17 +147,20 @@ def encode_loss_key(key: OffsetKey) -> bytes:
 
 
 def encode_loss_value(value: LossValue) -> bytes:
-    """Encode the value of a loss record."""
-    return _LOSS_VALUE.pack(0, value.topic_id.bytes, value.lost, value.settled_until)
+    """Encode the value of a loss record. Skipped records exist only from format 8 on."""
+    data = _LOSS_VALUE.pack(0, value.topic_id.bytes, value.lost, value.settled_until)
+    return data + _SKIPPED_FIELDS.pack(*value.skipped) if value.skipped.records else data
 
 
 def decode_loss_value(data: bytes) -> LossValue:
     """Decode the value of a loss record. Later versions may append fields. Raises DecodeError (a ValueError)."""
     try:
         _, topic_id, lost, settled_until = _LOSS_VALUE.unpack_from(data)
+        has_skipped = len(data) > _LOSS_VALUE.size
+        skipped = Skipped(*_SKIPPED_FIELDS.unpack_from(data, _LOSS_VALUE.size)) if has_skipped else Skipped()
     except p.MALFORMED as error:
         raise DecodeError(f"malformed loss in the offsets topic: {error}") from error
-    return LossValue(UUID(bytes=topic_id), lost, settled_until)
+    return LossValue(UUID(bytes=topic_id), lost, settled_until, skipped)
 
 
 def encode_group_key(group_id: str) -> bytes:

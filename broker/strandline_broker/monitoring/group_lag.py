@@ -85,6 +85,8 @@ class GroupLag(NamedTuple):
     group_type: str = "classic"
     lost: int | None = 0
     """Records that were deleted before the group read them, without `Lags.share_losses`. None means unknown."""
+    skipped: int | None = 0
+    """Records that existed when the group's consumers jumped over them. None means unknown."""
 
 
 class Lags(NamedTuple):
@@ -127,8 +129,8 @@ class GroupLags:
         for group, group_type, topic, offsets, completed in self._committed():
             lag = self._lag(topic, offsets, completed)
             if lag is not None:
-                lost = losses[group].get(topic, 0) if group in losses else None
-                found.append(GroupLag(group, topic, lag, group_type, lost))
+                lost, skipped = losses.lost_in(group, topic), losses.skipped_in(group, topic)
+                found.append(GroupLag(group, topic, lag, group_type, lost, skipped))
             processed += len(offsets)
             if processed >= _SLICE:
                 processed = 0
@@ -310,9 +312,13 @@ def _plan_round(
 
 def largest(rows: Sequence[GroupLag], limit: int) -> list[GroupLag]:
     """Return at most `limit` rows, the largest lag first. Up to half are chosen by loss, which often leaves no lag."""
-    lossy = set(heapq.nlargest(limit // 2, (row for row in rows if row.lost), key=lambda row: row.lost or 0))
+    lossy = set(heapq.nlargest(limit // 2, filter(_never_read, rows), key=_never_read))
     lagging = heapq.nsmallest(limit - len(lossy), (row for row in rows if row not in lossy), _most_behind)
     return sorted([*lossy, *lagging], key=_most_behind)
+
+
+def _never_read(lag: GroupLag) -> int:
+    return (lag.lost or 0) + (lag.skipped or 0)
 
 
 def _most_behind(lag: GroupLag) -> tuple[int, str, str]:

@@ -1,6 +1,6 @@
-"""Sums the records that were deleted before a group read them, by group and topic.
+"""Sums the records that a group has lost, skipped or given up, by group and topic.
 
-A consumer group's coordinator has its whole count. A share group's count has two parts. Its coordinator reports how far the
+A consumer group's coordinator has its whole count. A share group's loss has two parts. Its coordinator reports how far the
 start offsets are below the log start, and each partition's leader reports the deleted offsets that the group has passed.
 """
 
@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
+
+from strandline_broker.share.failures import FailedRecords
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -17,17 +19,51 @@ if TYPE_CHECKING:
     from strandline_broker.server.broker import Broker
 
 
-async def topic_losses(broker: Broker, shares: Sequence[Progress]) -> dict[str, dict[str, int | None]]:
-    """Return the coordinator's counts by group and topic. An omitted group is unknown, and an omitted topic has no loss."""
+class TopicLosses(NamedTuple):
+    """The coordinator's counts by group, then by topic. An omitted topic has none, and None means unknown."""
+
+    lost: dict[str, dict[str, int | None]]
+    """An omitted group is unknown."""
+    skipped: dict[str, dict[str, int | None]] | None
+
+    def lost_in(self, group: str, topic: str) -> int | None:
+        """Return a group's lost records in a topic."""
+        return self.lost[group].get(topic, 0) if group in self.lost else None
+
+    def skipped_in(self, group: str, topic: str) -> int | None:
+        """Return a group's skipped records in a topic. One check finds both counts, so they are unknown together."""
+        if self.skipped is None or self.lost_in(group, topic) is None:
+            return None
+        return self.skipped.get(group, {}).get(topic, 0)
+
+
+class ShareFailure(NamedTuple):
+    """A share group's failed records in the partitions of a topic that one broker has led."""
+
+    group: str
+    topic: str
+    dropped: int
+    dead_letters: int
+
+
+async def topic_losses(broker: Broker, shares: Sequence[Progress]) -> TopicLosses:
+    """Return the counts of the groups that this broker coordinates."""
     checker = broker.groups.losses
     shared = {(progress.topic, index) for progress in shares for index in progress.offsets}
-    losses, logs = await asyncio.gather(checker.report(), checker.log_ranges(shared, set()))
+    report, logs = await asyncio.gather(checker.report(), checker.log_ranges(shared, set()))
     for progress in shares:
-        counts = losses.setdefault(progress.group, {})
+        counts = report.lost.setdefault(progress.group, {})
         for index, start_offset in progress.offsets.items():
             log = logs.get((progress.topic, index))
             counts[progress.topic, index] = None if log is None else max(0, log.start - start_offset)
-    return {group: _sum_by_topic(counts) for group, counts in losses.items()}
+    lost = {group: _sum_by_topic(counts) for group, counts in report.lost.items()}
+    if report.skipped is None:
+        return TopicLosses(lost, None)
+    skipped = {
+        group: _sum_by_topic({partition: part.records for partition, part in parts.items()})
+        for group, parts in report.skipped.items()
+    }
+    return TopicLosses(lost, skipped)
 
 
 def _sum_by_topic(counts: Mapping[tuple[str, int], int | None]) -> dict[str, int | None]:
@@ -46,3 +82,13 @@ def passed_by_share_groups(broker: Broker) -> list[tuple[str, str, int]]:
         for (topic, _), count in counts.items():
             totals[group, topic] += count
     return [(group, topic, count) for (group, topic), count in totals.most_common()]
+
+
+def failed_in_share_groups(broker: Broker) -> list[ShareFailure]:
+    """Return the leader's counts of dropped records and dead letters, the largest first."""
+    totals: dict[tuple[str, str], FailedRecords] = {}
+    for group, counts in (broker.share_failures() or {}).items():
+        for (topic, _), failed in counts.items():
+            totals[group, topic] = totals.get((group, topic), FailedRecords()).plus(failed)
+    rows = [ShareFailure(group, topic, *failed) for (group, topic), failed in totals.items()]
+    return sorted(rows, key=lambda row: row.dropped + row.dead_letters, reverse=True)

@@ -975,6 +975,13 @@ _GROUPS: Final[tuple[_Row[Lags], ...]] = (
         ("group", "topic"),
     ),
     _Row(
+        "strandline_group_skipped_records",
+        _GAUGE,
+        "Existing records that a group jumped over after a loss, as with auto.offset.reset=latest. Absent while unknown.",
+        lambda lags: {(row.group, row.topic): row.skipped for row in lags.shown if row.skipped is not None},
+        ("group", "topic"),
+    ),
+    _Row(
         "strandline_group_lags_left_out",
         _GAUGE,
         "Pairs of group and topic omitted from strandline_group_lag_records, which has the 10,000 largest lags and losses.",

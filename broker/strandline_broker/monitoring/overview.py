@@ -29,6 +29,7 @@ import orjson
 
 from strandline_broker.errors import KafkaError
 from strandline_broker.monitoring.group_lag import GroupLag, largest
+from strandline_broker.monitoring.group_losses import ShareFailure, failed_in_share_groups
 from strandline_cluster import transitions
 from strandline_cluster.internal_topics import CONSUMER_OFFSETS
 from strandline_cluster.model import (
@@ -122,6 +123,7 @@ class Share:
     """The topics of which it leads a partition whose manifest is not loaded, so that its bucket sizes are incomplete."""
     share_losses: list[tuple[str, str, int]] = field(default_factory=list)
     """See `Lags.share_losses`."""
+    share_failures: list[ShareFailure] = field(default_factory=list)
 
     def to_json(self) -> bytes:
         """Return the body of `/v1/share`."""
@@ -133,6 +135,7 @@ class Share:
                 "lagsLeftOut": self.lags_left_out,
                 "notLoaded": sorted(self.not_loaded),
                 "shareLosses": self.share_losses,
+                "shareFailures": self.share_failures,
             },
             default=tuple,  # orjson cannot serialize named tuples
         )
@@ -152,6 +155,10 @@ class Share:
                 [
                     (str(group), str(topic), int(count))
                     for group, topic, count in found.get("shareLosses", [])[:MAX_LAGS]
+                ],
+                [
+                    ShareFailure(str(group), str(topic), int(dropped), int(letters))
+                    for group, topic, dropped, letters, *_ in found.get("shareFailures", [])[:MAX_LAGS]
                 ],
             )
         except (TypeError, KeyError, AttributeError) as error:
@@ -173,10 +180,38 @@ class _Layout:
 
 
 def _parse_lag(
-    group: Any, topic: Any, lag: Any, group_type: Any = "classic", lost: Any = None, *_newer: Any
+    group: Any,
+    topic: Any,
+    lag: Any,
+    group_type: Any = "classic",
+    lost: Any = None,
+    skipped: Any = None,
+    *_newer: Any,
 ) -> GroupLag:
     """Parse a row of a share. Older brokers count no losses, and the oldest have only classic groups."""
-    return GroupLag(str(group), str(topic), int(lag), str(group_type), None if lost is None else int(lost))
+    lost, skipped = (None if count is None else int(count) for count in (lost, skipped))
+    return GroupLag(str(group), str(topic), int(lag), str(group_type), lost, skipped)
+
+
+def _group_rows(lags: Iterable[GroupLag], shares: Iterable[Share]) -> list[dict[str, Any]]:
+    """Return the overview's `groups`. If a share group has failed records, its row has their sums over the brokers."""
+    rows: dict[tuple[str, str], dict[str, Any]] = {}
+    for lag in lags:
+        rows[lag.group, lag.topic] = {
+            "group": lag.group,
+            "type": lag.group_type,
+            "topic": lag.topic,
+            "lag": lag.lag,
+            "lost": lag.lost,
+            "skipped": lag.skipped,
+        }
+    for share in shares:
+        for failure in share.share_failures:
+            row = rows.get((failure.group, failure.topic))
+            if row is not None and row["type"] == "share":
+                row["dropped"] = row.get("dropped", 0) + failure.dropped
+                row["deadLetters"] = row.get("deadLetters", 0) + failure.dead_letters
+    return list(rows.values())
 
 
 class Overview:
@@ -237,6 +272,7 @@ class Overview:
             lags.left_out + max(0, len(lags.shown) - MAX_LAGS),
             frozenset(not_loaded),
             list(lags.share_losses[:MAX_LAGS]),
+            failed_in_share_groups(broker)[:MAX_LAGS],
         )
 
     async def build(self) -> Encoded:
@@ -447,16 +483,7 @@ class Overview:
                 for broker_id, lease in sorted(broker.view.leases.items())
             ],
             "offline": layout.leads[NO_LEADER],
-            "groups": [
-                {
-                    "group": row.group,
-                    "type": row.group_type,
-                    "topic": row.topic,
-                    "lag": row.lag,
-                    "lost": row.lost,
-                }
-                for row in shown
-            ],
+            "groups": _group_rows(shown, shares.values()),
             "groupsLeftOut": left_out,
             "rebalances": [self._rebalance_row(entry) for entry in self._rebalances[:MAX_REBALANCES]],
             "moves": layout.moves,

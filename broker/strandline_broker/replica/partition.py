@@ -973,6 +973,14 @@ class Partition:
             self.log, self.tier, start, self.last_stable_offset, max_batches
         )
 
+    async def count_jump(self, skip_start: int, max_batches: int) -> record_count.RecordCount:
+        """Count the records in the jump after a skip (`replica.skips`). The result is (-1, -1) if there was no jump."""
+        jump = self.skips.jump_after(skip_start)
+        if not jump:
+            return record_count.RecordCount(-1, -1)
+        records = await record_count.estimate_records(self.log, jump, self.last_stable_offset, max_batches)
+        return record_count.RecordCount(records, jump.stop)
+
     async def _search_bucket(
         self, end: int, lookup: Callable[[RemoteLog, int], Awaitable[OffsetAt | None]]
     ) -> OffsetAt | None:

@@ -63,6 +63,20 @@ async def count_records(
         raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, str(error)) from error
 
 
+async def estimate_records(log: Log, offsets: range, stable_offset: int, max_batches: int) -> int:
+    """Return an upper limit for the records at these offsets. An offset that is not examined counts as a record.
+
+    This reads only the volume, and does not fail.
+    """
+    start, stop = max(offsets.start, log.start_offset), min(offsets.stop, stable_offset)
+    try:
+        count = await count_records(log, None, start, stop, max_batches)
+    except KafkaError:
+        return len(offsets)
+    examined = len(range(start, min(count.end, stop)))
+    return len(offsets) - examined + min(count.records, examined)
+
+
 async def _count_remote(remote: RemoteLog, start: int, max_batches: int) -> RecordCount:
     batches = iter_batches(await remote.read(start, _REMOTE_BYTES))
     headers = [header for _, header in islice(batches, max_batches)]

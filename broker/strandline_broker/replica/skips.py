@@ -1,33 +1,70 @@
-"""Remembers the deleted offsets that consumers have tried to fetch from a partition.
+"""Remembers which offsets of a partition consumers have passed over after OFFSET_OUT_OF_RANGE.
 
-A *skip* is the range from a fetch offset that was out of range up to the log start at that time. It proves that a consumer
-had not received these offsets. Group coordinators need that proof to count lost records (`group.losses`).
+    fetch offset                 log start                      the consumer's next fetch
+    ─────┼───────────────────────────┼──────────────────────────────────────┼────────────
+              skip: deleted records       jump: records that still exist
+
+Both ranges prove that a consumer had not received these offsets. The jump is empty with `auto.offset.reset=earliest`. Group
+coordinators need that proof to count lost and skipped records (`group.losses`).
+
+A fetch names no group, so consumers that fail at the same offset share one entry. If they resume at different offsets, the
+lowest applies, so that a group which reads on from the log start is not charged with the jump of another.
 """
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, NamedTuple
 
 MAX_SKIPS: Final = 64
 """Skips kept per partition. Coordinators request them within seconds of a commit, so the oldest are dropped."""
+SHARED_RESUMPTION_S: Final = 60.0
+"""How long a consumer's resumption also applies to others. By then, its own group has usually committed."""
+
+
+class _Resumption(NamedTuple):
+    """The first fetch of a consumer after a skip."""
+
+    offset: int
+    at: float
+    """Seconds on the monotonic clock."""
 
 
 class Skips:
-    """The newest skips of one partition. They are not stored."""
+    """The newest skips and jumps of one partition, by the offset at which the skip starts. They are not stored."""
 
-    __slots__ = ("_ends",)
+    __slots__ = ("_ends", "_resumptions")
 
     def __init__(self) -> None:
         self._ends: dict[int, int] = {}
+        self._resumptions: dict[int, _Resumption] = {}
 
-    def add(self, fetch_offset: int, log_start: int) -> None:
-        """Note a fetch that was out of range, unless it was beyond the log end."""
-        if 0 <= fetch_offset < log_start:
-            self._ends.pop(fetch_offset, None)
-            self._ends[fetch_offset] = log_start
-            if len(self._ends) > MAX_SKIPS:
-                del self._ends[next(iter(self._ends))]
+    def add(self, fetch_offset: int, log_start: int, now: float) -> None:
+        """Note a fetch below the log start."""
+        self._ends.pop(fetch_offset, None)
+        self._ends[fetch_offset] = log_start
+        earlier = self._resumptions.get(fetch_offset)
+        if earlier is not None and now > earlier.at + SHARED_RESUMPTION_S:
+            del self._resumptions[fetch_offset]
+        if len(self._ends) > MAX_SKIPS:
+            oldest = next(iter(self._ends))
+            del self._ends[oldest]
+            self._resumptions.pop(oldest, None)
+
+    def add_resumption(self, skip_start: int, fetch_offset: int, log_start: int, now: float) -> None:
+        """Note the next fetch of the consumer whose skip starts at `skip_start`."""
+        if skip_start not in self._ends:
+            return
+        # Records that were deleted between the two fetches belong to the skip.
+        self._ends[skip_start] = max(self._ends[skip_start], min(fetch_offset, log_start))
+        earlier = self._resumptions.get(skip_start)
+        if earlier is None or fetch_offset <= earlier.offset:
+            self._resumptions[skip_start] = _Resumption(fetch_offset, now)
 
     def first_from(self, offset: int) -> tuple[int, int]:
         """Return the start and the end of the first skip that starts at or after `offset`, or (-1, -1)."""
         return min((skip for skip in self._ends.items() if skip[0] >= offset), default=(-1, -1))
+
+    def jump_after(self, skip_start: int) -> range:
+        """Return the offsets of the jump that follows a skip. The range is empty if there was none."""
+        resumption = self._resumptions.get(skip_start)
+        return range(0) if resumption is None else range(self._ends[skip_start], resumption.offset)

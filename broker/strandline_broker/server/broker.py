@@ -127,6 +127,7 @@ if TYPE_CHECKING:
     from strandline_broker.seams.disk import Disk
     from strandline_broker.seams.network import Network
     from strandline_broker.seams.threads import Threads
+    from strandline_broker.share.failures import FailedRecords
     from strandline_broker.share.state import ShareStateStore
     from strandline_cluster.store import ClusterStore
     from strandline_tiered.object_store import ObjectStore
@@ -592,6 +593,10 @@ class Broker:
     def share_losses(self) -> dict[str, dict[tuple[str, int], int]] | None:
         """See `BrokerApi.share_losses`."""
         return {} if self.share_delivery is None else self.share_delivery.partitions.losses()
+
+    def share_failures(self) -> dict[str, dict[tuple[str, int], FailedRecords]] | None:
+        """See `BrokerApi.share_failures`."""
+        return {} if self.share_delivery is None else self.share_delivery.partitions.failures()
 
     async def _listen(self) -> None:
         self._endpoints = await Endpoints.open(

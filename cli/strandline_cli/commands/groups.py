@@ -25,7 +25,7 @@ from strandline_cli.client.connection import (
 )
 from strandline_cli.client.denials import needs, user_of
 from strandline_cli.commands.group_reset import reset
-from strandline_cli.commands.lag_table import print_with_losses
+from strandline_cli.commands.lag_table import print_recovery, print_with_losses
 from strandline_cli.commands.words import Commands
 from strandline_cli.output import (
     NAME,
@@ -58,7 +58,8 @@ def groups() -> None:
 def list_groups(names: Sequence[str], output: str, target: Target) -> None:
     """List all groups, or the named groups, with their lag.
 
-    The column LOST appears if records were deleted before a group read them.
+    The column LOST appears if records were deleted before a group read them. SKIPPED appears if its consumers then
+    jumped over records that still existed.
     """
     admin, cluster = connect(target)
     known = cluster.listings()
@@ -81,6 +82,9 @@ def list_groups(names: Sequence[str], output: str, target: Target) -> None:
             "topics": list(progress.get(name, ())),
             "lag": total_lag([topic.lag for topic in progress[name].values()]) if name in progress else None,
             "lost": total_lost(topic.lost for topic in progress[name].values()) if name in progress else None,
+            "skipped": total_lost(topic.skipped for topic in progress[name].values())
+            if name in progress
+            else None,
         }
         for name in chosen
     ]
@@ -108,7 +112,7 @@ def list_groups(names: Sequence[str], output: str, target: Target) -> None:
         (row["group"], row["state"], row["lag"], ",".join(row["topics"]), *more.get(row["group"], ()))
         for row in found
     ]
-    print_with_losses(columns, rows, [row["lost"] for row in found])
+    print_with_losses(columns, rows, [row["lost"] for row in found], [row["skipped"] for row in found])
     if unknown := [row["group"] for row in found if row["group"] in progress and row["lag"] is None]:
         warn(
             f"the lag of {plural(len(unknown), 'group')} is unknown in some partitions; for the others, see: "
@@ -156,7 +160,14 @@ def _print_consumer_group(group: dict[str, Any]) -> None:
     keys = ("topic", "partition", "committed", "end", "lag", "client")
     if rows := [(*(part[key] for key in keys), _host(part["host"])) for part in group["partitions"]]:
         columns = ("TOPIC", "PARTITION", "COMMITTED", "END", "LAG", "CLIENT", "HOST")
-        print_with_losses(columns, rows, [part["lost"] for part in group["partitions"]])
+        parts = group["partitions"]
+        print_with_losses(
+            columns, rows, [part["lost"] for part in parts], [part["skipped"] for part in parts]
+        )
+        recoverable = [part for part in parts if part["recoverFrom"] is not None]
+        print_recovery(
+            group["group"], {(part["topic"], part["partition"]): part["recoverFrom"] for part in recoverable}
+        )
 
 
 def _print_share_group(group: dict[str, Any]) -> None:
@@ -200,6 +211,8 @@ def _described(cluster: AllGroups, group: Group) -> dict[str, Any]:
                 "end": progress.end,
                 "lag": progress.lag,
                 "lost": progress.lost,
+                "skipped": progress.skipped,
+                "recoverFrom": progress.recover_from,
                 "client": owner.client_id if owner else None,
                 "host": owner.host if owner else None,
                 **({"memberIds": [member.member_id for member in progress.members]} if is_share else {}),

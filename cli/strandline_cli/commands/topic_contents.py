@@ -62,6 +62,7 @@ def _consumer_json(consumer: ConsumingGroup) -> Json:
         "members": consumer.member_count,
         "lag": consumer.progress.lag,
         "lost": consumer.progress.lost,
+        "skipped": consumer.progress.skipped,
         "type": consumer.group.type,
     }
 
@@ -131,4 +132,7 @@ def _print_consumers(consumers: Sequence[ConsumingGroup]) -> None:
         group = consumer.group
         row = (group.name, group.state, consumer.member_count, consumer.progress.lag, group.type)
         rows.append(row[: len(columns)])
-    print_with_losses(columns, rows, [consumer.progress.lost for consumer in consumers])
+    progress = [consumer.progress for consumer in consumers]
+    print_with_losses(
+        columns, rows, [topic.lost for topic in progress], [topic.skipped for topic in progress]
+    )

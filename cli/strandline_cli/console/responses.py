@@ -8,8 +8,10 @@ from __future__ import annotations
 
 from typing import Any
 
+from strandline_broker.share.failures import FailedRecords
 from strandline_cli.client.admin.acls import Acl
 from strandline_cli.client.admin.groups import SHARE, Member, PartitionLag
+from strandline_cli.client.admin.losses import total_failed
 from strandline_cli.console.results import (
     NO_LEADER,
     AclList,
@@ -91,6 +93,9 @@ def groups_json(groups: GroupList) -> Json:
         if (by_topic := groups.progress.get(listing.name)) is not None:
             row["lags"] = {topic: progress.lag for topic, progress in by_topic.items()}
             row["losses"] = {topic: progress.lost for topic, progress in by_topic.items()}
+            row["skips"] = {topic: progress.skipped for topic, progress in by_topic.items()}
+            if listing.type == SHARE:
+                row |= _failed(total_failed(progress.failed for progress in by_topic.values()))
         rows.append(row)
     return {"groups": rows, "errors": groups.errors}
 
@@ -107,7 +112,14 @@ def group_json(details: GroupDetails) -> Json:
         "settings": None if details.share_settings is None else _settings(details.share_settings),
         "members": [_member(member) for member in group.members],
         "partitions": [_progress(progress, is_shared=group.type == SHARE) for progress in details.partitions],
+        **(_failed(total_failed(row.failed for row in details.partitions)) if group.type == SHARE else {}),
     }
+
+
+def _failed(failed: FailedRecords | None) -> Json:
+    if failed is None:
+        return {"dropped": None, "deadLetters": None}
+    return {"dropped": failed.dropped, "deadLetters": failed.dead_letters}
 
 
 def _member(member: Member) -> Json:
@@ -128,6 +140,8 @@ def _progress(progress: PartitionLag, *, is_shared: bool) -> Json:
         "end": progress.end,
         "lag": progress.lag,
         "lost": progress.lost,
+        "skipped": progress.skipped,
+        "recoverFrom": progress.recover_from,
         "member": member_ids[0] if member_ids and not is_shared else None,
         "members": member_ids,
     }

@@ -45,7 +45,7 @@ def test_the_coordinator_knows_the_lag_of_partitions_that_others_lead(tmp_path: 
                     one.config.broker_id for i in range(3) if (one := three.leader(i)) not in (None, broker)
                 )
                 await three.crash(gone, seen=False)
-                assert (await lags.compute()).shown == [GroupLag("g", TOPIC, 4, lost=None)], (
+                assert (await lags.compute()).shown == [GroupLag("g", TOPIC, 4, lost=None, skipped=None)], (
                     "what it said last counts"
                 )
                 assert (await GroupLags(broker).compute()).shown == [], (

@@ -19,8 +19,8 @@ from strandline_broker.errors import ErrorCode
 from strandline_broker.monitoring.group_lag import GroupLag, GroupLags, largest
 from strandline_broker.server import registration
 from strandline_broker.wire.apis import ApiKey
-from strandline_cluster.formats import FORMAT_6
-from strandline_cluster.group_config import LOST_KEY
+from strandline_cluster.formats import FORMAT_6, FORMAT_7
+from strandline_cluster.group_config import LOST_KEY, SKIPPED_KEY, SKIPPED_START_KEY
 
 INDEXES = range(3)
 
@@ -68,11 +68,13 @@ class Shop:
     async def delete(self, offset):
         await asyncio.gather(*(partition.delete_records(offset) for partition in self.partitions))
 
-    async def fetch_deleted(self, offset):
+    async def fetch_deleted(self, offset, resume_at=None):
         for index in INDEXES:
             async with self.three.client(self.three.leader(index)) as client:
                 response = await client.ask(ApiKey.FETCH, 12, fetch(TOPIC, {index: offset}))
-            assert row(response).error_code is ErrorCode.OFFSET_OUT_OF_RANGE
+                assert row(response).error_code is ErrorCode.OFFSET_OUT_OF_RANGE
+                if resume_at is not None:
+                    await client.ask(ApiKey.FETCH, 12, fetch(TOPIC, {index: resume_at}))
 
     async def restart(self):
         await asyncio.sleep(0.5)
@@ -82,13 +84,13 @@ class Shop:
         await until(lambda: all(map(self.three.leader, INDEXES)))
         await asyncio.sleep(1)
 
-    async def lost(self):
+    async def lost(self, key=LOST_KEY):
         """Return the count, which must be the same in each partition."""
         resource = {"resource_type": 32, "resource_name": "g", "configuration_keys": [LOST_KEY]}
         response = await (await self.connect()).ask(ApiKey.DESCRIBE_CONFIGS, 4, {"resources": [resource]})
         values = {config.name: config.value for config in response.results[0].configs}
-        assert LOST_KEY in values
-        (count,) = {values.get(f"{LOST_KEY}.{TOPIC}-{index}", "0") for index in INDEXES}
+        assert key in values
+        (count,) = {values.get(f"{key}.{TOPIC}-{index}", "0") for index in INDEXES}
         return int(count)
 
 
@@ -128,6 +130,76 @@ def test_a_running_consumer_loses_what_it_skips_even_if_no_scrape_sees_the_gap(p
         assert lags.shown == [GroupLag("g", TOPIC, 3 * 5, "consumer", 3 * 25)]
 
     play(scenario, *((tiered_trio.CONFIG, MemoryStore()) if is_tiered else ()))
+
+
+def test_a_jump_to_the_end_counts_as_skipped_until_a_reset_recovers_it(play):
+    async def scenario(shop):
+        await shop.join()
+        await shop.commit(2)
+        await shop.delete(20)
+        await shop.fetch_deleted(2, resume_at=50)
+        assert await shop.lost(SKIPPED_KEY) == 0
+        await shop.commit(50)
+        await asyncio.sleep(CHECK_INTERVAL_S)
+        await shop.leave()
+        await shop.restart()
+        assert [await shop.lost(key) for key in (LOST_KEY, SKIPPED_KEY, SKIPPED_START_KEY)] == [18, 30, 20]
+        (lag,) = (await GroupLags(await coordinator(shop.three)).compute()).shown
+        assert (lag.lag, lag.lost, lag.skipped) == (0, 3 * 18, 3 * 30)
+
+        await shop.commit(40)
+        assert await shop.lost(SKIPPED_KEY) == 20
+        await shop.commit(20)
+        await shop.commit(50)
+        assert [await shop.lost(key) for key in (LOST_KEY, SKIPPED_KEY)] == [18, 0]
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("resumptions", [(20,), (20, 50), (50, 20)])
+def test_a_group_that_reads_on_is_not_charged_with_the_jump_of_another(play, resumptions):
+    async def scenario(shop):
+        await shop.join()
+        await shop.commit(2)
+        await shop.delete(20)
+        for offset in resumptions:
+            await shop.fetch_deleted(2, resume_at=offset)
+        await shop.commit(50)
+        assert [await shop.lost(key) for key in (LOST_KEY, SKIPPED_KEY)] == [18, 0]
+
+    play(scenario)
+
+
+def test_markers_aborted_records_and_a_reset_over_a_jump_are_not_skipped(play):
+    async def scenario(shop):
+        await shop.append(lambda partition: write(partition, [b"aborted"] * 4, (1, 0, 0)))
+        await shop.append(lambda partition: end(partition, 1, 0, commit=False))
+        await shop.append(lambda partition: write(partition, [b"later"] * 5))
+        await shop.join()
+        await shop.commit(2)
+        await shop.delete(50)
+        await shop.fetch_deleted(2, resume_at=55)
+        await shop.commit(55)
+        assert await shop.lost(SKIPPED_KEY) == 0
+
+        await shop.leave()
+        await shop.delete(56)
+        await shop.fetch_deleted(55, resume_at=60)
+        await shop.commit(60)
+        assert await shop.lost(SKIPPED_KEY) == 0
+
+    play(scenario)
+
+
+def test_skipped_records_are_unknown_before_format_8(play, monkeypatch):
+    monkeypatch.setattr(registration, "FORMAT_VERSION", FORMAT_7)
+
+    async def scenario(shop):
+        await shop.commit(2)
+        (lag,) = (await GroupLags(await coordinator(shop.three)).compute()).shown
+        assert (lag.lost, lag.skipped) == (0, None)
+
+    play(scenario)
 
 
 def test_late_commits_and_deletions_of_committed_records_are_no_loss(play):
@@ -202,7 +274,7 @@ def test_the_count_is_unknown_without_the_leader_and_survives_its_restart(play):
         index = next(index for index in INDEXES if shop.three.leader(index) is not broker)
         leader_id = shop.three.leader(index).config.broker_id
         await shop.three.crash(leader_id)
-        assert (await broker.groups.losses.report())["g"][TOPIC, index] is None
+        assert (await broker.groups.losses.report()).lost["g"][TOPIC, index] is None
         assert (await GroupLags(broker).compute()).lost_records() == {}
         await shop.three.start(leader_id)
         await until(lambda: shop.three.leader(index))

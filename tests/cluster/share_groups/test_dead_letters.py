@@ -48,9 +48,11 @@ from tests.harness.share_queue import Queue, queue
 from tests.harness.tenants import account, acls, tenant_site
 from tests.harness.trio import TOPIC, patch_spec, trio
 
+from strandline_broker.api.group_counts import share_group_counts
 from strandline_broker.cluster.dead_letters import ACCEPTS_DEAD_LETTERS, PRINCIPAL
 from strandline_broker.delivery.dead_letters import MAX_LETTER_BYTES
 from strandline_broker.errors import ErrorCode
+from strandline_broker.monitoring.group_losses import ShareFailure, failed_in_share_groups
 from strandline_broker.server import registration
 from strandline_broker.share import letters as letter_format
 from strandline_broker.share.coordinator.records import encode_batches, read_batches
@@ -60,7 +62,13 @@ from strandline_broker.wire.batch import HEADER_SIZE, Record, build_batch, iter_
 from strandline_broker.wire.compression import Compression
 from strandline_cli.mirror.spec import Selector
 from strandline_cluster import model
-from strandline_cluster.group_config import DEAD_LETTER_COPY, DEAD_LETTER_TOPIC
+from strandline_cluster.group_config import (
+    DEAD_LETTER_COPY,
+    DEAD_LETTER_TOPIC,
+    SHARE_DEAD_LETTERS_KEY,
+    SHARE_DROPPED_KEY,
+    SHARE_LOST_KEY,
+)
 from strandline_cluster.store import Event, EventType, Unavailable
 from strandline_operator.controller.flush import request_flush
 
@@ -658,5 +666,20 @@ def test_records_that_are_lost_while_a_letter_is_blocked_count_once(tmp_path):
             await q.made.create_topic(TARGET, config=CONSENT)
             assert len(await letters(q.broker)) == 1
             assert await lost(q) == 10
+
+    run(scenario())
+
+
+def test_the_leader_counts_the_dead_letters_of_each_group(tmp_path):
+    async def scenario():
+        async with queue(tmp_path) as q:
+            worker = await configured_worker(q)
+            await q.produce(3)
+            await reject_all(worker)
+            await until(lambda: failed_in_share_groups(q.broker) == [ShareFailure("g", TOPIC, 0, 3)])
+            assert share_group_counts(q.broker, ["g", "other"]) == {
+                "g": {SHARE_LOST_KEY: {}, SHARE_DROPPED_KEY: {}, SHARE_DEAD_LETTERS_KEY: {(TOPIC, 0): 3}},
+                "other": {SHARE_LOST_KEY: {}, SHARE_DROPPED_KEY: {}, SHARE_DEAD_LETTERS_KEY: {}},
+            }
 
     run(scenario())

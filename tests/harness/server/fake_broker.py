@@ -74,6 +74,7 @@ def fake_broker(*partitions: Any) -> Any:
         handlers=SimpleNamespace(fetch=SimpleNamespace(parked_count=4), sessions=[1, 2]),
         groups=SimpleNamespace(active_slots=list, losses=AsyncMock(report=AsyncMock(return_value={}))),
         share_losses=dict,
+        share_failures=dict,
         certificates=SimpleNamespace(expiries_s={}),
         transactions=SimpleNamespace(
             stuck=list,

@@ -249,6 +249,27 @@ def test_lost_records_need_only_describe_on_the_group_and_the_topic(setup: Setup
     setup.run("topics delete expired")
 
 
+def test_the_printed_reset_recovers_what_a_consumer_has_jumped_over(setup: Setup) -> None:
+    admin = AdminClient({"bootstrap.servers": setup.cluster.bootstrap, **QUIET})
+    setup.run("topics create jumped --partitions 1")
+    setup.run("produce jumped", stdin="x\n" * 50)
+    setup.commit("hasty", "jumped", 2)
+    (deletion,) = admin.delete_records([TopicPartition("jumped", 0, 20)]).values()
+    deletion.result()
+    assert setup.run("consume jumped --group hasty -X auto.offset.reset=latest").stdout == ""
+
+    described = setup.run("groups describe hasty")
+    assert described.stdout.split()[-2:] == ["18", "30"]
+    reset = described.stderr.splitlines()[-1].strip().removeprefix("strandline ")
+    assert reset == "groups reset hasty --topic jumped --partition 0 --to 20"
+    setup.run(reset)
+    assert setup.run("consume jumped --group hasty").stdout == "x\n" * 30
+    (row,) = json.loads(setup.run("groups describe hasty -o json").stdout)["partitions"]
+    assert (row["lost"], row["skipped"], row["recoverFrom"]) == (18, 0, None)
+    setup.run("groups delete hasty")
+    setup.run("topics delete jumped")
+
+
 def test_an_export_needs_read_and_names_that_permission(setup: Setup, tmp_path: Path) -> None:
     assert read("plain", properties=setup.properties("reader")).ranges
     # The first user may describe the topic, and the second may not.

@@ -7,9 +7,8 @@ KAFKA-20289. Loggers return INVALID_REQUEST, and client metrics return an empty 
 A request for a group may name keys `strandline.dropped.TOPIC-PARTITION`. The partition's leader then reports how many
 records the share group has dropped since that broker started.
 
-A request that names only the key `strandline.lost`, or only `strandline.share.lost`, returns the groups' lost records. Like
-committed offsets, these need Describe on the group and the topic. The key itself is returned if this broker has the counts.
-A key `KEY.TOPIC-PARTITION` follows for each count that is not zero, with a null value if the count is unknown.
+A request that names only the key `strandline.lost`, or only `strandline.share.lost`, returns the records that the groups
+have not processed (`api.group_counts`). Like committed offsets, these need Describe on the group and the topic.
 
 Version notes: v1 synonyms, v3 type and documentation, v4 flexible.
 """
@@ -38,6 +37,7 @@ from strandline_broker.api.configs import (
     with_former_retention,
 )
 from strandline_broker.api.context import BrokerApi, Request
+from strandline_broker.api.group_counts import GroupCounts, consumer_group_counts, share_group_counts
 from strandline_broker.api.handlers.metadata import is_enabled
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.limits import LimitReached
@@ -93,19 +93,16 @@ async def _describe_losses(
 ) -> Mapping[str, Any]:
     names = [resource.resource_name for resource in resources]
     permitted = [name for name in names if broker.access.may(request.connection, DESCRIBE_GROUP, name)]
-    losses: Mapping[str, Mapping[tuple[str, int], int | None]] = {}
     if key == LOST_KEY:
-        losses = await broker.groups.losses.report(permitted)
-    elif (passed := broker.share_losses()) is not None:
-        losses = {name: passed.get(name, {}) for name in permitted}
+        counts = await consumer_group_counts(broker, permitted)
+    else:
+        counts = share_group_counts(broker, permitted)
     describer = _Describer(broker, request)
     response = encode_limited_rows(
         request,
         "results",
         resources,
-        describe=lambda resource: describer.describe_losses(
-            resource, key, losses.get(resource.resource_name)
-        ),
+        describe=lambda resource: describer.describe_losses(resource, counts.get(resource.resource_name, {})),
         error_row=_error_row,
         build_response=lambda rows: {"results": rows},
     )
@@ -167,19 +164,17 @@ class _Describer:
             return _error_row(resource, error)
         return _result_row(resource, configs)
 
-    def describe_losses(
-        self, resource: Any, key: str, counts: Mapping[tuple[str, int], int | None] | None
-    ) -> dict[str, Any]:
-        """Return the result with a group's lost records. `counts` is None if this broker does not have them."""
+    def describe_losses(self, resource: Any, counts: GroupCounts) -> dict[str, Any]:
+        """Return the result with a group's counts."""
         access = self._broker.access
         if denial := access.denial(self._connection, DESCRIBE_GROUP, resource.resource_name):
             return _error_row(resource, denial)
-        if counts is None:
-            return _result_row(resource, [])
-        entries = [_count_entry(key, None)]
-        for (topic, index), count in counts.items():
-            if access.may(self._connection, DESCRIBE_TOPIC, topic):
-                entries.append(_count_entry(f"{key}.{topic}-{index}", count))
+        entries = []
+        for key, by_partition in counts.items():
+            entries.append(_count_entry(key, None))
+            for (topic, index), count in by_partition.items():
+                if access.may(self._connection, DESCRIBE_TOPIC, topic):
+                    entries.append(_count_entry(f"{key}.{topic}-{index}", count))
         return _result_row(resource, [self._row(entry) for entry in entries])
 
     def _dropped_entries(self, group_id: str, keys: Iterable[str]) -> Iterable[ConfigEntry]:

@@ -30,6 +30,7 @@ from functools import partial
 from typing import TYPE_CHECKING, cast
 
 from strandline_broker.api.authorization import CLUSTER_ACTION, READ_TOPIC
+from strandline_broker.api.fetch_resets import FetchResets
 from strandline_broker.api.fetch_sessions import NO_RECORDS, NO_REPLICA, Row, encode_rows, error_row
 from strandline_broker.api.fetch_watch import READ_COMMITTED, FetchWatch
 from strandline_broker.api.outcomes import Failures
@@ -161,6 +162,7 @@ class FetchHandler:
         """If `rack_aware` is set, consumers are redirected to an in-sync follower in their rack (KIP-392)."""
         self.remote_reads = RemoteReads(clock, loop)
         self.failures = Failures()
+        self._resets = FetchResets(replicas)
         self._replica_handler = replica_handler
         self._held = held
         self._access = access
@@ -207,6 +209,8 @@ class FetchHandler:
             session, targets = self._sessions.open(request, version, now, connection.principal)
         except KafkaError as error:
             return encode_fetch_response(version, header.correlation_id, int(error.code), 0, [])
+        if self._resets.awaited:
+            self._resets.note_fetch(connection, request, now)
         watch, due = None, targets
         if session is not None and request.session_epoch > 0:
             watch = session.watch
@@ -374,6 +378,7 @@ class FetchHandler:
     def connection_lost(self, connection: Connection) -> None:
         """Discard the parked fetch of a closed connection."""
         self._replica_handler.connection_lost(connection)
+        self._resets.forget(connection)
         operation = self._parked.get(connection)
         if operation is not None:
             self._unpark(operation, lost=True)
@@ -470,7 +475,9 @@ class FetchHandler:
                     records, aborted = self._records(partition, target, request, reads, room, final=final)
             except KafkaError as error:
                 must_respond = True
-                topics.setdefault(target.key, []).append(self._error_row(target, error, partition))
+                topics.setdefault(target.key, []).append(
+                    self._error_row(connection, target, error, partition)
+                )
                 continue
             if records is not NO_RECORDS:
                 size = len(records)
@@ -510,17 +517,18 @@ class FetchHandler:
             raise self._replicas.absence_error(target.key, target.index)
         return partition
 
-    def _error_row(self, target: FetchTarget, error: KafkaError, partition: Partition | None) -> Row:
+    def _error_row(
+        self, connection: Connection, target: FetchTarget, error: KafkaError, partition: Partition | None
+    ) -> Row:
         """Record a failure and return its row. OFFSET_OUT_OF_RANGE reports the first readable offset, for resets."""
         if partition is not None:
             self.failures.fetch_failed(partition, target.fetch_offset, error.code, error.message)
         row = error_row(self._replicas, target, error, partition)
         if error.code is not ErrorCode.OFFSET_OUT_OF_RANGE or partition is None:
             return row
+        self._resets.note_out_of_range(connection, target, partition, self._clock.monotonic())
         if partition.tier is None:
-            partition.skips.add(target.fetch_offset, partition.log.start_offset)
             return row
-        partition.skips.add(target.fetch_offset, partition.tier.readable_from)
         return (*row[:_ROW_START], partition.tier.readable_from, *row[_ROW_START + 1 :])
 
     def _records(

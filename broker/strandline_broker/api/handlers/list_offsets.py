@@ -8,8 +8,8 @@ Version notes: v2 isolation level, v4 leader epochs (KIP-320), v5 OFFSET_NOT_AVA
 before), v7 max timestamp (-3, KIP-734), v8 earliest local (-4, KIP-405), v9 latest tiered (-5, KIP-1005), v10
 timeout (KIP-1075), v11 earliest pending upload (-6, KIP-1023).
 
-On the inter-broker listener only, timestamps from `COUNT_FROM` down request a count of records or a skip
-(`coordinator.offset_queries`). A broker without counts responds with UNSUPPORTED_VERSION. Skips need format 7.
+On the inter-broker listener only, timestamps from `COUNT_FROM` down request a count of records, a skip or a jump
+(`coordinator.offset_queries`). A broker without counts responds with UNSUPPORTED_VERSION. Skips need format 7, and jumps 8.
 `COPY_SIZE` requests the size of a new replica there (`replica.copy_sizes`).
 """
 
@@ -23,7 +23,7 @@ from uuid import UUID
 
 from strandline_broker.api.authorization import DESCRIBE_TOPIC
 from strandline_broker.api.context import BrokerApi, PartitionHandle, Request
-from strandline_broker.coordinator.offset_queries import COUNT_FROM, SKIP_FROM
+from strandline_broker.coordinator.offset_queries import COUNT_FROM, JUMP_AFTER, SKIP_FROM
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.lookup import OffsetAt
 from strandline_broker.replica.copy_sizes import COPY_SIZE
@@ -96,7 +96,9 @@ async def _count_records(broker: BrokerApi, request: Request) -> Mapping[str, An
             found, error = _NOT_FOUND, ErrorCode.NONE
             try:
                 partition = broker.partition(topic.name, part.partition_index)
-                if part.timestamp <= SKIP_FROM:
+                if part.timestamp <= JUMP_AFTER:
+                    result = await partition.count_jump(JUMP_AFTER - part.timestamp, max_batches)
+                elif part.timestamp <= SKIP_FROM:
                     result = partition.skips.first_from(SKIP_FROM - part.timestamp)
                 else:
                     result = await partition.count_records(COUNT_FROM - part.timestamp, max_batches)

@@ -8,9 +8,10 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import click
 
+from strandline_broker.share.failures import FailedRecords
 from strandline_cli.client.admin import groups, share_groups
 from strandline_cli.client.admin.groups import SHARE, Group, GroupListing, Offsets, PartitionLag
-from strandline_cli.client.admin.losses import total_lost, with_losses
+from strandline_cli.client.admin.losses import total_failed, total_lost, with_losses
 from strandline_cli.client.admin.protocol_admin import ProtocolAdmin, UnsupportedSettingError
 from strandline_cli.client.connection import Target
 from strandline_cli.client.counting import lags
@@ -21,10 +22,12 @@ if TYPE_CHECKING:
 
 
 class TopicProgress(NamedTuple):
-    """A group's lag and lost records in a topic. None means unknown."""
+    """The sums of a group's `PartitionLag` rows in a topic. None means unknown."""
 
     lag: int | None
     lost: int | None
+    skipped: int | None
+    failed: FailedRecords | None
 
 
 class AllGroups:
@@ -192,11 +195,18 @@ class AllGroups:
 
 
 def _progress_by_topic(rows: Iterable[PartitionLag]) -> dict[str, TopicProgress]:
-    totals: dict[str, TopicProgress] = {}
+    by_topic: dict[str, list[PartitionLag]] = {}
     for row in rows:
-        lag, lost = totals.get(row.topic, TopicProgress(0, 0))
-        totals[row.topic] = TopicProgress(groups.total_lag((lag, row.lag)), total_lost((lost, row.lost)))
-    return totals
+        by_topic.setdefault(row.topic, []).append(row)
+    return {
+        topic: TopicProgress(
+            lag=groups.total_lag([row.lag for row in parts]),
+            lost=total_lost(row.lost for row in parts),
+            skipped=total_lost(row.skipped for row in parts),
+            failed=total_failed(row.failed for row in parts),
+        )
+        for topic, parts in by_topic.items()
+    }
 
 
 def connect(target: Target) -> tuple[AdminClient, AllGroups]:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from strandline_broker.share.failures import FailedRecords
 from strandline_broker.wire.apis import ApiKey
 from strandline_cli.client.admin import topics as admin_topics
 from strandline_cli.client.admin.protocol_admin import ProtocolAdmin, check
@@ -92,6 +93,12 @@ class PartitionLag:
     members: list[Member]
     lost: int | None = None
     """The records that were deleted before the group read them, or None if that is unknown."""
+    skipped: int | None = None
+    """The records that existed when the group's consumers jumped over them, or None if that is unknown."""
+    recover_from: int | None = None
+    """A reset to this offset recovers the skipped records. None if there are none, or if all are deleted by now."""
+    failed: FailedRecords | None = None
+    """A share group's dropped records and dead letters since the brokers started, or None if they are unknown."""
 
 
 def list_groups(admin: AdminClient) -> tuple[dict[str, GroupListing], list[str]]:

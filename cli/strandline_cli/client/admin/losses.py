@@ -1,7 +1,7 @@
-"""Finds how many records were deleted before a group read them.
+"""Finds the records that left a group's lag without being processed: lost, skipped and failed ones.
 
 Strandline's brokers keep these counts, and report them through DescribeConfigs. With other brokers, a loss is visible only
-while the group's offset is below the log start. Otherwise the count is unknown.
+while the group's offset is below the log start. Otherwise the counts are unknown.
 """
 
 from __future__ import annotations
@@ -14,11 +14,20 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
+from strandline_broker.share.failures import FailedRecords
 from strandline_broker.wire.apis import ApiKey
 from strandline_cli.client.admin.groups import SHARE, Group, PartitionLag
 from strandline_cli.client.admin.protocol_admin import ProtocolAdmin
 from strandline_cli.client.positions import Partition, known_offsets
-from strandline_cluster.group_config import LOST_KEY, SHARE_LOST_KEY
+from strandline_cluster.group_config import (
+    LOST_KEY,
+    SHARE_DEAD_LETTERS_KEY,
+    SHARE_DROPPED_KEY,
+    SHARE_LOST_KEY,
+    SKIPPED_END_KEY,
+    SKIPPED_KEY,
+    SKIPPED_START_KEY,
+)
 
 if TYPE_CHECKING:
     from confluent_kafka.admin import AdminClient
@@ -26,8 +35,12 @@ if TYPE_CHECKING:
 _GROUP_RESOURCE: Final = 32
 _GROUPS_PER_REQUEST: Final = 500
 _TIMEOUT_S: Final = 8.0
-Counts = Mapping[Partition, int | None]
-"""Lost records by partition. None means unknown, and a partition without a loss is omitted."""
+_COORDINATOR_KEYS: Final = (LOST_KEY, SKIPPED_KEY, SKIPPED_START_KEY, SKIPPED_END_KEY)
+_SHARE_KEYS: Final = (SHARE_LOST_KEY, SHARE_DROPPED_KEY, SHARE_DEAD_LETTERS_KEY)
+_Counts = dict[str, dict[Partition, int | None]]
+"""A group's counts by key, then by partition. An omitted key and None mean unknown, and an omitted partition means 0."""
+_ShareCounts = dict[str, Counter[Partition]]
+"""Like `_Counts`, summed over all brokers."""
 
 
 def with_losses(
@@ -36,27 +49,27 @@ def with_losses(
     groups: Mapping[str, Group],
     progress: Mapping[str, list[PartitionLag]],
 ) -> dict[str, list[PartitionLag]]:
-    """Return each group's progress with the field `lost` filled in."""
+    """Return each group's progress with the fields from `lost` on filled in."""
     reading = [groups[name] for name, rows in progress.items() if rows]
     complete = _coordinator_counts(protocol, [group for group in reading if group.type != SHARE])
-    passed = _share_counts(protocol, [group.name for group in reading if group.type == SHARE])
-    uncounted = [row for name, rows in progress.items() if name not in complete for row in rows]
-    starts = known_offsets(
-        admin, {(row.topic, row.partition) for row in uncounted if row.end is not None}, "earliest"
-    )
+    shared = _share_counts(protocol, [group.name for group in reading if group.type == SHARE])
+    needs_log_start = {
+        (row.topic, row.partition)
+        for name, rows in progress.items()
+        for row in rows
+        if row.end is not None and (name not in complete or complete[name].get(SKIPPED_KEY))
+    }
+    starts = known_offsets(admin, needs_log_start, "earliest")
 
-    def count(name: str, row: PartitionLag) -> int | None:
-        partition = row.topic, row.partition
+    def fill(name: str, row: PartitionLag) -> PartitionLag:
+        log_start = starts.get((row.topic, row.partition))
         if name in complete:
-            return complete[name].get(partition, 0)
-        if partition not in starts or row.lag is None:
-            return None
-        overtaken = 0 if row.committed is None else max(0, starts[partition] - row.committed)
-        if name in passed:
-            return passed[name][partition] + overtaken
-        return overtaken or None
+            return _with_coordinator_counts(row, complete[name], log_start)
+        if name in shared:
+            return _with_share_counts(row, shared[name], log_start)
+        return replace(row, lost=_overtaken_by(row, log_start) or None)
 
-    return {name: [replace(row, lost=count(name, row)) for row in rows] for name, rows in progress.items()}
+    return {name: [fill(name, row) for row in rows] for name, rows in progress.items()}
 
 
 def total_lost(counts: Iterable[int | None]) -> int | None:
@@ -65,37 +78,84 @@ def total_lost(counts: Iterable[int | None]) -> int | None:
     return sum(filter(None, counts)) or (None if None in counts else 0)
 
 
-def _coordinator_counts(protocol: ProtocolAdmin, groups: Iterable[Group]) -> dict[str, Counts]:
+def total_failed(counts: Iterable[FailedRecords | None]) -> FailedRecords | None:
+    """Return the sum of a share group's failed records, or None if a part is unknown."""
+    total = FailedRecords()
+    for failed in counts:
+        if failed is None:
+            return None
+        total = total.plus(failed)
+    return total
+
+
+def _overtaken_by(row: PartitionLag, log_start: int | None) -> int | None:
+    """Return how far the log start is after the group's offset, or None if that is unknown."""
+    if log_start is None or row.lag is None:
+        return None
+    return 0 if row.committed is None else max(0, log_start - row.committed)
+
+
+def _with_coordinator_counts(row: PartitionLag, counts: _Counts, log_start: int | None) -> PartitionLag:
+    partition = row.topic, row.partition
+    row = replace(row, lost=counts[LOST_KEY].get(partition, 0))
+    if any(key not in counts for key in _COORDINATOR_KEYS):
+        return row
+    skipped = counts[SKIPPED_KEY].get(partition, 0)
+    start = max(counts[SKIPPED_START_KEY].get(partition) or 0, log_start or 0)
+    end = counts[SKIPPED_END_KEY].get(partition) or 0
+    return replace(row, skipped=skipped, recover_from=start if skipped and start < end else None)
+
+
+def _with_share_counts(row: PartitionLag, counts: _ShareCounts, log_start: int | None) -> PartitionLag:
+    partition = row.topic, row.partition
+    overtaken = _overtaken_by(row, log_start)
+    if SHARE_LOST_KEY in counts and overtaken is not None:
+        row = replace(row, lost=counts[SHARE_LOST_KEY][partition] + overtaken)
+    else:
+        row = replace(row, lost=overtaken or None)
+    if SHARE_DROPPED_KEY in counts and SHARE_DEAD_LETTERS_KEY in counts:
+        failed = FailedRecords(
+            counts[SHARE_DROPPED_KEY][partition], counts[SHARE_DEAD_LETTERS_KEY][partition]
+        )
+        row = replace(row, failed=failed)
+    # A share group continues at the log start, so it never jumps.
+    return replace(row, skipped=0)
+
+
+def _coordinator_counts(protocol: ProtocolAdmin, groups: Iterable[Group]) -> dict[str, _Counts]:
+    """Return the counts of the groups whose coordinators report their losses."""
     by_coordinator: dict[int, list[str]] = defaultdict(list)
     for group in groups:
         if group.coordinator is not None:
             by_coordinator[group.coordinator].append(group.name)
-    counts: dict[str, Counts] = {}
+    by_group: dict[str, _Counts] = {}
     for broker_id, names in by_coordinator.items():
-        counts |= _request_counts(protocol, broker_id, names, LOST_KEY)
-    return counts
+        by_group |= _request_counts(protocol, broker_id, names, _COORDINATOR_KEYS)
+    return {name: counts for name, counts in by_group.items() if LOST_KEY in counts}
 
 
-def _share_counts(protocol: ProtocolAdmin, names: Sequence[str]) -> dict[str, Counter[Partition]]:
-    """Sum what all brokers counted while they led a partition. A group is omitted unless every broker reports it."""
-    totals: dict[str, Counter[Partition]] = {name: Counter() for name in names}
+def _share_counts(protocol: ProtocolAdmin, names: Sequence[str]) -> dict[str, _ShareCounts]:
+    """Sum what all brokers counted while they led a partition. A key is omitted unless every broker reports it."""
+    totals: dict[str, _ShareCounts] = {name: {key: Counter() for key in _SHARE_KEYS} for name in names}
     for broker_id in protocol.broker_ids() if names else ():
-        reported = _request_counts(protocol, broker_id, list(totals), SHARE_LOST_KEY)
-        totals = {name: total for name, total in totals.items() if name in reported}
-        for name, total in totals.items():
-            total.update({partition: count for partition, count in reported[name].items() if count})
+        reported = _request_counts(protocol, broker_id, [name for name in names if totals[name]], _SHARE_KEYS)
+        for name in names:
+            counts = reported.get(name, {})
+            totals[name] = {key: total for key, total in totals[name].items() if key in counts}
+            for key, total in totals[name].items():
+                total.update({partition: count for partition, count in counts[key].items() if count})
     return totals
 
 
 def _request_counts(
-    protocol: ProtocolAdmin, broker_id: int, names: Sequence[str], key: str
-) -> dict[str, Counts]:
-    """Return the counts of the groups that a broker reports. The counts of the other groups are unknown."""
-    counts: dict[str, Counts] = {}
+    protocol: ProtocolAdmin, broker_id: int, names: Sequence[str], keys: Sequence[str]
+) -> dict[str, _Counts]:
+    """Return the counts that a broker reports. The request names the first key, and the response adds the others."""
+    counts: dict[str, _Counts] = {}
     with contextlib.suppress(click.ClickException):
         for start in range(0, len(names), _GROUPS_PER_REQUEST):
             resources = [
-                {"resource_type": _GROUP_RESOURCE, "resource_name": name, "configuration_keys": [key]}
+                {"resource_type": _GROUP_RESOURCE, "resource_name": name, "configuration_keys": [keys[0]]}
                 for name in names[start : start + _GROUPS_PER_REQUEST]
             ]
             response = protocol.send_once(
@@ -103,12 +163,13 @@ def _request_counts(
             )
             for result in response.results:
                 values = {row.name: row.value for row in result.configs}
-                if key in values:
-                    counts[result.resource_name] = _parse_counts(values, f"{key}.")
+                counts[result.resource_name] = {
+                    key: _parse_counts(values, f"{key}.") for key in keys if key in values
+                }
     return counts
 
 
-def _parse_counts(values: Mapping[str, str | None], prefix: str) -> Counts:
+def _parse_counts(values: Mapping[str, str | None], prefix: str) -> dict[Partition, int | None]:
     counts = {}
     for name, value in values.items():
         if name.startswith(prefix):

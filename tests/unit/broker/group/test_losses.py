@@ -7,7 +7,7 @@ import pytest
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.group.config import GroupConfig
-from strandline_broker.group.records import OffsetKey
+from strandline_broker.group.records import LossValue, OffsetKey, Skipped, decode_loss_value
 from strandline_broker.group.requests import CommitRequest, PartitionCommit, TopicCommit
 from strandline_broker.group.shard import GroupShard
 from strandline_broker.machine import ProducerEpoch
@@ -26,9 +26,10 @@ def commit(shard, offset, *, topic_id=TOPIC_ID, producer_id=None):
     shard.append_committed(effects.token, 0)
 
 
-def settle(shard, log_start, *, skipped=0, check=None, is_exempt=False):
+def settle(shard, log_start, *, skipped=0, jump=None, check=None, is_exempt=False):
     check = check or shard.losses.open_check(KEY, TOPIC_ID)
-    check.log_start, check.skipped = log_start, skipped
+    check.log_start, check.skips = log_start, [range(2, 2 + skipped)]
+    check.jumps = [jump] if jump else []
     shard.losses.settle(check, has_members=True, is_exempt=is_exempt)
     return shard.losses.count(KEY, check.loss.topic_id)
 
@@ -79,3 +80,35 @@ def test_a_stored_count_does_not_apply_to_a_recreated_topic(shard):
 def test_only_deletions_after_a_promotion_count(shard):
     assert settle(shard, 50, is_exempt=True) == 0
     assert settle(shard, 55) == 5
+
+
+def skipped_of(shard):
+    return [loss.skipped for _, loss in shard.losses.skipped()]
+
+
+def test_skipped_records_follow_the_fields_of_format_7(shard):
+    commit(shard, 60)
+    assert settle(shard, 50, skipped=48, jump=Skipped(9, 50, 59)) == 48
+    ((_, value),) = shard.store_losses(10, 0).records
+    assert value == FORMAT_7_VALUE + bytes.fromhex("0000000000000009 0000000000000032 000000000000003b")
+    assert decode_loss_value(value) == LossValue(TOPIC_ID, 48, 0, Skipped(9, 50, 59))
+
+
+def test_jumps_add_up_and_a_reset_recovers_only_what_still_exists(shard):
+    commit(shard, 60)
+    settle(shard, 50, skipped=48, jump=Skipped(10, 50, 60))
+    commit(shard, 100)
+    settle(shard, 70, jump=Skipped(30, 70, 100))
+    assert skipped_of(shard) == [Skipped(40, 50, 100)]
+    commit(shard, 0)
+    settle(shard, 75)
+    assert skipped_of(shard) == [Skipped(25, 50, 75)]
+
+
+def test_a_record_is_not_both_lost_and_skipped(shard):
+    check = shard.losses.open_check(KEY, TOPIC_ID)
+    check.log_start = 55
+    shard.losses.settle(check, has_members=False, is_exempt=False)
+    commit(shard, 60)
+    assert settle(shard, 55, skipped=48, jump=Skipped(10, 50, 60)) == 53
+    assert skipped_of(shard) == [Skipped(5, 55, 60)]

@@ -55,9 +55,14 @@ def test_unknown_fields_from_a_newer_broker_are_ignored() -> None:
     share = Share((100, 40), {'<b>"t': TopicShare(1, 2, 3, 4, 5)}, [GroupLag("g", "t", 7, "consumer")], 2)
     told = share.to_json()
     assert Share.from_json(told) == share
-    newer = told.replace(b"[1,2,3,4,5]", b"[1,2,3,4,5,6]").replace(b'"consumer"]', b'"consumer","new"]')
+    newer = told.replace(b"[1,2,3,4,5]", b"[1,2,3,4,5,6]").replace(
+        b'"consumer",0,0]', b'"consumer",0,0,"new"]'
+    )
     assert newer != told
-    assert Share.from_json(told.replace(b',"consumer",0', b"")).lags == [("g", "t", 7, "classic", None)]
+    assert Share.from_json(told.replace(b',"consumer",0,0', b"")).lags == [
+        ("g", "t", 7, "classic", None, None)
+    ]
+    assert Share.from_json(told.replace(b",0,0]", b",0]")).lags == [("g", "t", 7, "consumer", 0, None)]
     assert Share.from_json(newer.replace(b'{"disk"', b'{"new":1,"disk"')) == share
 
 

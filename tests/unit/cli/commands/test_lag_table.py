@@ -2,7 +2,7 @@
 
 import pytest
 
-from strandline_cli.commands.lag_table import print_with_losses
+from strandline_cli.commands.lag_table import print_recovery, print_with_losses
 
 
 @pytest.mark.parametrize(
@@ -19,3 +19,11 @@ def test_an_unknown_loss_does_not_look_like_none(capsys, lag, losses, last_colum
     output = capsys.readouterr()
     assert output.out.splitlines()[0].endswith(last_column)
     assert ("unknown for 1 row" in output.err) is reports_unknown
+
+
+def test_skipped_records_come_with_the_reset_that_recovers_them(capsys):
+    print_with_losses(("TOPIC", "LAG"), [("orders", 0)], [10], [490])
+    print_recovery("my group", {("orders", 3): 20})
+    output = capsys.readouterr()
+    assert output.out.split() == ["TOPIC", "LAG", "LOST", "SKIPPED", "orders", "0", "10", "490"]
+    assert "strandline groups reset 'my group' --topic orders --partition 3 --to 20" in output.err

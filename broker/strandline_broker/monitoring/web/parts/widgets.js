@@ -1,7 +1,7 @@
 // Small elements that the views share.
 
 import { h, refresh } from "../lib/dom.js";
-import { UNKNOWN, duration, number, sentence, visible } from "../lib/format.js";
+import { UNKNOWN, duration, number, plural, sentence, visible } from "../lib/format.js";
 import { currentRoute, href, setParams } from "../lib/router.js";
 import { changePerSecond } from "../lib/trends.js";
 
@@ -82,10 +82,21 @@ export function sparkline(samples) {
   );
 }
 
-/** Describe whether a lag is growing or shrinking. A group that has lost records is never called caught up. */
-export function lagTrend(samples, lost) {
+/** Describe a group without a lag. It is caught up only if no record has left its lag unprocessed. */
+function withoutLag({ lost, skipped, dropped, deadLetters }) {
+  const reasons = [
+    lost > 0 && "after a loss",
+    skipped > 0 && `${number(skipped)} skipped`,
+    dropped > 0 && `${number(dropped)} dropped`,
+    deadLetters > 0 && plural(deadLetters, "dead letter"),
+  ].filter(Boolean);
+  return reasons.length > 0 ? h("span.warn", reasons.join(", ")) : muted("caught up");
+}
+
+/** Describe whether a lag is growing or shrinking. `counts` has the group's `lost`, `skipped`, `dropped` and `deadLetters`. */
+export function lagTrend(samples, counts) {
   const [change, lag] = [changePerSecond(samples), samples.at(-1)?.[1]];
-  if (lag === 0) return lost > 0 ? h("span.warn", "after a loss") : muted("caught up");
+  if (lag === 0) return withoutLag(counts);
   if (change === null) return null;
   if (change === 0) return muted("steady");
   const speed = Math.abs(change);
@@ -98,6 +109,11 @@ const lostCount = (lost) => (lost > 0 ? h("strong.bad", number(lost)) : number(l
 /** Return a table's column of the records that were deleted before a group read them, or false if no row has any or an unknown number. */
 export function lostColumn(rows, lostOf) {
   return rows.some((row) => lostOf(row) > 0 || lostOf(row) === null) && { title: "Lost", numeric: true, cell: (row) => lostCount(lostOf(row)), sort: lostOf };
+}
+
+/** Return a table's column of the existing records that a group jumped over, or false if no row has any. */
+export function skippedColumn(rows, skippedOf) {
+  return rows.some((row) => skippedOf(row) > 0) && { title: "Skipped", numeric: true, cell: (row) => lostCount(skippedOf(row)), sort: skippedOf };
 }
 
 export function groupState(state) {

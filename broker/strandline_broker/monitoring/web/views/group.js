@@ -9,10 +9,11 @@ import { href } from "../lib/router.js";
 import { sample } from "../lib/trends.js";
 import { settingsTable } from "../parts/settings-table.js";
 import { table } from "../parts/table.js";
-import { badge, card, consoleHint, empty, groupState, groupType, heading, lagTrend, loaded, lostColumn, meter, muted, notice, tiles, topicLink } from "../parts/widgets.js";
+import { badge, card, consoleHint, empty, groupState, groupType, heading, lagTrend, loaded, lostColumn, meter, muted, notice, skippedColumn, tiles, topicLink } from "../parts/widgets.js";
 
 // Three times the default of auto.commit.interval.ms.
 const STALLED_AFTER_MS = 15_000;
+const MAX_RESETS = 5;
 const SHARE_NOTE = "The group is done with all records before the start offset. The lag omits later records that are acknowledged or archived.";
 const DELIVERY_NOTE = "Members hold a lock on records in flight. Dropped records reached the delivery limit since the partition's leader started, and have no dead letter.";
 const UNKNOWN_NOTE = "A dash means unknown, because only the leader's HTTP port reports them; see the console's option --status-url.";
@@ -49,18 +50,22 @@ function details(group) {
   const lag = partitions.length > 0 ? completeSum(partitions, (one) => one.lag) : null;
   const total = (valueOf) => number(partitions.length > 0 ? completeSum(partitions, valueOf) : null);
   const lost = totalLost(partitions.map((partition) => partition.lost));
+  const skipped = totalLost(partitions.map((partition) => partition.skipped));
   const stalled = partitions.filter((one) => one.stalledMs).sort((a, b) => b.lag - a.lag);
   return [
     tiles(
-      ["Lag", compact(lag), isKnown(lag) && lagTrend(sample(`details ${group.name}`, group, lag), lost)],
+      ["Lag", compact(lag), isKnown(lag) && lagTrend(sample(`details ${group.name}`, group, lag), { ...group, lost, skipped })],
       ["Lost", compact(lost), "deleted unread"],
+      skipped > 0 && ["Skipped", compact(skipped), "jumped over"],
       isShare && ["In flight", total((one) => one.inFlight), "records"],
       isShare && ["Dropped", total((one) => one.dropped), "since leader start"],
+      group.deadLetters > 0 && ["Dead letters", compact(group.deadLetters), "since broker start"],
       ["Members", number(members.size), plural(partitions.length, "partition")],
       ["Type", groupType(group.type), group.assignor && `${visible(group.assignor)} assignor`],
       ["Coordinator", isKnown(group.coordinator) ? `Broker ${group.coordinator}` : UNKNOWN],
     ),
     lost > 0 && lossNotice(lost, partitions),
+    skipped > 0 && skipNotice(skipped, group.name, partitions),
     stalled.length > 0 && stallNotice(stalled, members),
     group.settings?.config && card("Dead-letter topic", deadLetters(group.settings.config)),
     card("Members", memberTable([...members.values()], isShare)),
@@ -83,6 +88,21 @@ function lossNotice(lost, partitions) {
     h("strong", `This group has lost ${plural(lost, "record")}. `),
     "Lost records were deleted before the group read them, and the lag does not include them. ",
     h("a", { href: href(["topics", topic, "settings"]) }, `Check the retention of ${topic}`),
+  );
+}
+
+const shellWord = (text) => (/^[\w@%+=:,./-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`);
+
+function skipNotice(skipped, name, partitions) {
+  const recoverable = partitions.filter((partition) => isKnown(partition.recoverFrom));
+  const resetOf = ({ topic, partition, recoverFrom }) => `strandline groups reset ${shellWord(name)} --topic ${topic} --partition ${partition} --to ${recoverFrom}`;
+  return notice(
+    "bad",
+    h("strong", `This group has skipped ${plural(skipped, "record")}. `),
+    "A consumer jumped over them after a loss, as auto.offset.reset=latest does. ",
+    recoverable.length > 0 ? "To recover those that still exist, stop the consumers and reset the group. It then also reads all later records again." : "They have been deleted since.",
+    recoverable.slice(0, MAX_RESETS).map((partition) => h("div", h("code", visible(resetOf(partition))))),
+    recoverable.length > MAX_RESETS && h("div", "For all partitions, see ", h("code", visible(`strandline groups describe ${shellWord(name)}`))),
   );
 }
 
@@ -141,6 +161,7 @@ function partitionTable(partitions, members, isShare) {
       { title: "End", numeric: true, wide: true, cell: (one) => number(one.end) },
       { title: "Lag", numeric: true, cell: (one) => number(one.lag), sort: (one) => one.lag },
       lostColumn(partitions, (partition) => partition.lost),
+      skippedColumn(partitions, (partition) => partition.skipped),
       isShare && { title: "In flight", numeric: true, wide: true, cell: (one) => number(one.inFlight), sort: (one) => one.inFlight },
       isShare && { title: "Dropped", numeric: true, wide: true, cell: (one) => number(one.dropped), sort: (one) => one.dropped },
       { title: "Backlog", wide: true, cell: (one) => one.lag > 0 && h("div.trend", meter("Lag", one.lag, maxLag, one.stalledMs ? "warn" : null), linkOf(one)) },
@@ -161,6 +182,7 @@ function lagByTopic(app) {
         { title: "Topic", cell: ([topic]) => topicLink(topic) },
         { title: "Lag", numeric: true, cell: ([, lag]) => number(lag) },
         lostColumn(rows, ([topic]) => group.losses[topic]),
+        skippedColumn(rows, ([topic]) => group.skips[topic]),
       ],
     }),
   );

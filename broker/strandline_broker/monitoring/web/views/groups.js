@@ -4,7 +4,7 @@ import { h } from "../lib/dom.js";
 import { number, visible } from "../lib/format.js";
 import { watchGroups } from "../lib/groups.js";
 import { table } from "../parts/table.js";
-import { card, empty, filterBox, filtered, groupLink, groupState, groupType, heading, lagTrend, loaded, lostColumn, muted, notice, sparkline, topicLink } from "../parts/widgets.js";
+import { card, empty, filterBox, filtered, groupLink, groupState, groupType, heading, lagTrend, loaded, lostColumn, muted, notice, skippedColumn, sparkline, topicLink } from "../parts/widgets.js";
 
 const MAX_TOPIC_LINKS = 3;
 // Only these groups have partitions and offsets to show. A broker's overview has no types.
@@ -42,7 +42,8 @@ function groupTable(groups, isConsole) {
       isConsole && { title: "Members", numeric: true, wide: true, cell: (group) => number(group.members), sort: (group) => group.members },
       { title: "Lag", numeric: true, cell: (group) => number(group.lag), sort: (group) => group.lag },
       lostColumn(groups, (group) => group.lost),
-      { title: "Trend", wide: true, cell: (group) => h("div.trend", sparkline(group.history), lagTrend(group.history, group.lost)) },
+      skippedColumn(groups, (group) => group.skipped),
+      { title: "Trend", wide: true, cell: (group) => h("div.trend", sparkline(group.history), lagTrend(group.history, group)) },
     ],
   });
 }

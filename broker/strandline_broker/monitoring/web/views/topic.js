@@ -8,7 +8,7 @@ import { href } from "../lib/router.js";
 import { aclTable, appliesTo } from "../parts/acl-table.js";
 import { settingsTable } from "../parts/settings-table.js";
 import { table } from "../parts/table.js";
-import { badge, card, consoleHint, empty, filterBox, groupLink, groupState, groupType, heading, loaded, lostColumn, muted, tiles } from "../parts/widgets.js";
+import { badge, card, consoleHint, empty, filterBox, groupLink, groupState, groupType, heading, loaded, lostColumn, muted, skippedColumn, tiles } from "../parts/widgets.js";
 import { recordsTab } from "./records.js";
 import { topicBadge } from "./topics.js";
 
@@ -108,6 +108,7 @@ function consumersTab(name, groups, isConsole) {
         isConsole && { title: "Members", numeric: true, wide: true, cell: (group) => number(group.members) },
         { title: "Lag", numeric: true, cell: (group) => number(group.lags[name]), sort: (group) => group.lags[name] },
         lostColumn(groups, (group) => group.losses?.[name]),
+        skippedColumn(groups, (group) => group.skips?.[name]),
       ],
     }),
   );
