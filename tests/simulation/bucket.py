@@ -27,6 +27,7 @@ from strandline_tiered.keys import (
     PageName,
     ParsedKey,
     SegmentName,
+    parse_inventory_key,
     parse_key,
     parse_point_key,
     parse_record_key,
@@ -210,7 +211,9 @@ class Bucket:
         parsed = parse_key(key)
         if parsed is not None:
             tell(parsed)
-        elif not (parse_record_key(key) or parse_point_key(key) or parse_stamp_key(key)):
+        elif not (
+            parse_record_key(key) or parse_point_key(key) or parse_stamp_key(key) or parse_inventory_key(key)
+        ):
             self.journal.violation("unknown key", key)
 
     def trap_for(self, operation: str, key: str) -> Trap | None:

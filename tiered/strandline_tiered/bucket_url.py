@@ -67,6 +67,12 @@ class BucketUrl:
             )
         return cls(provider, found[1], prefix.rstrip("/"), found[2])
 
+    @property
+    def location(self) -> str:
+        """The URL in a form that can be compared."""
+        account = f"@{self.account}" if self.account else ""
+        return f"{_SCHEMES[self.provider]}{self.name}{account}/{self.prefix}"
+
     def to_spec(self) -> dict[str, str]:
         """Return the fields of `spec.tiering` that name the bucket, without those that have their default."""
         provider = "" if self.provider is Provider.S3 else self.provider.value

@@ -40,12 +40,19 @@ class Version(NamedTuple):
 class History(Protocol):
     """The versions in a bucket. Every method raises Rejected or Unavailable, after retries."""
 
+    location: str
+    """The bucket and its prefix, as in `BucketUrl.location`."""
+
     async def is_enabled(self) -> bool:
         """Whether the bucket keeps versions now."""
         ...
 
     async def kept_days(self, prefix: str) -> int | None:
         """Return after how many days a lifecycle rule removes the deleted objects of a prefix, or None if none does."""
+        ...
+
+    async def readable_days(self, prefix: str) -> int | None:
+        """Return after how many days a lifecycle rule archives the deleted objects of a prefix, or None if none does."""
         ...
 
     def versions(self, prefix: str, *, after: str = "") -> AsyncIterator[Sequence[Version]]:

@@ -4,6 +4,7 @@ A key consists of a prefix, which identifies the topic or partition, and a name.
 between typed names and keys. Keys are relative to the object store, which adds the prefix of a shared bucket.
 
     <cluster id>/cluster/<epoch>-<sequence>.cluster
+    <cluster id>/cluster/inventory/<broker id>/<sequence>-<digest>.inventory
     <cluster id>/points/<epoch>-<sequence>.point
     <cluster id>/points/<epoch>-<sequence>/<broker id>.part
     <cluster id>/stamps/<number>-<token>
@@ -46,6 +47,7 @@ OFFSETS = "offsets/"
 """Prefix of the offsets snapshots within a partition of `__consumer_offsets` or `__share_group_state`."""
 TOPIC_MANIFESTS = "topic/"
 """Prefix of the topic manifests within a topic."""
+POINT_SUFFIX = ".point"
 
 _SEGMENT_PATTERN = re.compile(rf"{_OBJECT}\.seg")
 _PAGE_PATTERN = re.compile(rf"pages/{_OBJECT}\.page")
@@ -54,6 +56,9 @@ _CLAIM_PATTERN = re.compile(r"manifests/(?P<epoch>[0-9]{10})\.claim")
 _OFFSETS_PATTERN = re.compile(rf"offsets/{_VERSIONED}\.offsets")
 _TOPIC_MANIFEST_PATTERN = re.compile(rf"topic/{_VERSIONED}\.topic")
 _RECORD_PATTERN = re.compile(rf"(?P<cluster>{_UUID})/cluster/{_VERSIONED}\.cluster")
+_INVENTORY_PATTERN = re.compile(
+    rf"{_UUID}/cluster/inventory/(?P<broker>{_PARTITION})/(?P<sequence>[0-9]{{10}})-(?P<digest>[0-9a-f]+)\.inventory"
+)
 _POINT_PATTERN = re.compile(rf"{_UUID}/points/{_VERSIONED}(?:\.point|/(?:{_PARTITION})\.part)")
 _STAMP_PATTERN = re.compile(rf"{_UUID}/stamps/(?P<number>[0-9]{{1,19}})-(?P<token>[0-9a-f]+)")
 _PREFIX_PATTERN = re.compile(
@@ -144,6 +149,18 @@ class RecordName(NamedTuple):
     def key(self, cluster_id: UUID) -> str:
         """Return the key of this record of a cluster."""
         return f"{records_prefix(cluster_id)}{self.epoch:010}-{self.sequence:010}.cluster"
+
+
+class InventoryName(NamedTuple):
+    """A broker's inventory, with a digest of its content. Readers use the greatest name of each broker."""
+
+    broker_id: int
+    sequence: int
+    digest: str
+
+    def key(self, cluster_id: UUID) -> str:
+        """Return the key of this inventory of a cluster."""
+        return f"{inventories_prefix(cluster_id, self.broker_id)}{self.sequence:010}-{self.digest}.inventory"
 
 
 class PointName(NamedTuple):
@@ -266,6 +283,12 @@ def series_of(key: str) -> str | None:
     return key.rpartition("/")[0] if is_replaced else None
 
 
+def is_series_key(key: str) -> bool:
+    """Whether the key is that of a cluster record, a point, a topic manifest, a manifest or a snapshot."""
+    is_known = _PREFIX_PATTERN.match(key) or _RECORD_PATTERN.fullmatch(key) or _POINT_PATTERN.fullmatch(key)
+    return bool(is_known) and series_of(key) is not None
+
+
 def cluster_prefix(cluster_id: UUID) -> str:
     """Return the prefix of the keys of a cluster's topics."""
     return f"{cluster_id}/topics/"
@@ -282,6 +305,18 @@ def parse_record_key(key: str) -> tuple[UUID, RecordName] | None:
     if match is None or (pair := _versioned(match)) is None:
         return None
     return UUID(match["cluster"]), RecordName(*pair)
+
+
+def inventories_prefix(cluster_id: UUID, broker_id: int | None = None) -> str:
+    """Return the prefix of the inventories of one broker, or of all."""
+    prefix = f"{records_prefix(cluster_id)}inventory/"
+    return prefix if broker_id is None else f"{prefix}{broker_id}/"
+
+
+def parse_inventory_key(key: str) -> InventoryName | None:
+    """Return the name of an inventory, or None for any other key."""
+    match = _INVENTORY_PATTERN.fullmatch(key)
+    return InventoryName(int(match["broker"]), int(match["sequence"]), match["digest"]) if match else None
 
 
 def points_prefix(cluster_id: UUID) -> str:
@@ -325,6 +360,12 @@ def parse_key(key: str) -> ParsedKey | None:
     partition = int(match["partition"])
     name = parse_name(rest) if partition <= MAX_PARTITION else None
     return None if name is None else ParsedKey(topic, partition, name)
+
+
+def topic_id_of(key: str) -> UUID | None:
+    """Return the topic id in a key, or None if the key belongs to no topic."""
+    match = _PREFIX_PATTERN.match(key)
+    return UUID(match["id"]) if match is not None else None
 
 
 def parse_partition_prefix(prefix: str) -> PartitionKeys | None:

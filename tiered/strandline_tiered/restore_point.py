@@ -28,6 +28,8 @@ PART_MAGIC = b"SLRA"
 VERSION = 1
 OPTED_OUT = "not uploaded"
 """The reason for the partitions of a topic that keeps its records out of the bucket."""
+POINTS_FAILED = "no newer point could be taken"
+"""The beginning of the reason for a withdrawal that the user has not chosen."""
 
 _LENGTH = struct.Struct(">I")
 _MAX_PRODUCER_EPOCH = (1 << 15) - 1

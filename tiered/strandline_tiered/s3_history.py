@@ -5,14 +5,19 @@ Source: S3 API reference, ListObjectVersions, GetBucketVersioning, GetBucketLife
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Mapping, Sequence
+import contextlib
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from typing import Any
 
+from strandline_tiered.bucket_url import BucketUrl, Provider
 from strandline_tiered.history import Version
 from strandline_tiered.object_store import CorruptResponse, ObjectInfo, Rejected
 from strandline_tiered.retrying_store import RetryingStore, RetryPolicy
 from strandline_tiered.s3_client import S3Config
 from strandline_tiered.s3_store import MAX_BATCH, S3Store
+
+_ARCHIVE_CLASSES = ("GLACIER", "DEEP_ARCHIVE")
+"""The storage classes whose objects cannot be read or copied until they are retrieved."""
 
 
 class S3History:
@@ -21,6 +26,7 @@ class S3History:
     def __init__(
         self, store: S3Store, config: S3Config, retries: RetryPolicy | None = None, page_size: int = MAX_BATCH
     ) -> None:
+        self.location = BucketUrl(Provider.S3, config.bucket, config.prefix).location
         self._store = store
         self._bucket = config.bucket
         self._prefix = f"{config.prefix}/" if config.prefix else ""
@@ -40,13 +46,28 @@ class S3History:
 
     async def kept_days(self, prefix: str) -> int | None:
         """See `History.kept_days`."""
+        return min(filter(None, map(_kept_days, await self._rules(prefix))), default=None)
+
+    async def readable_days(self, prefix: str) -> int | None:
+        """See `History.readable_days`."""
+        days = [
+            transition.get("NoncurrentDays", 0)
+            for rule in await self._rules(prefix)
+            for transition in rule.get("NoncurrentVersionTransitions", ())
+            if transition.get("StorageClass") in _ARCHIVE_CLASSES
+            and not transition.get("NewerNoncurrentVersions")
+        ]
+        return min(days, default=None)
+
+    async def _rules(self, prefix: str) -> list[Mapping[str, Any]]:
+        """Return the lifecycle rules that apply throughout a prefix."""
         try:
             rules = (await self._call("get_bucket_lifecycle_configuration")).get("Rules", ())
         except Rejected as rejected:
             if rejected.reason != "NoSuchLifecycleConfiguration":
                 raise
-            return None
-        return min(filter(None, (_kept_days(rule, self._prefix + prefix) for rule in rules)), default=None)
+            return []
+        return [rule for rule in rules if _applies(rule, self._prefix + prefix)]
 
     async def versions(self, prefix: str, *, after: str = "") -> AsyncIterator[Sequence[Version]]:
         """See `History.versions`."""
@@ -76,20 +97,34 @@ class S3History:
         size = (version.size if end is None else min(end, version.size)) - start
         if size <= 0:
             return b""
-        return await self._retry(
-            f"get {version.key}",
-            lambda: self._store.get(version.key, start, end, version_id=version.version_id),
-            size,
-        )
+        with _explaining_archives():
+            return await self._retry(
+                f"get {version.key}",
+                lambda: self._store.get(version.key, start, end, version_id=version.version_id),
+                size,
+            )
 
     async def copy(self, version: Version, key: str) -> None:
         """See `History.copy`."""
         source = ObjectInfo(version.key, version.size)
-        await self._retry(
-            f"copy to {key}",
-            lambda: self._store.copy(source, key, version_id=version.version_id),
-            version.size,
-        )
+        with _explaining_archives():
+            await self._retry(
+                f"copy to {key}",
+                lambda: self._store.copy(source, key, version_id=version.version_id),
+                version.size,
+            )
+
+
+@contextlib.contextmanager
+def _explaining_archives() -> Iterator[None]:
+    """Add the next step to S3's error for an archived version."""
+    try:
+        yield
+    except Rejected as rejected:
+        if rejected.reason != "InvalidObjectState":
+            raise
+        advice = "This version is archived. Retrieve the archived versions with S3's RestoreObject, or choose a later time"
+        raise Rejected(rejected.reason, f"{rejected}. {advice}") from rejected
 
 
 def _oldest_first(key: str, entries: Sequence[Mapping[str, Any]]) -> list[Version]:
@@ -114,16 +149,19 @@ def _oldest_first(key: str, entries: Sequence[Mapping[str, Any]]) -> list[Versio
     ]
 
 
-def _kept_days(rule: Mapping[str, Any], prefix: str) -> int | None:
-    """Return the days after which a lifecycle rule removes deleted objects throughout a prefix, if it does."""
-    expiration = rule.get("NoncurrentVersionExpiration", {})
+def _applies(rule: Mapping[str, Any], prefix: str) -> bool:
+    """Whether a lifecycle rule applies to our objects throughout a prefix. They have no tags."""
     # Rules in the older form have their prefix at the top level.
     conditions = rule.get("Filter", rule)
     conditions = conditions.get("And", conditions)
-    if rule.get("Status") != "Enabled" or not prefix.startswith(conditions.get("Prefix", "")):
-        return None
-    # Our objects have no tags, and only one version each.
-    if conditions.get("Tag") or conditions.get("Tags") or expiration.get("NewerNoncurrentVersions"):
-        return None
-    days: int | None = expiration.get("NoncurrentDays")
+    if conditions.get("Tag") or conditions.get("Tags"):
+        return False
+    return rule.get("Status") == "Enabled" and prefix.startswith(conditions.get("Prefix", ""))
+
+
+def _kept_days(rule: Mapping[str, Any]) -> int | None:
+    """Return the days after which a lifecycle rule removes deleted objects, if it does."""
+    expiration = rule.get("NoncurrentVersionExpiration", {})
+    # Our objects have only one version each, so a rule that keeps the newest versions keeps all.
+    days: int | None = None if expiration.get("NewerNoncurrentVersions") else expiration.get("NoncurrentDays")
     return days

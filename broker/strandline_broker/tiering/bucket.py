@@ -8,7 +8,8 @@ failure, only reads, because its earlier requests may still land (design 3.3 and
 assigns a new epoch. After a log failure the broker requests one itself.
 
 `BucketKeeper` writes the cluster record, topic manifests and snapshots of group offsets, and sweeps purged topics. These
-objects, the segments and their manifests are all that a restore needs (invariant 6). No client request waits for it.
+objects, the segments and their manifests are all that a restore needs (invariant 6). It also writes the inventory that
+names them. No client request waits for it.
 """
 
 from __future__ import annotations
@@ -34,17 +35,23 @@ from strandline_broker.tiering.bucket_log import BucketReader
 from strandline_broker.tiering.cluster_recorder import ClusterRecorder
 from strandline_broker.tiering.compacted import bytes_from, expired_below
 from strandline_broker.tiering.gate import BucketGate
+from strandline_broker.tiering.inventory_writer import InventoryWriter
 from strandline_broker.tiering.offset_snapshots import OffsetSnapshots
+from strandline_broker.tiering.scrub import BucketScrub
 from strandline_broker.tiering.topic_records import TopicRecorder, TopicSweeper
 from strandline_broker.tiering.uploader import SegmentUploader
 from strandline_broker.wire.batch import NO_TIMESTAMP
+from strandline_cluster.internal_topics import INTERNAL_TOPICS
 from strandline_cluster.model import ANNOTATION_ACCEPT
+from strandline_cluster.restore_points import points_of
 from strandline_cluster.suspension import RETENTION_PAUSE_MS, Suspension, suspension_of
+from strandline_tiered.bucket_url import BucketUrl, is_bucket_url
 from strandline_tiered.chunk_cache import DiskCache
 from strandline_tiered.counting_store import CountingStore
 from strandline_tiered.effects import BucketEffects
 from strandline_tiered.envelope import FormatError
-from strandline_tiered.keys import PartitionKeys
+from strandline_tiered.inventory import Inventory
+from strandline_tiered.keys import PartitionKeys, PointName, TopicKeys
 from strandline_tiered.manifest import Policy, remote_retention
 from strandline_tiered.newest_objects import load_newest_offsets
 from strandline_tiered.object_store import ObjectStoreError
@@ -52,6 +59,7 @@ from strandline_tiered.open_store import open_bucket
 from strandline_tiered.probe import Capabilities, probe
 from strandline_tiered.protocol import ArchiverPhase
 from strandline_tiered.protocol_messages import PageNeeded
+from strandline_tiered.workers import run_workers
 
 if TYPE_CHECKING:
     import random
@@ -77,6 +85,10 @@ logger = logging.getLogger(__name__)
 KEEPER_INTERVAL_S = 1.0
 LAST_SNAPSHOTS_S = 3.0
 """How long shutdown waits for the final offset snapshots."""
+LISTINGS_AT_ONCE = 16
+LOSS_SCRUB_ATTEMPTS = 10
+LOSS_SCRUB_RETRY_S = 30.0
+"""The pause before an incomplete scrub after a vanished inventory is repeated."""
 
 POLL_INTERVAL_S = 0.5
 PROBE_INTERVAL_S = 30.0
@@ -651,7 +663,7 @@ class Tiering:
 
 
 class BucketKeeper:
-    """Maintains the cluster record, topic manifests and offset snapshots, and sweeps purged topics."""
+    """Maintains the cluster record, topic manifests, offset snapshots and the inventory, and sweeps purged topics."""
 
     def __init__(
         self,
@@ -708,12 +720,26 @@ class BucketKeeper:
             clock=clock,
             rng=rng,
         )
+        self._tiering = tiering
+        self._view = view
+        bucket = config.tiering_bucket or ""
+        self._location = BucketUrl.parse(bucket).location if is_bucket_url(bucket) else ""
+        self.inventory = InventoryWriter(
+            tiering.store,
+            tiering.cluster_id,
+            broker_id=config.broker_id,
+            held=self._held_objects,
+            purged_ids=lambda: view.purged_ids,
+            clock=clock,
+        )
 
     def start(self, tasks: Tasks) -> None:
         """Start the background work, which runs until `tasks` are cancelled."""
         tasks.keep(self.topics.run)
         tasks.keep(self.record.run)
+        tasks.keep(self.inventory.run)
         tasks.keep(self._scrub_forever)
+        tasks.keep(self._scrub_after_losses)
         tasks.every(KEEPER_INTERVAL_S, self.snapshots.poll)
         tasks.every(KEEPER_INTERVAL_S, self.sweeper.poll)
 
@@ -721,11 +747,56 @@ class BucketKeeper:
         """Verify the newest objects that this broker has written, because a restore never falls back to older ones."""
         while True:
             await asyncio.sleep(self._scrub_interval_s)
-            for writer in (self.record, self.snapshots, self.topics):
-                try:
-                    await writer.verify()
-                except ObjectStoreError as error:
-                    logger.warning("the scrub cannot read the bucket: %s", error)
+            await self._verify_newest_objects()
+            await self.inventory.update(verify=True)
+
+    async def _verify_newest_objects(self) -> bool:
+        """Have missing and damaged objects written again. Return whether all of them could be checked."""
+        is_complete = True
+        for writer in (self.record, self.snapshots, self.topics):
+            try:
+                await writer.verify()
+            except ObjectStoreError as error:
+                logger.warning("the scrub cannot read the bucket: %s", error)
+                is_complete = False
+        return is_complete
+
+    async def _scrub_after_losses(self) -> None:
+        """Check all objects of this broker whenever its inventory has vanished, as from a bucket that was emptied."""
+        while True:
+            await self.inventory.vanished.wait()
+            self.inventory.vanished.clear()
+            unchecked = self._tiering.all_archivers()
+            for _ in range(LOSS_SCRUB_ATTEMPTS):
+                is_complete = await self._verify_newest_objects()
+                unchecked = await _check_listings(unchecked)
+                if is_complete and not unchecked:
+                    break
+                await asyncio.sleep(LOSS_SCRUB_RETRY_S)
+
+    async def _held_objects(self) -> Inventory:
+        """Return the newest objects that this broker has stored or loaded in its current roles."""
+        cluster_id = self._tiering.cluster_id
+        keys, tombstones = set(self.snapshots.stored_keys()), set()
+        async for archivers in in_groups(self._tiering):
+            for archiver in archivers:
+                manifest = archiver.state.published
+                # Sequence 0 stands for a partition without a manifest.
+                if manifest is not None and manifest.name.sequence:
+                    keys.add(archiver.keys.key(manifest.name))
+        async for topics in in_groups(self.topics.stored_manifests()):
+            for topic in topics:
+                # A restore can do without the definitions of the internal topics.
+                if topic.topic not in INTERNAL_TOPICS:
+                    key = TopicKeys(cluster_id, topic.topic, topic.topic_id).key(topic.name)
+                    keys.add(key)
+                    if topic.deleted_at_ms is not None:
+                        tombstones.add(key)
+        if (record := self.record.last_change) is not None:
+            keys.add(record.key(cluster_id))
+            if point := points_of(self._view.state).name:
+                keys.add(PointName(*point).key(cluster_id))
+        return Inventory(frozenset(keys), frozenset(tombstones), self._location)
 
     async def before_stop(self) -> None:
         """Save the offsets of the groups that this broker coordinates. Call it before and after the hand-over."""
@@ -734,3 +805,19 @@ class BucketKeeper:
                 await self.snapshots.write_all()
         except (ObjectStoreError, TimeoutError) as error:
             logger.warning("the last committed offsets are on this broker's volume only: %r", error)
+
+
+async def _check_listings(archivers: Iterable[Archiver]) -> list[Archiver]:
+    """Search the partitions that have uploads for missing objects, and return the archivers that need another search."""
+    waiting, incomplete = iter(archivers), []
+
+    async def work() -> None:
+        for archiver in waiting:
+            manifest = archiver.state.published
+            if archiver.has_ended or manifest is None or not manifest.name.sequence:
+                continue
+            if not await BucketScrub(archiver, archiver.repair).check_listing():
+                incomplete.append(archiver)
+
+    await run_workers(LISTINGS_AT_ONCE, work)
+    return incomplete

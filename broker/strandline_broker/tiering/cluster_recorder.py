@@ -127,6 +127,7 @@ class ClusterRecorder:
         # The name of the last record that this broker stored, and when to retry the deletion of the older ones.
         self._name: RecordName | None = None
         self._collect_at: float | None = None
+        self._last_change: RecordName | None = None
         # Why the stored record must be replaced, if it is unusable.
         self._damage = ""
         # When each vanished AccessRules object, or the Secret of the credentials, was first missed.
@@ -205,6 +206,11 @@ class ClusterRecorder:
             return None
         return state.leader_epoch + 1
 
+    @property
+    def last_change(self) -> RecordName | None:
+        """The last stored record that was more than a refresh, or None if another broker is responsible."""
+        return self._last_change if self.epoch is not None else None
+
     async def record(self) -> bool:
         """Bring the record up to date. Return False if this broker is not responsible for it.
 
@@ -230,6 +236,8 @@ class ClusterRecorder:
             self._refresh_at = 0.0
             name = RecordName(epoch, next(self._sequence))
             await put_verified(self._bucket, name.key(self._cluster_id), (encode_record(wanted),))
+            if self._last_change is None or not _is_unchanged(wanted, self.stored):
+                self._last_change = name
             self.stored = wanted
             self._name = name
             self._note_repair()

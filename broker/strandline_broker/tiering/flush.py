@@ -68,6 +68,7 @@ PROGRESS_INTERVAL_S = 2.0
 """Minimum interval between two Lease updates that report an unfinished phase."""
 REFRESH_TIMEOUT_S = 30.0
 _STOP_TIMEOUT_S = 2.0
+_INVENTORY_TIMEOUT_S = 5.0
 
 
 class FlushService:
@@ -103,6 +104,8 @@ class FlushService:
         self._duties = DutyTable(view, lease_keeper.lease.broker_id)
         self._reported_at = float("-inf")
         self._marked_uid = ""
+        # The id of the last flush after whose uploads this broker updated its inventory.
+        self._inventoried_flush = ""
 
     async def run(self) -> None:
         """Serve flush requests until cancelled."""
@@ -203,9 +206,19 @@ class FlushService:
             self._has_listed = await self._catch_up(is_writer=is_writer)
             self._current_for, self._current_at = (flush.id, flush.phase), self._clock.monotonic()
         own = (await self._duties.read()).get(self._lease_keeper.lease.broker_id, Duties())
-        await self._report(await self._progress.advance(flush, own))
+        report = await self._progress.advance(flush, own)
+        if not report.pending and self._inventoried_flush != flush.id:
+            await self._update_inventory(verify=True)
+            self._inventoried_flush = flush.id
+        await self._report(report)
         if self._keeper.record.epoch is not None and self._has_listed:
             await self._end_phase(flush)
+
+    async def _update_inventory(self, *, verify: bool) -> None:
+        """Name the flushed objects in the inventory. A restore works without it, so a failure does not block the flush."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(_INVENTORY_TIMEOUT_S):
+                await self._keeper.inventory.update(verify=verify)
 
     async def _catch_up(self, *, is_writer: bool) -> bool:
         """Bring the PartitionSets up to date, and return whether that took a list. Raises Unavailable.
@@ -265,6 +278,7 @@ class FlushService:
             problem = f"the cluster record, which holds the access state, cannot be written: {error}"
             await self._report_problem(flush, problem)
             raise
+        await self._update_inventory(verify=False)
         # Write, then look: a successor that is elected after this list loads the record that was just written.
         await self._refresh(PARTITION_SET)
         if recorder.epoch == epoch:

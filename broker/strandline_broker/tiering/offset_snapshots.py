@@ -150,6 +150,10 @@ class OffsetSnapshots:
             for slot, progress in self._progress.items()
         )
 
+    def stored_keys(self) -> list[str]:
+        """Return the key of the last snapshot that this broker has stored for each of its slots."""
+        return [progress.key for progress in self._progress.values() if progress.key]
+
     def slot_of(self, partition: Partition) -> OffsetsSlot | None:
         """Return a partition's slot, or None until this broker may write its snapshots."""
         return next(

@@ -2,7 +2,7 @@
 
 | check | when | what it reads |
 |---|---|---|
-| listing | at each scrub and flush, after a failed read, while objects are missing | the keys, the manifest and its pages |
+| listing | at each scrub and flush, and while objects seem or are missing | the keys, the manifest and its pages |
 | last check | before local retention deletes records | their objects, or only the footers if the store checked them |
 | suspicion | after a read failed its checksum, or the previous leader knew of damage | the whole object |
 """

@@ -118,6 +118,10 @@ class TopicRecorder:
         self._failures: Counter[UUID] = Counter()
         self._damage: dict[UUID, str] = {}
 
+    def stored_manifests(self) -> list[TopicManifest]:
+        """Return the last manifest that this broker has stored for each topic whose partition 0 it leads."""
+        return list(self._stored.values())
+
     def is_failing(self, topic_id: UUID) -> bool:
         """Whether the last write of a topic's manifest failed."""
         return topic_id in self._failures

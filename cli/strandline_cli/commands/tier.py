@@ -14,6 +14,7 @@ from strandline_cli.commands import tier_flush, tier_restore
 from strandline_cli.commands.tier_as_of import as_of_option, history_findings, opened_as_of
 from strandline_cli.commands.tier_bootstrap import bootstrap
 from strandline_cli.commands.tier_bucket import BucketChoice, bucket_options, encryption_options, opened
+from strandline_cli.commands.tier_inventory import cluster_findings
 from strandline_cli.commands.words import Commands
 from strandline_cli.output import (
     JSON,
@@ -117,12 +118,13 @@ def verify(
     deep: bool,
     as_json: bool,
 ) -> None:
-    """Check that all objects that manifests refer to exist and are intact. Exits with 1 if any is damaged.
+    """Check that the bucket has all its objects, and that they are intact. Exits with 1 if any is damaged.
 
     Every manifest, page, topic manifest, snapshot of group offsets and restore point is read. For segments, only the size
     and footer are checked unless you pass --deep. Unreferenced objects are listed but are not damage, because leaders
     upload segments before publishing them. It is safe to run this while brokers are running.
 
+    An object that a broker's inventory names must exist, and a running cluster's restore point must not be overdue.
     With --as-of, each cluster must also have a restore point and a cluster record of that time.
     """
     from strandline_broker.tiering.batch_check import BatchCheck
@@ -138,6 +140,8 @@ def verify(
         async with opened_as_of(choice, as_of_ms, cluster_id) as view:
             verifier = Verifier(view.store, report, log_check=BatchCheck if deep else None)
             async for finding in history_findings(view, topic):
+                verifier.record(finding)
+            async for finding in cluster_findings(view, cluster_id, topic):
                 verifier.record(finding)
             return await verifier.run(cluster_id=cluster_id, topic=topic)
 

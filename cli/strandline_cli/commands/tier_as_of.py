@@ -104,7 +104,8 @@ async def history_findings(view: BucketView, topic_name: str | None) -> AsyncIte
         assert view.past is not None
         try:
             source = await view.past.source(cluster_id)
-            state = await read_source(source, RecoveryTarget.POINT)
+            # The comparison with the inventories has its own findings.
+            state = await read_source(source, RecoveryTarget.POINT, allows_gaps=True)
         except StalledError as error:
             yield Finding(root_prefix(cluster_id), error.problem)
             continue

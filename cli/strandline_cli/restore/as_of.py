@@ -18,6 +18,7 @@ from strandline_cluster.validation.quantity import format_time
 from strandline_operator.controller.conditions import first_names
 from strandline_tiered.cluster_catalog import read_clusters, read_stored_cluster
 from strandline_tiered.cluster_record import Contents
+from strandline_tiered.copied_history import find_history_gap
 from strandline_tiered.history import AsOfStore, HasHistory, UndeletedStore
 from strandline_tiered.keys import root_prefix
 from strandline_tiered.lineage import StoredCluster, last_seen, successors, with_copies
@@ -43,11 +44,12 @@ class Past:
             raise StalledError(NO_HISTORY, problem)
         self._present: ObjectStore = present
         self._history = present.history
+        self.time_ms = time_ms
         self._age_ms = now_ms - time_ms
         self.bucket: ObjectStore = LongKeyStore(AsOfStore(self._history, time_ms))
 
     async def check(self, cluster_id: UUID | None) -> list[str]:
-        """Check that the bucket's settings keep the versions of the time. Return a warning for each unreadable setting."""
+        """Check that the bucket's settings keep the versions of the time. Return warnings for what is uncertain."""
         warnings = []
         try:
             if not await self._history.is_enabled():
@@ -58,8 +60,10 @@ class Past:
                 )
         except Rejected as error:
             warnings.append(f"cannot check that the bucket has versioning: {error}")
+        prefix = root_prefix(cluster_id) if cluster_id else ""
         try:
-            days = await self._history.kept_days(root_prefix(cluster_id) if cluster_id else "")
+            days = await self._history.kept_days(prefix)
+            readable_days = await self._history.readable_days(prefix)
         except Rejected as error:
             return [*warnings, f"cannot check how long the bucket keeps versions: {error}"]
         if days is not None and self._age_ms > days * _DAY_MS:
@@ -68,7 +72,24 @@ class Past:
                 f"a lifecycle rule of the bucket removes versions after {plural(days, 'day')}, and {self._time} is "
                 "earlier. Choose a later time",
             )
+        # The versions may have been retrieved, and those that the time needs may still be current.
+        if readable_days is not None and self._age_ms > readable_days * _DAY_MS:
+            warnings.append(
+                f"a lifecycle rule of the bucket archives versions after {plural(readable_days, 'day')}, and "
+                f"{self._time} is earlier. A restore fails at the first archived version, unless you have retrieved the "
+                "versions with S3's RestoreObject"
+            )
         return warnings
+
+    async def _check_not_copied(self, cluster_id: UUID, recorded_at_ms: int) -> None:
+        """Stall if the bucket is a copy that would show an older state, whose record has the given time."""
+        if (gap := await find_history_gap(self._history, cluster_id, self.time_ms)) is not None:
+            raise StalledError(
+                NO_HISTORY,
+                f"the bucket is a copy that lacks the history of {self._time}, and would return the older state of about "
+                f"{format_time(recorded_at_ms)}. Use the original bucket, or choose {format_time(gap.earlier_ms)} for "
+                f"that older state, or {format_time(gap.latest_ms)} for the newest one",
+            )
 
     async def load(self, cluster_id: UUID | None) -> None:
         """List the objects of one cluster or all, so that one pass over the versions serves all later listings."""
@@ -96,6 +117,7 @@ class Past:
                 NO_HISTORY,
                 f"the bucket has no record of cluster {cluster_id} as of {self._time}: {cause}. Choose another time",
             )
+        await self._check_not_copied(cluster_id, stored.record.written_at_ms)
         # After an earlier restore, users have revoked access in the cluster that replaced the source.
         line = [today, *successors(clusters, cluster_id, stored.identity)]
         renamed = successors(clusters, cluster_id, identity) if identity != stored.identity else []

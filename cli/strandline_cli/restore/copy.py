@@ -14,6 +14,7 @@ from strandline_cli.restore.target import SourceChangedError, SourceState, check
 from strandline_cluster.internal_topics import partition_for
 from strandline_cluster.restore_status import RecoveryTarget
 from strandline_tiered.envelope import FormatError
+from strandline_tiered.inventory_check import MissingObject
 from strandline_tiered.keys import PartitionKeys, TopicKeys
 from strandline_tiered.object_store import ObjectStore
 from strandline_tiered.restore import READS_AT_ONCE, BucketRestore, has_changed, read_cluster, read_partition
@@ -86,7 +87,7 @@ class Copy:
 
     async def prepare(self) -> None:
         """Read the source and plan. Writes nothing. Raises StalledError, SourceChangedError, ObjectStoreError."""
-        self.state = await read_source(self.source, self._target)
+        self.state = await read_source(self.source, self._target, allows_gaps=self._allows_gaps)
         self.found, self.undescribed = [], []
         for topic in self.state.topics:
             is_named = bool({topic.keys.topic, topic.label} & self.choice.topics)
@@ -112,6 +113,21 @@ class Copy:
             topic for topic in self.found if topic.keys.topic not in INTERNAL_TOPICS and not topic.is_purged
         ]
         return [topic for topic in topics if self.choice.includes(topic)]
+
+    @property
+    def missing(self) -> list[MissingObject]:
+        """The objects that the inventories name, and without which this restore continues because gaps are allowed."""
+        return [item for item in self.state.inventory.missing if self._allows_gaps and self._needs(item)]
+
+    def _needs(self, item: MissingObject) -> bool:
+        if (parsed := item.parsed) is None:
+            return item.is_record
+        if parsed.partition is not None and self.state.is_at_point(parsed.topic.partition(parsed.partition)):
+            return False
+        topic = FoundTopic(parsed.topic, 0)
+        if parsed.topic.topic in INTERNAL_TOPICS:
+            return not {parsed.topic.topic, topic.label} & self.choice.left_out
+        return self.choice.includes(topic) or topic.label in self.undescribed
 
     async def _leave_out_unusable(self) -> None:
         """If gaps are allowed, remove from the selected topics what the bucket lacks."""

@@ -13,13 +13,14 @@ from strandline_cli.restore.access import RestoredAccess, declared_groups
 from strandline_cli.restore.as_of_report import as_of_warnings
 from strandline_cli.restore.copy import Copy
 from strandline_cli.restore.gap_report import GapReport
+from strandline_cli.restore.missing import missing_warnings
 from strandline_cli.restore.point_report import PointReport
 from strandline_cli.restore.target import matches_flush
 from strandline_cli.text import format_table, plural
 from strandline_cluster.flush import is_opted_out
 from strandline_cluster.validation.quantity import format_time, size
 from strandline_operator.controller.conditions import first_names
-from strandline_tiered.manifest import NO_TIMESTAMP
+from strandline_tiered.manifest import NO_TIMESTAMP, Manifest
 from strandline_tiered.restore import Progress
 from strandline_tiered.restore_plan import DELETED, SNAPSHOT_TOPICS, TIERING, GroupReport, PartitionPlan
 
@@ -81,6 +82,9 @@ class Report:
             *as_of_warnings(copy, is_temporary=is_temporary),
         ]
         self.notes = [*copy.topics.notes]
+        # The verdict has the time of a point or of a flush.
+        if copy.source.as_of and not (point or self.exactly_once) and (time_ms := self._uploaded_at_ms):
+            self.notes.append(f"the last upload that comes back is from {format_time(time_ms)}")
         self.notes += (
             f"{topic.keys.topic}: had {topic.manifest.replicas} replicas and gets {brokers}, one for each broker"
             for topic in self._shrunk
@@ -89,7 +93,7 @@ class Report:
     def _exactly_once_obstacle(self) -> str:
         """Return why the records and offsets may not be all those of a flush with stopped applications, or ""."""
         copy = self.copy
-        if self.gaps.ranges or self.gaps.stale_partitions:
+        if self.gaps.ranges or self.gaps.stale_partitions or any(item.parsed for item in copy.missing):
             return "objects were missing or damaged"
         # Part of a transaction may be in any topic, so every topic must be complete.
         opted_out = [
@@ -113,6 +117,7 @@ class Report:
         return ""
 
     def _record_warnings(self) -> Iterator[str]:
+        yield from missing_warnings(self.copy.missing, self.copy.state.inventory)
         yield from self.gaps.warnings()
         if self._point is not None:
             yield from self._point.warnings()
@@ -183,15 +188,23 @@ class Report:
             return self._point.verdict(len({missing.keys for missing in self.gaps.ranges}))
         return f"Exactly-once does not hold, because {self._obstacle}"
 
+    @property
+    def _manifests(self) -> list[Manifest]:
+        return [part.manifest for topic in self._found for part in topic.partitions if part.manifest]
+
+    @property
+    def _uploaded_at_ms(self) -> int | None:
+        """The time of the last upload that comes back, or None if no record does."""
+        return max(
+            (manifest.written_at_ms for manifest in self._manifests if manifest.end_offset), default=None
+        )
+
     def status_fields(self) -> dict[str, Any]:
         """Return the fields of a completed restore in `Cluster.status.restore`."""
         gaps = sorted(
             (partition for partition in self._partitions if partition.gap), key=lambda part: -part.gap
         )
-        manifests = [part.manifest for topic in self._found for part in topic.partitions if part.manifest]
-        uploaded_at_ms = max(
-            (manifest.written_at_ms for manifest in manifests if manifest.end_offset), default=None
-        )
+        manifests, uploaded_at_ms = self._manifests, self._uploaded_at_ms
         # Every new leader rewrites the manifest, so `uploaded_at_ms` is an upper limit. Producers may set future times.
         record_times_ms = (
             min(part.max_timestamp, one.written_at_ms) for one in manifests for part in one.parts

@@ -90,7 +90,7 @@ def source_of(
         raise StalledError(
             "Damaged",
             f"the record of cluster {origin.cluster_id} is unreadable, so the ACLs are unknown: {origin.damage}. Recover "
-            "that object, or delete it to restore the cluster without ACLs",
+            f"that object, or delete {origin.cluster_id}/cluster/ to restore the cluster without ACLs",
         )
     return Source(bucket, chosen, origin.record, is_elsewhere)
 

@@ -6,11 +6,13 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from uuid import UUID
 
+from strandline_cli.restore.missing import check_record, find_missing, with_missing_objects
 from strandline_cli.restore.source import Source, StalledError
 from strandline_cluster.restore_status import RecoveryTarget
 from strandline_cluster.validation.quantity import format_time
 from strandline_tiered.envelope import FormatError
 from strandline_tiered.flush_digest import contents_digest
+from strandline_tiered.inventory_check import InventoryCheck
 from strandline_tiered.keys import PartitionKeys, TopicKeys
 from strandline_tiered.object_store import NoSuchObject
 from strandline_tiered.point_restore import at_point, write_after_expiry
@@ -39,23 +41,40 @@ class SourceState:
     point: Point | None = None
     left_behind: Mapping[UUID, int] = field(default_factory=dict)
     warning: str = ""
+    inventory: InventoryCheck = field(default_factory=InventoryCheck)
+    """What the source's inventories name and the bucket lacks."""
 
     def is_at_point(self, keys: PartitionKeys) -> bool:
         """Whether a partition is restored as of the point, so that no newer manifest may replace its plan."""
         return self.point is not None and (keys.topic_id, keys.partition) not in self.point.uncovered
 
 
-async def read_source(source: Source, target: RecoveryTarget) -> SourceState:
-    """Read the source. Raises StalledError, SourceChangedError, ObjectStoreError."""
-    point, damage = None, ""
+async def read_source(source: Source, target: RecoveryTarget, *, allows_gaps: bool = False) -> SourceState:
+    """Read the source. Raises StalledError, SourceChangedError, ObjectStoreError.
+
+    A missing object becomes a problem of its topic or partition, unless gaps are allowed.
+    """
+    inventory = await find_missing(source.bucket, source.cluster_id, is_earlier=source.as_of is not None)
+    if not allows_gaps:
+        check_record(inventory.missing)
+    state = await _read_state(source, target, inventory, allows_gaps=allows_gaps)
+    return replace(state, inventory=inventory)
+
+
+async def _read_state(
+    source: Source, target: RecoveryTarget, inventory: InventoryCheck, *, allows_gaps: bool
+) -> SourceState:
+    point, damage, missing = None, "", inventory.missing
     try:
         point = await load_newest_point(source.bucket, source.cluster_id)
     except FormatError as error:
         damage = f"the restore point is unreadable: {error}"
     newest = await read_cluster(source.bucket, source.cluster_id)
     if source.as_of is not None and point is not None:
-        newest = _requiring_topics(source.cluster_id, point, newest)
-    if matches_flush(source, newest):
+        newest = _requiring_topics(source.cluster_id, point, newest, inventory)
+    newest = with_missing_objects(newest, missing, are_problems=not allows_gaps)
+    # The point may have what the newest objects lack.
+    if matches_flush(source, newest) and not any(item.parsed for item in missing):
         return SourceState(newest, newest)
     if target is RecoveryTarget.NEWEST and source.as_of is not None:
         warning = "without a restore point, nothing proves that the bucket still has all objects of that time"
@@ -75,6 +94,9 @@ async def read_source(source: Source, target: RecoveryTarget) -> SourceState:
             f"the bucket has no restore point as of {source.as_of.time}: the source had taken none, or its version has "
             "expired"
         )
+    for item in missing:
+        if item.is_point:
+            raise unusable(f"{item.meaning} ({item.key})")
     if point is None:
         return SourceState(
             newest, newest, warning="the source has no restore point, so all uploads are restored"
@@ -92,13 +114,23 @@ async def read_source(source: Source, target: RecoveryTarget) -> SourceState:
     return SourceState(newest, topics, point, left_behind)
 
 
-def _requiring_topics(cluster_id: UUID, point: Point, topics: Sequence[FoundTopic]) -> list[FoundTopic]:
-    """Return the topics, with a problem for each topic of the point that has no topic manifest."""
+def _requiring_topics(
+    cluster_id: UUID, point: Point, topics: Sequence[FoundTopic], inventory: InventoryCheck
+) -> list[FoundTopic]:
+    """Return the topics, with a problem for each topic of the point that has no topic manifest.
+
+    A topic without records that is newer than the inventories gets no problem, so the restore skips and names it.
+    """
+    incomplete = {parsed.topic for item in inventory.missing if (parsed := item.parsed)}
     by_keys = {topic.keys: topic for topic in topics}
     for topic_id, (name, _) in point.topics.items():
         keys = TopicKeys(cluster_id, name, topic_id)
         topic = by_keys.get(keys, FoundTopic(keys, 0))
-        if topic.manifest is None and not topic.problem and name not in INTERNAL_TOPICS:
+        if topic.manifest is not None or topic.problem or name in INTERNAL_TOPICS:
+            continue
+        if inventory.has_inventory and keys not in incomplete and not topic.object_bytes:
+            by_keys[keys] = topic
+        else:
             problem = f"topic {topic.label} existed, but the bucket has no topic manifest of that time"
             by_keys[keys] = replace(topic, problem=problem)
     return [by_keys[keys] for keys in sorted(by_keys)]

@@ -20,7 +20,8 @@ class MemoryHistory:
     def __init__(self, store):
         self._store = store
         self.entries = {}
-        self.enabled, self.days = True, None
+        self.enabled, self.days, self.archive_days = True, None, None
+        self.location = "s3://records/"
 
     def record(self, key, data, now_ms):
         self.entries.setdefault(key, []).append((now_ms - now_ms % 1000, data))
@@ -35,6 +36,9 @@ class MemoryHistory:
 
     async def kept_days(self, prefix):
         return self.days
+
+    async def readable_days(self, prefix):
+        return self.archive_days
 
     async def versions(self, prefix, *, after=""):
         for key in sorted(key for key in self.entries if key.startswith(prefix) and key > after):

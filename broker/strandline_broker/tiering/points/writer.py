@@ -38,6 +38,7 @@ from strandline_tiered.keys import PointName
 from strandline_tiered.object_store import ObjectStoreError, Rejected, put_verified
 from strandline_tiered.restore_point import (
     OPTED_OUT,
+    POINTS_FAILED,
     Point,
     PointTopic,
     collect_points,
@@ -227,7 +228,7 @@ class PointWriter:
         self._problem = problem
         points = await self._annotate(epoch, problem=problem)
         if points.protects and points.is_expired(self._clock.now_ms()) and not self._is_terminating:
-            await self._withdraw(epoch, f"no newer point could be taken: {problem}")
+            await self._withdraw(epoch, f"{POINTS_FAILED}: {problem}")
 
     async def _take_point(self, epoch: int, interval_ms: int) -> None:
         name = self._next_name(epoch)

@@ -3,6 +3,7 @@
 import asyncio
 import copy
 import json
+import re
 from dataclasses import replace
 from uuid import UUID
 
@@ -19,7 +20,15 @@ from strandline_tiered import open_store
 from strandline_tiered.cluster_catalog import read_clusters
 from strandline_tiered.cluster_record import ClusterRecord, Contents, Lineage, encode_record
 from strandline_tiered.history import AsOfStore
-from strandline_tiered.keys import ManifestName, OffsetsName, PointName, RecordName, TopicKeys
+from strandline_tiered.inventory import Inventory, write_inventory
+from strandline_tiered.keys import (
+    ManifestName,
+    OffsetsName,
+    PointName,
+    RecordName,
+    TopicKeys,
+    TopicManifestName,
+)
 from strandline_tiered.lineage import predecessor, successors
 from strandline_tiered.object_store import NoSuchObject, Rejected
 from strandline_tiered.offsets_snapshot import (
@@ -29,7 +38,7 @@ from strandline_tiered.offsets_snapshot import (
     encode_offsets,
 )
 from strandline_tiered.point_cut import Cut
-from strandline_tiered.restore_point import Point, PointTopic, encode_part, encode_point
+from strandline_tiered.restore_point import POINTS_FAILED, Point, PointTopic, encode_part, encode_point
 
 POINT_TIME, TIME = "2020-01-01T11:58:00Z", "2020-01-01T12:00:00Z"
 POINT_MS, TIME_MS = parse_time_ms(POINT_TIME), parse_time_ms(TIME)
@@ -192,3 +201,78 @@ def test_the_view_tolerates_coarse_clocks_and_ignores_later_overwrites():
                 await write
 
     asyncio.run(test())
+
+
+def add_inventory(bucket, monkeypatch, sequence, stored_at_ms, **fields):
+    monkeypatch.setattr(versioned_store, "virtual_now_ms", lambda: stored_at_ms)
+    asyncio.run(write_inventory(bucket, OLD, 0, sequence, Inventory(**fields)))
+
+
+@pytest.mark.parametrize(
+    ("sequence", "location", "written_at_ms", "is_lacking"),
+    [
+        pytest.param(3, "s3://records/", TIME_MS + 5000, True, id="copy under the same name"),
+        pytest.param(2, "s3://original/", TIME_MS - 1000, True, id="copy that lagged"),
+        pytest.param(2, "s3://original/", TIME_MS + 5000, False, id="copy that was current"),
+        pytest.param(2, "s3://records/", TIME_MS - 3_600_000, False, id="slow upload or wrong clock"),
+    ],
+)
+def test_a_copy_without_the_history_names_times_that_work(
+    bucket, tmp_path, monkeypatch, sequence, location, written_at_ms, is_lacking
+):
+    add_inventory(bucket, monkeypatch, 1, POINT_MS, location=location)
+    add_inventory(
+        bucket, monkeypatch, sequence, TIME_MS + 9000, location=location, written_at_ms=written_at_ms
+    )
+    result = restore(tmp_path, "--dry-run")
+    assert (result.exit_code, tier("verify").exit_code) == (is_lacking, is_lacking), result.output
+    times = re.findall(r"(\S+Z) for th", result.output)
+    assert times == (["2020-01-01T11:58:01Z", "2020-01-01T12:00:10Z"] if is_lacking else [])
+    for time in times:
+        assert restore(tmp_path, "--dry-run", time=time).exit_code == 0
+
+
+@pytest.mark.parametrize(("delay_ms", "exit_code"), [(2000, 0), (60_000, 1)])
+def test_an_object_may_be_stamped_a_little_later_than_its_inventory(bucket, monkeypatch, delay_ms, exit_code):
+    key = ORDERS.partition(0).key(ManifestName(9, 1))
+    add_inventory(bucket, monkeypatch, 1, TIME_MS - 1000, keys=frozenset([key]))
+    bucket.history.record(key, b"manifest", TIME_MS + delay_ms)
+    assert tier("verify").exit_code == exit_code
+
+
+@pytest.mark.parametrize("is_named", [False, True])
+def test_a_topic_that_is_newer_than_the_inventory_is_skipped(bucket, tmp_path, monkeypatch, is_named):
+    recent, name = TopicKeys(OLD, "recent", UUID(int=9)), PointName(1, 2)
+    keys = [recent.key(TopicManifestName(0, 1))] if is_named else []
+    add_inventory(bucket, monkeypatch, 1, POINT_MS, keys=frozenset(keys))
+    point = Point(name, POINT_MS, 2 * TIME_MS, (), {recent.topic_id: PointTopic("recent", 1)})
+    asyncio.run(bucket.put(name.key(OLD), (encode_point(point),)))
+    result = restore(tmp_path, "--dry-run")
+    assert result.exit_code == is_named
+    assert f"recent-{recent.topic_id}" in result.output
+
+
+@pytest.mark.parametrize(
+    ("expires_at_ms", "withdrawn", "time", "is_overdue"),
+    [
+        (POINT_MS - 1, "", TIME, True),
+        (0, f"{POINTS_FAILED}: offline", TIME, True),
+        (POINT_MS + 1, "", TIME, False),
+        (0, "restore points were turned off", TIME, False),
+        pytest.param(POINT_MS - 1, "", "", False, id="stopped cluster"),
+    ],
+)
+def test_a_running_cluster_must_have_a_current_point(
+    bucket, monkeypatch, expires_at_ms, withdrawn, time, is_overdue
+):
+    point = Point(PointName(1, 2), POINT_MS - 7_200_000, expires_at_ms, withdrawn=withdrawn)
+    monkeypatch.setattr(versioned_store, "virtual_now_ms", lambda: POINT_MS)
+    asyncio.run(bucket.put(point.name.key(OLD), (encode_point(point),)))
+    assert ("the restore point is overdue" in tier("verify", time=time).output) == is_overdue
+
+
+def test_archived_versions_cause_a_warning_and_all_uploads_have_a_time(bucket, tmp_path):
+    bucket.history.archive_days = 1
+    output = restore(tmp_path, "--dry-run", "--recovery-target", "newest").output
+    assert "archives versions after 1 day" in output
+    assert "the last upload that comes back is from" in output

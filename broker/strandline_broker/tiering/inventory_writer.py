@@ -1,0 +1,151 @@
+"""Keeps this broker's inventory in the bucket, and notices when the bucket loses it (design 7.10).
+
+A new inventory has the keys of the former one, raised to the objects that this broker has since stored or loaded. A key
+stays when the broker loses a partition, because the partition may be offline or its PartitionSet may have vanished. Only
+the keys of purged topics leave.
+
+The former inventory is read from the bucket each time. Deleting the inventories therefore makes the brokers forget what
+they no longer hold.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from typing import TYPE_CHECKING
+
+from strandline_tiered.envelope import FormatError
+from strandline_tiered.inventory import (
+    Inventory,
+    highest_keys,
+    list_inventories,
+    read_inventory,
+    write_inventory,
+)
+from strandline_tiered.keys import POINT_SUFFIX, topic_id_of
+from strandline_tiered.newest_objects import delete_all
+from strandline_tiered.object_store import NoSuchObject, ObjectStoreError
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Collection
+    from uuid import UUID
+
+    from strandline_broker.seams.clock import Clock
+    from strandline_tiered.keys import InventoryName
+    from strandline_tiered.object_store import ObjectStore
+
+logger = logging.getLogger(__name__)
+
+INTERVAL_S = 30.0
+"""The interval between two checks that the inventory exists and is current."""
+
+
+class InventoryWriter:
+    """One broker's inventory. It is written only after a change in the bucket, so an idle cluster causes no write."""
+
+    def __init__(
+        self,
+        store: ObjectStore,
+        cluster_id: UUID,
+        *,
+        broker_id: int,
+        held: Callable[[], Awaitable[Inventory]],
+        purged_ids: Callable[[], Collection[UUID]],
+        clock: Clock,
+    ) -> None:
+        """`held` returns the stored objects for which this broker is responsible now."""
+        self._store = store
+        self._cluster_id = cluster_id
+        self._broker_id = broker_id
+        self._held = held
+        self._purged_ids = purged_ids
+        self._clock = clock
+        self._lock = asyncio.Lock()
+        # The newest inventory that this process has read or written. Its content is empty if it is unreadable.
+        self._name: InventoryName | None = None
+        self._stored = Inventory()
+        self.vanished = asyncio.Event()
+        """Set when the inventory has vanished. Only this broker deletes it, so the bucket has probably lost more."""
+
+    async def run(self) -> None:
+        """Keep the inventory current until cancelled."""
+        while True:
+            await asyncio.sleep(INTERVAL_S)
+            await self.update()
+
+    async def update(self, *, verify: bool = False) -> None:
+        """Write the inventory if it is outdated or missing. With `verify`, also if it is damaged.
+
+        A failure is only logged, because an outdated inventory stays true and the next update repeats the write.
+        """
+        async with self._lock:
+            try:
+                held = await self._held()
+                if verify or _is_outdated(self._stored, held) or await self._is_gone():
+                    await self._replace_if_outdated(held)
+            except ObjectStoreError as error:
+                logger.info("cannot update the inventory in the bucket, retrying: %s", error)
+
+    async def _is_gone(self) -> bool:
+        if self._name is None:
+            return False
+        try:
+            await self._store.get(self._name.key(self._cluster_id), 0, 1)
+        except NoSuchObject:
+            return True
+        return False
+
+    async def _replace_if_outdated(self, held: Inventory) -> None:
+        names = await list_inventories(self._store, self._cluster_id, self._broker_id)
+        is_intact = await self._load(names[-1] if names else None)
+        if is_intact and not _is_outdated(self._stored, held):
+            return
+        inventory = _combined(self._stored, held, self._purged_ids(), self._clock.now_ms())
+        # Sequences have no holes, so a hole shows that a bucket is a copy (`copied_history`).
+        sequence = names[-1].sequence + 1 if names else 1
+        self._name = await write_inventory(
+            self._store, self._cluster_id, self._broker_id, sequence, inventory
+        )
+        self._stored = inventory
+        await delete_all(self._store, [name.key(self._cluster_id) for name in names])
+
+    async def _load(self, newest: InventoryName | None) -> bool:
+        """Read the newest stored inventory, if there is one. Return False if it is unreadable."""
+        if self._name is not None and (newest is None or newest < self._name):
+            logger.error(
+                "%s has vanished from the bucket; checking all objects", self._name.key(self._cluster_id)
+            )
+            self.vanished.set()
+        self._name, self._stored = newest, Inventory()
+        if newest is None:
+            return True
+        try:
+            self._stored = await read_inventory(self._store, self._cluster_id, newest)
+        except FormatError as error:
+            logger.error("%s is unreadable (%s); writing it again", newest.key(self._cluster_id), error)
+            return False
+        return True
+
+
+def _is_outdated(stored: Inventory, held: Inventory) -> bool:
+    """Whether a series has a newer object, or this broker has begun or ceased to name a point.
+
+    A newer point is no reason, because an idle cluster takes points too.
+    """
+    if _names_point(stored) != _names_point(held):
+        return True
+    new_keys = [key for key in held.keys - stored.keys if not key.endswith(POINT_SUFFIX)]
+    return bool(new_keys) and not set(highest_keys([*stored.keys, *new_keys]).values()).isdisjoint(new_keys)
+
+
+def _names_point(inventory: Inventory) -> bool:
+    return any(key.endswith(POINT_SUFFIX) for key in inventory.keys)
+
+
+def _combined(stored: Inventory, held: Inventory, purged_ids: Collection[UUID], now_ms: int) -> Inventory:
+    """Return the next inventory. A point does not carry over, because turning points off may delete all of them."""
+    kept = [
+        key for key in stored.keys if not key.endswith(POINT_SUFFIX) and topic_id_of(key) not in purged_ids
+    ]
+    keys = frozenset(highest_keys([*kept, *held.keys]).values())
+    return Inventory(keys, keys & (stored.tombstones | held.tombstones), held.location, now_ms)

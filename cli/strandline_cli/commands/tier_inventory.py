@@ -1,0 +1,76 @@
+"""The findings of `strandline tier verify` that no listed object leads to: vanished objects and overdue restore points."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import AsyncIterator
+from uuid import UUID
+
+from strandline_cli.commands.tier_as_of import BucketView
+from strandline_cli.restore.missing import find_missing
+from strandline_cluster.validation.quantity import format_time
+from strandline_tiered.cluster_catalog import read_clusters, read_stored_cluster
+from strandline_tiered.cluster_record import REFRESH_INTERVAL_MS, ClusterRecord
+from strandline_tiered.envelope import FormatError
+from strandline_tiered.keys import records_prefix, stamps_prefix
+from strandline_tiered.lineage import StoredCluster
+from strandline_tiered.object_store import ObjectStore
+from strandline_tiered.restore_point import POINTS_FAILED, load_newest_point
+from strandline_tiered.verify import Finding
+
+_RUNNING_MS = 3 * REFRESH_INTERVAL_MS
+"""A cluster counts as running if its record is at most this old."""
+
+
+async def cluster_findings(
+    view: BucketView, cluster_id: UUID | None, topic: str | None
+) -> AsyncIterator[Finding]:
+    """Yield the findings of one cluster or all, optionally only for a topic. Raises ObjectStoreError."""
+    store, past = view.store, view.past
+    now_ms = past.time_ms if past is not None else time.time_ns() // 1_000_000
+    clusters = [await read_stored_cluster(store, cluster_id)] if cluster_id else await read_clusters(store)
+    for cluster in clusters:
+        check = await find_missing(store, cluster.cluster_id, is_earlier=past is not None, topic=topic)
+        for item in check.missing:
+            yield Finding(item.key, item.meaning)
+        for key, error in check.unreadable:
+            yield Finding(key, f"damaged inventory, vanished objects may go unnoticed: {error}")
+        if topic is not None or any(item.is_record for item in check.missing):
+            continue
+        if (finding := await _record_finding(store, cluster, now_ms)) is not None:
+            yield finding
+
+
+async def _record_finding(store: ObjectStore, cluster: StoredCluster, now_ms: int) -> Finding | None:
+    """Return what the cluster record shows, or why there is none."""
+    prefix = records_prefix(cluster.cluster_id)
+    if cluster.damage:
+        return Finding(prefix, f"damaged cluster record, the ACLs are unknown: {cluster.damage}")
+    if cluster.record is not None:
+        return await _overdue_point(store, cluster.record, now_ms)
+    # Every release that writes stamps also writes records.
+    async for _ in store.list(stamps_prefix(cluster.cluster_id)):
+        meaning = "no cluster record: unless the cluster has just started, the bucket has lost its ACLs"
+        return Finding(prefix, meaning, is_damage=False)
+    return None
+
+
+async def _overdue_point(store: ObjectStore, record: ClusterRecord, now_ms: int) -> Finding | None:
+    """Return a finding if a running cluster has failed to replace its point. Its own clock decides that."""
+    if record.written_at_ms < now_ms - _RUNNING_MS or record.deleted_at_ms is not None:
+        return None
+    try:
+        point = await load_newest_point(store, record.cluster_id)
+    except FormatError:
+        return None  # the check of the point reports this
+    if point is None:
+        return None
+    taken_at = format_time(point.taken_at_ms)
+    if point.withdrawn.startswith(POINTS_FAILED):
+        problem = f"the last one was withdrawn at {taken_at}, because {point.withdrawn}"
+    elif not point.withdrawn and record.written_at_ms > point.expires_at_ms:
+        problem = f"the last one is from {taken_at}, and the cluster was running at {format_time(record.written_at_ms)}"
+    else:
+        return None
+    meaning = f"the restore point is overdue: {problem}. See the Cluster's status.restorePoint"
+    return Finding(point.name.key(record.cluster_id), meaning)

@@ -1,0 +1,96 @@
+"""Applies to a restore what the source's inventories name and the bucket lacks (design 7.10).
+
+| missing object | the restore stalls | unless |
+|---|---|---|
+| cluster record | always | gaps are allowed |
+| restore point | with the target `Point` | a flush has made the point unnecessary |
+| topic manifest | if the topic is selected | gaps are allowed |
+| manifest or snapshot | if the topic is selected | gaps are allowed, or the restore point covers the partition |
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from uuid import UUID
+
+from strandline_cli.restore.source import StalledError
+from strandline_cli.text import plural
+from strandline_tiered.envelope import FormatError
+from strandline_tiered.inventory_check import InventoryCheck, MissingObject, check_inventories
+from strandline_tiered.keys import PartitionKeys, TopicKeys
+from strandline_tiered.object_store import NoSuchObject, ObjectStore
+from strandline_tiered.restore_plan import FoundPartition, FoundTopic
+
+_MAX_LISTED = 10
+
+
+async def find_missing(
+    bucket: ObjectStore, cluster_id: UUID, *, is_earlier: bool, topic: str | None = None
+) -> InventoryCheck:
+    """Compare a cluster with its inventories. `is_earlier` means a view as of a time. Raises ObjectStoreError."""
+    check = await check_inventories(bucket, cluster_id, topic)
+    if not is_earlier:
+        return check
+    # A server may stamp an object later than the inventory that names it. The view then has it, but does not list it.
+    return check._replace(missing=[item for item in check.missing if not await _exists(bucket, item.key)])
+
+
+async def _exists(bucket: ObjectStore, key: str) -> bool:
+    try:
+        await bucket.head(key)
+    except (NoSuchObject, FormatError):
+        return False
+    return True
+
+
+def check_record(missing: Sequence[MissingObject]) -> None:
+    """Raise StalledError if the newest cluster record is missing, because unknown ACLs are not the same as none."""
+    for item in missing:
+        if item.is_record:
+            raise StalledError(
+                "Damaged",
+                f"{_problem(item)}. Recover that object, or allow gaps to restore the cluster without its newest ACLs",
+            )
+
+
+def with_missing_objects(
+    topics: Sequence[FoundTopic], missing: Sequence[MissingObject], *, are_problems: bool
+) -> list[FoundTopic]:
+    """Return the topics, including those that have vanished. With `are_problems`, each loss is also a problem."""
+    by_keys = {topic.keys: topic for topic in topics}
+    partitions: dict[TopicKeys, dict[PartitionKeys, FoundPartition]] = {}
+    for item in missing:
+        if (parsed := item.parsed) is None:
+            continue
+        topic = by_keys.setdefault(parsed.topic, FoundTopic(parsed.topic, 0))
+        if not are_problems or topic.is_purged:
+            continue
+        if parsed.partition is not None:
+            if topic.keys not in partitions:
+                partitions[topic.keys] = {partition.keys: partition for partition in topic.partitions}
+            keys = topic.keys.partition(parsed.partition)
+            partition = partitions[topic.keys].get(keys) or FoundPartition(keys, parsed.name.leader_epoch)
+            partitions[topic.keys][keys] = replace(partition, problem=partition.problem or _problem(item))
+        elif not (item.is_tombstone and topic.is_deleted):
+            # The older topic manifest goes, because it may be the tombstone of a topic that was undeleted.
+            by_keys[topic.keys] = replace(topic, manifest=None, problem=topic.problem or _problem(item))
+    for topic_keys, found in partitions.items():
+        in_order = tuple(found[keys] for keys in sorted(found))
+        by_keys[topic_keys] = replace(by_keys[topic_keys], partitions=in_order)
+    return [by_keys[keys] for keys in sorted(by_keys)]
+
+
+def _problem(item: MissingObject) -> str:
+    return f"{item.meaning} ({item.key})"
+
+
+def missing_warnings(tolerated: Sequence[MissingObject], check: InventoryCheck) -> Iterator[str]:
+    """Name the objects without which a restore has continued, and the inventories that it could not use."""
+    if tolerated:
+        listed = "; ".join(item.meaning for item in tolerated[:_MAX_LISTED])
+        more = "; `strandline tier verify` names the others" if len(tolerated) > _MAX_LISTED else ""
+        yield f"the restore is incomplete, because the bucket has lost {plural(len(tolerated), 'object')}: {listed}{more}"
+    if check.unreadable:
+        key, error = check.unreadable[0]
+        yield f"a lost object may have gone unnoticed, because the inventory {key} is unreadable: {error}"
