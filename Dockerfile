@@ -1,4 +1,5 @@
-# One image for the broker, the operator and the command line. It contains no pip and no compiler.
+# The default target is one image for the broker, the operator and the command line. The target `iceberg` adds the extra
+# of that name, for the writers of Tables. Neither contains pip or a compiler.
 FROM python:3.13 AS build
 WORKDIR /src
 # The dependencies have their own layer, so a change of the source does not download them again.
@@ -18,7 +19,13 @@ COPY crds crds
 RUN pip wheel --verbose --no-cache-dir --no-deps --wheel-dir /wheels . \
     && pip --python /opt/strandline/bin/python install --quiet --no-cache-dir --no-index /wheels/*.whl
 
-FROM python:3.13-slim
+FROM build AS build-iceberg
+COPY requirements-iceberg.lock ./
+RUN pip --python /opt/strandline/bin/python install --no-cache-dir --only-binary :all: --require-hashes \
+        --requirement requirements-iceberg.lock \
+    && pip --python /opt/strandline/bin/python install --quiet --no-cache-dir --no-index "$(ls /wheels/*.whl)[iceberg]"
+
+FROM python:3.13-slim AS runtime
 LABEL org.opencontainers.image.title="strandline" \
       org.opencontainers.image.description="A Kafka-compatible event log for Kubernetes" \
       org.opencontainers.image.licenses="Apache-2.0"
@@ -29,10 +36,6 @@ RUN pip="$(python -B -c 'import pip; print(*pip.__path__)')" \
     && rm -rf "$pip" "$pip"-*.dist-info "$ensurepip" "$scripts"/pip "$scripts"/pip3* \
     && useradd --uid 10001 --user-group --no-create-home --shell /usr/sbin/nologin strandline \
     && install -d -o 10001 -g 10001 /var/lib/strandline
-COPY --from=build /opt/strandline /opt/strandline
-# A failed compilation yields a pure wheel, which must not reach production.
-RUN /opt/strandline/bin/python -B -c \
-    'from strandline_broker.wire.scanner import IS_COMPILED; assert IS_COMPILED, "the record scanner is not compiled"'
 # PYTHONSAFEPATH: child processes must not import modules from the working directory, which is the data volume.
 # MALLOC_*: large buffers stay mapped, so they do not cause page faults each time they are reused.
 # STRANDLINE_DEV_HOST: Docker forwards published ports to the container's own address, not to its loopback address.
@@ -49,3 +52,14 @@ WORKDIR /var/lib/strandline
 EXPOSE 9092 9093 9094 10092
 ENTRYPOINT ["strandline"]
 CMD ["--help"]
+
+FROM runtime AS iceberg
+COPY --from=build-iceberg /opt/strandline /opt/strandline
+RUN python -c 'import pyiceberg, strandline_cli.table.writer'
+
+# The last stage is the default target.
+FROM runtime AS brokers
+COPY --from=build /opt/strandline /opt/strandline
+# A failed compilation yields a pure wheel, which must not reach production.
+RUN /opt/strandline/bin/python -B -c \
+    'from strandline_broker.wire.scanner import IS_COMPILED; assert IS_COMPILED, "the record scanner is not compiled"'

@@ -269,10 +269,18 @@ IMAGE ?= $(shell awk '$$1 == "repository:" {print $$2}' charts/strandline/values
 image: ## build the container image that the chart names, also as strandline:dev; IMAGE=name:tag PLATFORM=linux/amd64 [docker]
 	docker build $(if $(PLATFORM),--platform $(PLATFORM)) --tag $(IMAGE) --tag strandline:dev .
 
+# The operator derives this name from that of its own image.
+ICEBERG_IMAGE = $(IMAGE)$(if $(findstring :,$(notdir $(IMAGE))),,:latest)-iceberg
+.PHONY: image-iceberg
+image-iceberg: ## build the image of the Tables' writers, named like IMAGE with -iceberg after the tag; PLATFORM=linux/amd64 [docker]
+	docker build $(if $(PLATFORM),--platform $(PLATFORM)) --target iceberg --tag $(ICEBERG_IMAGE) .
+
+LOCK = uv pip compile pyproject.toml --quiet --python-version 3.13 --python-platform linux --only-binary :all: \
+  --generate-hashes --custom-compile-command 'make lock' $(OPTIONS)
 .PHONY: lock
-lock: ## pin the image's dependencies in requirements.lock; OPTIONS=--upgrade takes the newest versions [uv]
-	uv pip compile pyproject.toml --quiet --python-version 3.13 --python-platform linux --only-binary :all: --generate-hashes \
-	  --custom-compile-command 'make lock' --output-file requirements.lock $(OPTIONS)
+lock: ## pin the images' dependencies in requirements*.lock; OPTIONS=--upgrade takes the newest versions [uv]
+	$(LOCK) --output-file requirements.lock
+	$(LOCK) --extra iceberg --output-file requirements-iceberg.lock
 
 .PHONY: clean
 clean: ## remove the files that `run` and the tools created

@@ -3,7 +3,9 @@
 KUBECONFIG            the cluster, in which CRDs, ClusterRoles and namespaces may be created
 E2E_IMAGE             the image of the operator and the brokers, by its name on the nodes
 E2E_CLIENT_IMAGE      the image of `e2e/client`
-E2E_PULL_POLICY       the pull policy of both images (default IfNotPresent)
+E2E_TABLE_IMAGE       the image with the extra `iceberg`; without it Tables are not tested
+E2E_HOST_ADDRESS      an address of this machine that pods can reach, for the catalog of the Tables' test
+E2E_PULL_POLICY       the pull policy of all images (default IfNotPresent)
 E2E_HELM_ARGUMENTS    additional arguments for `helm install`, separated by spaces
 E2E_HOOKS             an optional program for node operations that the Kubernetes API lacks; see `Hooks`
 E2E_S3_ENDPOINT, E2E_S3_BUCKET, E2E_S3_ACCESS_KEY, E2E_S3_SECRET_KEY
@@ -69,6 +71,8 @@ class Environment:
     kubectl: str
     helm: str
     port_mapping: tuple[int, int] | None = None
+    table_image: str = ""
+    host_address: str = ""
 
     @classmethod
     def read(cls, variables: Mapping[str, str] = os.environ) -> Environment:
@@ -92,6 +96,8 @@ class Environment:
             kubectl=_program(variables, "KUBECTL", "kubectl"),
             helm=_program(variables, "HELM", "helm"),
             port_mapping=(int(host_port), int(node_port)) if host_port else None,
+            table_image=variables.get("E2E_TABLE_IMAGE", ""),
+            host_address=variables.get("E2E_HOST_ADDRESS", ""),
         )
 
     def outside_listener(self, slot: int = 0) -> dict[str, Any]:

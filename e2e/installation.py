@@ -30,6 +30,7 @@ def install(kube: Kube) -> list[str]:
     kube.helm(
         "upgrade", RELEASE, str(CHART), "--namespace", SYSTEM, "--reset-then-reuse-values", "--wait",
         "--set", f"image.pullPolicy={environment.pull_policy}", *environment.helm_arguments,
+        "--set-string", f"tables.image={environment.table_image}",
     )  # fmt: skip
     return log
 

@@ -42,7 +42,8 @@ class Underway:
         )
         create_topic_of(bootstrap, plan)
         self._load = Load(bootstrap, plan)
-        self._watch = AckWatch(self._load.history)
+        self.history = self._load.history
+        self._watch = AckWatch(self.history)
         self.summary = ""
 
     def __enter__(self) -> Underway:

@@ -22,7 +22,7 @@ jobs:
       - uses: peter-evans/create-pull-request@v7
         with:
           branch: update-lock
-          add-paths: requirements.lock
+          add-paths: requirements*.lock
           commit-message: Update the image's dependencies
           title: Update the image's dependencies
           body: A pull request that a workflow opens starts no checks. Close and reopen it to run them.

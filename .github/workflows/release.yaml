@@ -1,4 +1,4 @@
-# Publishes the image (amd64 and arm64), the chart and the wheels when a tag such as v0.3.0 is pushed.
+# Publishes the images (amd64 and arm64), the chart and the wheels when a tag such as v0.3.0 is pushed.
 name: release
 on:
   push:
@@ -106,6 +106,20 @@ jobs:
           push: true
           sbom: true
           tags: ${{ env.IMAGE }}:${{ env.VERSION }}
+          labels: |
+            org.opencontainers.image.source=${{ github.server_url }}/${{ github.repository }}
+            org.opencontainers.image.revision=${{ github.sha }}
+            org.opencontainers.image.version=${{ env.VERSION }}
+      - name: Build and push the image of the Tables' writers
+        # The operator derives this tag from that of its own image.
+        uses: docker/build-push-action@v7
+        with:
+          context: .
+          target: iceberg
+          platforms: linux/amd64,linux/arm64
+          push: true
+          sbom: true
+          tags: ${{ env.IMAGE }}:${{ env.VERSION }}-iceberg
           labels: |
             org.opencontainers.image.source=${{ github.server_url }}/${{ github.repository }}
             org.opencontainers.image.revision=${{ github.sha }}

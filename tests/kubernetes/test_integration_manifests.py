@@ -1,4 +1,4 @@
-"""An API server accepts the manifests of the guides to MirrorMaker, Kafka Connect and Karapace."""
+"""An API server accepts the manifests of the guides to MirrorMaker, Kafka Connect, Karapace and Iceberg tables."""
 
 from __future__ import annotations
 
@@ -17,11 +17,12 @@ GUIDES = {"mirrormaker": "migration", "connect": "connect", "karapace": "schema-
 def objects_of(tool: str) -> list[dict]:
     """Return the objects in a tool's directory and in its guide. Excerpts in the guide have no kind."""
     texts = [path.read_text() for path in (ROOT / "manifests" / "integrations" / tool).iterdir()]
-    texts += code_blocks(f"docs/guides/{GUIDES[tool]}.md", "yaml")
+    if tool in GUIDES:
+        texts += code_blocks(f"docs/guides/{GUIDES[tool]}.md", "yaml")
     return [obj for text in texts for obj in yaml.safe_load_all(text) if "kind" in obj]
 
 
-@pytest.mark.parametrize("tool", GUIDES)
+@pytest.mark.parametrize("tool", [*GUIDES, "table"])
 def test_the_manifests_are_valid_and_their_pods_are_restricted(kubeconfig, namespace, tool):
     objects = objects_of(tool)
     assert {"Deployment", "User"} <= {obj["kind"] for obj in objects}

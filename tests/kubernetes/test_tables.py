@@ -4,9 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import random
+import sys
+from pathlib import Path
 
 import pytest
+import yaml
 from tests.harness.kubernetes.accounts import as_account
 from tests.harness.operator.kubernetes.builders import SETTINGS
 from tests.kubernetes.api import add, open_api, when_served
@@ -90,3 +94,34 @@ def test_the_objects_are_stable_and_the_writer_can_only_report(kubeconfig, names
             await scenario(stack)
 
     asyncio.run(run())
+
+
+def test_the_command_of_the_pod_reports_a_missing_secret_and_exits_at_sigterm(
+    kubeconfig, namespace, tmp_path
+):
+    config = yaml.safe_load(Path(kubeconfig).read_text())
+    for context in config["contexts"]:
+        context["context"]["namespace"] = namespace
+    (tmp_path / "kubeconfig").write_text(yaml.safe_dump(config))
+    environment = os.environ | {"KUBECONFIG": str(tmp_path / "kubeconfig")}
+
+    async def scenario():
+        store = KubernetesStore(open_api(kubeconfig), namespace)
+        table = await store.create(TABLE, new_object(TABLE, "orders", SPEC))
+        await add(store, table, "/status", {"phase": "Pending"})
+        words = ["table", "serve", "--name=orders", f"--uid={table['metadata']['uid']}"]
+        process = await asyncio.create_subprocess_exec(
+            sys.executable, "-m", "strandline_cli", *words, env=environment
+        )
+        try:
+            async with asyncio.timeout(60):
+                while not (report := (await store.get(TABLE, "orders"))["status"].get("writer")):
+                    await asyncio.sleep(0.2)
+        finally:
+            process.terminate()
+            await process.wait()
+            await store.close()
+        assert "does not exist, or has no key" in report["findings"][0]["message"]
+        assert process.returncode == 0
+
+    asyncio.run(scenario())

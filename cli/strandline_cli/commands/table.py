@@ -18,6 +18,7 @@ from strandline_cli.client import settings as client_settings
 from strandline_cli.client.connection import Target, cluster_options, target_of
 from strandline_cli.client.protocol.endpoint import Endpoint
 from strandline_cli.commands.manifest_file import read_manifest
+from strandline_cli.commands.table_resource import serve
 from strandline_cli.commands.words import Commands
 from strandline_cli.errors import CommandError
 from strandline_cli.output import printable, warn
@@ -32,6 +33,9 @@ _STOP_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
 @click.group(cls=Commands)
 def table() -> None:
     """Write a topic to an Iceberg table, exactly once."""
+
+
+table.add_command(serve)
 
 
 @table.command()

@@ -24,6 +24,7 @@ from strandline_cli.client.protocol.endpoint import Endpoint
 from strandline_cli.client.settings import read_properties
 from strandline_cli.errors import CommandError
 from strandline_cli.table.access import Access
+from strandline_cli.table.extra import require_iceberg
 from strandline_cli.table.resource_report import Reporter, report_without_writer
 from strandline_cli.worker import POLL_S, ServedResource, mounted_endpoint, mounted_file
 from strandline_cluster.model import Object
@@ -90,9 +91,8 @@ class Connections:
 
 
 def import_writer() -> WriteTable:
-    """Return `write_table`. Raises ImportError without the extra `iceberg`."""
-    import pyiceberg  # noqa: F401 - the writer may import it only when it first needs it
-
+    """Return `write_table`. Raises CommandError without the extra `iceberg`."""
+    require_iceberg()
     from strandline_cli.table.writer import write_table
 
     return write_table
@@ -171,10 +171,10 @@ class TablePod:
             spec, write = TableSpec.from_manifest(table), self._load_writer()
         except TableSpecError as error:
             return await self._stall(table, digest, Reason.INVALID_CONFIG, str(error))
-        except ImportError as error:
+        except CommandError:
             message = (
-                f"the writer's image lacks the extra `iceberg` (no module {error.name}); build it with "
-                "`make image-iceberg`, and set the chart's value tables.image"
+                "the writer's image lacks the extra `iceberg`; build one with `make image-iceberg`, and set the "
+                "chart's value tables.image"
             )
             return await self._stall(table, digest, EXTRA_MISSING, message)
         run = _Run(write, table, spec, self._connections.access(spec), self._now_ms)

@@ -6,6 +6,7 @@ import re
 import tomllib
 from pathlib import Path
 
+import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 from tests.harness.commands import invoke
@@ -17,13 +18,38 @@ ROOT = Path(__file__).resolve().parents[3]
 IMAGE_ENVIRONMENT = dict(re.findall(r"\b(STRANDLINE_\w+)=(\S+)", (ROOT / "Dockerfile").read_text()))
 
 
-def test_the_lock_file_satisfies_every_dependency():
-    pinned = dict(re.findall(r"^(\S+)==(\S+)", (ROOT / "requirements.lock").read_text(), re.MULTILINE))
-    for line in tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]:
+def requirements(extra):
+    """Return the project's dependencies with those of an extra, which may name other extras."""
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    if extra is None:
+        return project["dependencies"]
+    lines = list(project["dependencies"])
+    for line in project["optional-dependencies"][extra]:
+        requirement = Requirement(line)
+        if requirement.name != project["name"]:
+            lines.append(line)
+            continue
+        for other in requirement.extras:
+            lines += requirements(other)
+    return lines
+
+
+@pytest.mark.parametrize(
+    ("lock", "extra"), [("requirements.lock", None), ("requirements-iceberg.lock", "iceberg")]
+)
+def test_the_lock_file_satisfies_every_dependency(lock, extra):
+    pinned = dict(re.findall(r"^(\S+)==(\S+)", (ROOT / lock).read_text(), re.MULTILINE))
+    assert ("pyarrow" in pinned) == (extra is not None), "the brokers' image stays small"
+    for line in requirements(extra):
         requirement = Requirement(line)
         version = pinned.get(canonicalize_name(requirement.name))
         assert version is not None, f"{line} is not pinned; run `make lock`"
         assert version in requirement.specifier, f"{line} is pinned to {version}; run `make lock`"
+
+
+def test_the_default_target_is_the_brokers_image():
+    stages = re.findall(r"^FROM (\S+) AS (\S+)", (ROOT / "Dockerfile").read_text(), re.MULTILINE)
+    assert stages[-2:] == [("runtime", "iceberg"), ("runtime", "brokers")]
 
 
 def test_dev_listens_on_all_addresses_only_in_the_image(monkeypatch):

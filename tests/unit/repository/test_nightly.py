@@ -14,6 +14,7 @@ NOT_CHECKS = {
     "docs",
     "manifests",
     "image",
+    "image-iceberg",
     "lock",
     "scanner",
     "clean",

@@ -3,12 +3,13 @@
 import asyncio
 import contextlib
 import itertools
+import sys
 import threading
 
 import pytest
 
 from strandline_cli.errors import CommandError
-from strandline_cli.table.pod import Connections, TablePod
+from strandline_cli.table.pod import Connections, TablePod, import_writer
 from strandline_cli.table.resource_report import Reporter
 from strandline_cluster.model import TABLE, new_object
 from strandline_cluster.model.table import OpenTransaction, TableProblem, TableReason, TableSpec, TableStatus
@@ -189,12 +190,11 @@ def test_an_invalid_spec_stalls_until_it_is_corrected(tmp_path):
     asyncio.run(scenario())
 
 
-def test_an_image_without_the_extra_is_reported(tmp_path):
-    def load_writer():
-        raise ModuleNotFoundError(name="pyiceberg")
+def test_an_image_without_the_extra_is_reported(tmp_path, monkeypatch):
+    monkeypatch.setitem(sys.modules, "pyiceberg", None)
 
     async def scenario():
-        async with serving(tmp_path, load_writer) as served:
+        async with serving(tmp_path, import_writer) as served:
             report = await served.until(bool)
             assert summary(report) == ("Stalled", {"ExtraMissing": "Stalled"})
             assert "tables.image" in report["findings"][0]["message"]
