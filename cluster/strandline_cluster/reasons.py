@@ -172,6 +172,11 @@ class Reason(StrEnum):
         "Add authentication to the listener that the message names.",
         Effect.NOTE,
     )
+    LISTENER_CLOSED = (
+        "ListenerClosed",
+        "Add an ipBlock for the listener's clients to spec.networkPolicy.clients.",
+        Effect.WARNING,
+    )
     ROUTES_NOT_READY = (
         "RoutesNotReady",
         "Check the Gateway and the routes that the message names.",

@@ -36,6 +36,7 @@ spec:
       - namespaceSelector:
           matchExpressions:
             - {key: kubernetes.io/metadata.name, operator: In, values: [kafka, shop]} # CHANGE with the tenants
+      # - ipBlock: {cidr: 10.20.0.0/16} # the clients of a NodePort or LoadBalancer listener, which no selector matches
     monitoring:
       - namespaceSelector:
           matchLabels: {kubernetes.io/metadata.name: monitoring} # CHANGE to the namespace of Prometheus

@@ -89,7 +89,7 @@ class Application:
         self._ended: dict[ClusterKey, asyncio.Event] = {}
         # The UIDs of Clusters whose deletion policy was applied and that still exist.
         self._deleted: set[str] = set()
-        self._turns = Turns(settings.clusters_at_once)
+        self._turns = Turns(settings.clusters_at_once, settings.namespace)
 
     def is_ready(self) -> bool:
         """Return whether this process is the active operator or a working standby."""

@@ -5,7 +5,7 @@ The Gateway API is optional. If routes cannot be read, the pass continues withou
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
 from strandline_cluster.kubernetes_api import Denied, NotServed
@@ -14,7 +14,7 @@ from strandline_cluster.reasons import Effect, Reason
 from strandline_operator.controller.conditions import Problem, first_names
 from strandline_operator.kubernetes.blueprint import NO_AUTHENTICATION, TLS_ROUTE, Blueprint
 from strandline_operator.kubernetes.client import KubernetesClient
-from strandline_operator.kubernetes.exposure import open_to
+from strandline_operator.kubernetes.exposure import Exposure, open_to
 from strandline_operator.kubernetes.plan import Key, key_of
 from strandline_operator.kubernetes.services import GATEWAY_API_VERSION, tls_routes
 
@@ -66,12 +66,34 @@ def authentication_problems(blueprint: Blueprint, observed: Mapping[Key, Object]
     yield Problem(Reason.UNAUTHENTICATED_LISTENER, message)
 
 
-def closing_problems(services: Sequence[str]) -> Iterator[Problem]:
-    """Yield why a change of the brokers waits for these Services (`exposure.outdated_services`)."""
-    if services:
+def closed_listener_problems(blueprint: Blueprint) -> Iterator[Problem]:
+    """Yield a warning if the NetworkPolicy admits no client of an external listener."""
+    clients = (blueprint.cluster.spec.get("networkPolicy") or {}).get("clients")
+    if clients is None or not blueprint.settings.network_policy or any("ipBlock" in peer for peer in clients):
+        return
+    # Clients of a TLSRoute arrive from the gateway's pods, which any selector may match.
+    names = [
+        f"{listener.name} ({listener.type})"
+        for listener in blueprint.listeners
+        if listener.external and not (listener.type == TLS_ROUTE and clients)
+    ]
+    if names:
         message = (
-            f"brokers keep their authentication until Service {first_names(services)} is updated or gone"
+            f"the NetworkPolicy admits no client outside the Kubernetes cluster to listener {', '.join(names)}; add "
+            "an ipBlock with their addresses to spec.networkPolicy.clients, or a selector for the pods of their proxy"
         )
+        yield Problem(Reason.LISTENER_CLOSED, message)
+
+
+def exposure_problems(exposure: Exposure) -> Iterator[Problem]:
+    """Yield what the brokers and the objects that expose them wait for."""
+    if exposure.too_wide:
+        objects = first_names([" ".join(key) for key in exposure.too_wide])
+        message = f"brokers keep their authentication until {objects} is updated or gone"
+        yield Problem(Reason.ROLLING_UPDATE, message)
+    if exposure.waiting_ports:
+        ports = ", ".join(map(str, exposure.waiting_ports))
+        message = f"new clients are admitted to port {ports} once the brokers have restarted with its authentication"
         yield Problem(Reason.ROLLING_UPDATE, message)
 
 
@@ -84,7 +106,7 @@ def route_problems(blueprint: Blueprint, observed: Mapping[Key, Object], obstacl
             yield Problem(Reason.ROUTES_NOT_READY, f"TLSRoute {name} cannot be created: {obstacle}")
             return
         if route is None:
-            continue  # The rejection of the write is reported.
+            continue  # The route waits for a broker's restart, or its write was rejected. Both are reported.
         conditions = _current_conditions(route)
         for condition in conditions:
             is_false = condition["type"] in ("Accepted", "ResolvedRefs") and condition["status"] == "False"

@@ -17,7 +17,7 @@ from strandline_cluster.reasons import Effect, Reason
 from strandline_cluster.validation.quantity import parse_time_ms
 from strandline_operator.controller.conditions import NEVER, Problem
 from strandline_operator.controller.scaling import may_remove
-from strandline_operator.kopf_app.rolling import REVISION_LABEL, is_settled
+from strandline_operator.kopf_app.rolling import is_settled
 from strandline_operator.kubernetes.addresses import (
     disallowed_rack_key,
 )
@@ -29,6 +29,7 @@ from strandline_operator.kubernetes.plan import Blocked
 from strandline_operator.kubernetes.pod_overlay import MergedTemplate
 from strandline_operator.kubernetes.pod_progress import long_init_container, silent_failure, stall_time_of
 from strandline_operator.kubernetes.pods import broker_id_of, waiting_reason
+from strandline_operator.kubernetes.revisions import REVISION_LABEL
 
 # The length limit for a pod's reason in the status.
 _MAX_REASON = 300
@@ -178,6 +179,15 @@ def image_problems(blueprint: Blueprint) -> Iterator[Problem]:
             "the brokers with a rolling restart, set spec.image to the operator's image"
         )
         yield Problem(Reason.IMAGE_DIFFERS, message)
+
+
+def deleted_secrets(names: Sequence[str]) -> Problem:
+    """Return the problem for missing Secrets that the brokers' pods mount."""
+    message = (
+        f"there is no Secret {', '.join(names)} any more: running brokers keep its content, but a new pod cannot "
+        "start; create the Secret again, or name another one in the spec"
+    )
+    return Problem(Reason.SECRET_NOT_FOUND, message, Effect.NEEDS_ACTION)
 
 
 def missing_secrets(blueprint: Blueprint, names: Sequence[str], *, serving: bool) -> Problem:

@@ -44,11 +44,13 @@ from strandline_operator.kopf_app.issuer import Issuance, issue_certificates
 from strandline_operator.kopf_app.listener_cas import expiring_cas
 from strandline_operator.kopf_app.listeners import (
     authentication_problems,
-    closing_problems,
+    closed_listener_problems,
+    exposure_problems,
     read_routes,
     route_problems,
 )
 from strandline_operator.kopf_app.resource_problems import (
+    deleted_secrets,
     image_problems,
     missing_secrets,
     outside_problems,
@@ -81,23 +83,21 @@ from strandline_operator.kubernetes.blueprint import (
     blueprint_of,
 )
 from strandline_operator.kubernetes.client import KubernetesClient
-from strandline_operator.kubernetes.exposure import (
-    outdated_services,
-    removal_of_restored_services,
-    withhold_endpoints,
-)
+from strandline_operator.kubernetes.exposure import Exposure, expose, plan_exposure, with_former_addresses
 from strandline_operator.kubernetes.objects import (
     ANNOTATION_EVICTABLE_VOLUMES,
     children,
+    config_map,
     credentials_secret,
     merged_template,
     new_token,
     token_secret,
 )
-from strandline_operator.kubernetes.plan import Apply, Blocked, Key, Remove, Step, is_owned, key_of, plan
+from strandline_operator.kubernetes.plan import Apply, Blocked, Key, Remove, Step, is_owned, key_of
 from strandline_operator.kubernetes.pod_overlay import MergedTemplate
 from strandline_operator.kubernetes.pods import PodWatcher, broker_id_of, is_ready, never_ran, waiting_reason
 from strandline_operator.kubernetes.restore_pod import restore_children
+from strandline_operator.kubernetes.revisions import mounted_secrets, removal_of_config_maps
 
 logger = logging.getLogger(__name__)
 
@@ -146,9 +146,11 @@ class _Obstacles:
     conflicts: Sequence[Blocked]
     """Desired objects whose names are taken by objects of another owner."""
     missing_secrets: Sequence[str]
-    """The names of Secrets that new pods would need."""
-    outdated_services: list[str]
-    """Services that must stop exposing a listener before the brokers' configuration changes."""
+    """The names of the listeners' Secrets that do not exist."""
+    deleted_secrets: Sequence[str]
+    """Those of them that the StatefulSet's template mounts already."""
+    exposure: Exposure
+    """Tells which objects must admit fewer clients before the brokers' configuration changes."""
     unapplied: str
     """The name of the first thing that new pods need and that could not be applied."""
     routes: str
@@ -157,12 +159,12 @@ class _Obstacles:
     @property
     def freeze_stateful_set(self) -> bool:
         """Whether the StatefulSet had to stay unchanged."""
-        return bool(self.missing_secrets or self.outdated_services or self.unapplied)
+        return bool(self.missing_secrets or self.exposure.too_wide or self.unapplied)
 
     @property
     def may_clear_soon(self) -> bool:
         """Whether an obstacle only waits for Kubernetes to finish a change."""
-        return bool(self.outdated_services) or any(conflict.leaving for conflict in self.conflicts)
+        return bool(self.exposure.too_wide) or any(conflict.leaving for conflict in self.conflicts)
 
 
 class ResourceLoop:
@@ -204,7 +206,7 @@ class ResourceLoop:
         self._rejected: list[Problem] = []
         self._issuance = Issuance()
         self._expiring_cas: list[Problem] = []
-        turns = turns if turns is not None else Turns(settings.clusters_at_once)
+        turns = turns if turns is not None else Turns(settings.clusters_at_once, settings.namespace)
         self._rolling = RollingUpdate(client, controller, namespace, cluster_name, notify, turns)
         self.pods = PodWatcher(
             client,
@@ -319,17 +321,10 @@ class ResourceLoop:
         claims = await self._attempt(
             "a read of the claims", read_claims(self._client, blueprint), default=None
         )
-        deleted_claims = tuple(deletion_problems(claims or ()))
         expansion = grow_volumes(self._client, blueprint, claims or (), self._notify)
         expansion_problems = await self._attempt("the expansion of volumes", expansion, default=())
         running_set = None if blueprint.cluster.suspended or not blueprint.replicas else stateful_set
-        # A restart would destroy the volume of a deleted claim.
-        if claims is None:
-            wait_until = "their volume claims can be read"
-        elif deleted_claims:
-            wait_until = "the deleted volume claims are replaced"
-        else:
-            wait_until = f"{obstacles.unapplied} can be applied" if obstacles.unapplied else ""
+        wait_until = _restart_condition(obstacles, claims)
         restart = self._rolling.step(running_set, self.pods.pods.values(), wait_until=wait_until)
         rollout = await self._attempt("the restart of a broker", restart, default=Progress(done=True))
         serving = stateful_set is not None
@@ -342,13 +337,15 @@ class ResourceLoop:
             *image_problems(blueprint),
             *outside_problems(blueprint, obstacles.conflicts),
             *template_problems(template, serving=serving),
-            *deleted_claims,
+            *deletion_problems(claims or ()),
             *expansion_problems,
             *rollout.problems,
             *routing_problems,
-            *closing_problems(obstacles.outdated_services),
+            *exposure_problems(obstacles.exposure),
         ]
-        if obstacles.missing_secrets:
+        if obstacles.deleted_secrets:
+            problems.append(deleted_secrets(obstacles.deleted_secrets))
+        elif obstacles.missing_secrets:
             problems.append(missing_secrets(blueprint, obstacles.missing_secrets, serving=serving))
         problems += pod_problems(
             pods,
@@ -363,18 +360,21 @@ class ResourceLoop:
         if obstacles.may_clear_soon or not (all_placed and rollout.done and removals_done):
             return _FAST_POLL_S
         awaits_pods = len(pods) < blueprint.replicas or any(map(never_ran, pods))
-        return _SLOW_POLL_S if obstacles.missing_secrets or routing_problems or awaits_pods else RESYNC_S
+        awaits_objects = obstacles.missing_secrets or obstacles.exposure.waiting_ports or routing_problems
+        return _SLOW_POLL_S if awaits_objects or awaits_pods else RESYNC_S
 
     async def _apply_spec(
         self, blueprint: Blueprint, template: MergedTemplate, observed: dict[Key, Object]
     ) -> _Obstacles:
         """Write the objects that differ from the spec, as far as that is safe."""
         desired, route_obstacle = await self._observe_desired(blueprint, children(blueprint), observed)
-        desired = withhold_endpoints(blueprint, desired, observed, self.pods.pods.values())
+        pods = list(self.pods.pods.values())
+        exposure = expose(blueprint, desired, observed, pods)
+        _, config_name = key_of(config_map(blueprint))
         steps = [
             *removal_of_restore(blueprint, observed),
-            *removal_of_restored_services(blueprint, desired, observed),
-            *plan(desired, observed, blueprint.cluster.uid),
+            *plan_exposure(blueprint, exposure, observed),
+            *removal_of_config_maps(blueprint, config_name, observed, pods),
         ]
         conflicts = [step for step in steps if isinstance(step, Blocked)]
         if template.rejected:
@@ -384,16 +384,19 @@ class ResourceLoop:
                 step
                 for step in steps
                 if isinstance(step, Apply)
+                and step.object["kind"] != "ConfigMap"
                 and (key_of(step.object) not in observed or step.object["kind"] == "Role")
             ]
-        absent_secrets = await self._missing_secrets(blueprint, steps)
-        closing_services = outdated_services(blueprint, desired, observed)
-        hold = bool(absent_secrets or closing_services or template.rejected)
+        absent_secrets = await self._missing_secrets(blueprint)
+        stateful_set = observed.get(("StatefulSet", blueprint.set_name))
+        mounted = set() if stateful_set is None else mounted_secrets(stateful_set["spec"]["template"])
+        hold = bool(absent_secrets or exposure.too_wide or template.rejected)
         unapplied = await self._execute_all(steps, observed, hold=hold)
         return _Obstacles(
             conflicts=conflicts,
             missing_secrets=absent_secrets,
-            outdated_services=closing_services,
+            deleted_secrets=[name for name in absent_secrets if name in mounted],
+            exposure=exposure,
             unapplied="spec.pod" if template.rejected else unapplied,
             routes=route_obstacle,
         )
@@ -436,7 +439,9 @@ class ResourceLoop:
         desired, _ = await self._observe_desired(
             blueprint, restore_children(blueprint, with_pod=with_pod), observed
         )
-        steps = plan(desired, observed, blueprint.cluster.uid)
+        # Brokers still run if only their ClusterState was deleted.
+        exposure = expose(blueprint, desired, observed, self.pods.pods.values())
+        steps = plan_exposure(blueprint, exposure, observed)
         await self._execute_all(steps, observed, hold=False)
         problems += outside_problems(blueprint, [step for step in steps if isinstance(step, Blocked)])
         if with_pod:
@@ -478,25 +483,22 @@ class ResourceLoop:
     async def _execute_all(self, steps: Sequence[Step], observed: dict[Key, Object], *, hold: bool) -> str:
         """Execute a plan. Return the first object that pods need and that could not be applied, or an empty string.
 
-        The ConfigMap and the StatefulSet stay unchanged if there is such an object, and with `hold`.
+        The StatefulSet stays unchanged if there is such an object, and with `hold`.
         """
         unapplied = ""
         for step in steps:
             kind, name = key_of(step.object) if isinstance(step, Apply) else (step.kind, step.name)
-            if (hold or unapplied) and kind in ("ConfigMap", "StatefulSet"):
+            if (hold or unapplied) and kind == "StatefulSet":
                 continue
             rejections_before = len(self._rejected)
             await self._attempt(f"{kind} {name}", self._execute(step, observed), default=None)
-            if kind in _NEEDED_BY_PODS and (
-                isinstance(step, Blocked) or len(self._rejected) > rejections_before
-            ):
+            has_failed = isinstance(step, Blocked) or len(self._rejected) > rejections_before
+            if has_failed and kind in _NEEDED_BY_PODS and not isinstance(step, Remove):
                 unapplied = unapplied or f"{kind} {name}"
         return unapplied
 
-    async def _missing_secrets(self, blueprint: Blueprint, steps: Sequence[Step]) -> list[str]:
-        """Return the missing Secrets that new pods would need. This is checked only if the StatefulSet is to change."""
-        if not any(isinstance(step, Apply) and step.object["kind"] == "StatefulSet" for step in steps):
-            return []
+    async def _missing_secrets(self, blueprint: Blueprint) -> list[str]:
+        """Return the listeners' Secrets that do not exist. No pod can start without them."""
         names = dict.fromkeys(chain.from_iterable(listener.secrets for listener in blueprint.listeners))
         return [name for name in names if await self._client.is_missing("Secret", self._namespace, name)]
 
@@ -685,6 +687,8 @@ class ResourceLoop:
                 listener.external for listener in blueprint.listeners
             ):
                 complete = False
+            if placement_json is not None:
+                placement_json = with_former_addresses(blueprint, pod, placement_json)
             if changes := _annotation_changes(pod, placement_json):
                 await self._annotate(pod, changes)
         return complete
@@ -704,7 +708,7 @@ class ResourceLoop:
         self, blueprint: Blueprint, observed: dict[Key, Object], problems: tuple[Problem, ...]
     ) -> None:
         services = _services_by_name(observed)
-        problems += tuple(authentication_problems(blueprint, observed))
+        problems += (*authentication_problems(blueprint, observed), *closed_listener_problems(blueprint))
         problems = (*self._issuance.problems, *problems, *self._expiring_cas)
         listeners = listener_statuses(blueprint, services, self.pods.pods.values(), self._issuance.expiries)
         has_ready_pod = any(is_ready(pod) for pod in self.pods.pods.values() if broker_id_of(pod) is not None)
@@ -714,6 +718,18 @@ class ResourceLoop:
         newest = self._controller.view.cluster
         if newest is not None and _spec_version(newest) != _spec_version(blueprint.cluster):
             self._controller.mark_platform_outdated()  # The spec changed during this pass.
+
+
+def _restart_condition(obstacles: _Obstacles, claims: Sequence[Object] | None) -> str:
+    """Return what must hold before a broker is restarted, or an empty string. `claims` is None if they are unknown."""
+    if claims is None:
+        return "their volume claims can be read"
+    # A restart would destroy the volume of a deleted claim.
+    if any(deletion_problems(claims)):
+        return "the deleted volume claims are replaced"
+    if obstacles.deleted_secrets:
+        return f"Secret {obstacles.deleted_secrets[0]} exists"
+    return f"{obstacles.unapplied} can be applied" if obstacles.unapplied else ""
 
 
 def _services_by_name(observed: Mapping[Key, Object]) -> dict[str, Object]:

@@ -27,7 +27,14 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
-from strandline_cluster.model import CLUSTER, BrokerIdentity, Object, PartitionSet, PartitionState
+from strandline_cluster.model import (
+    CLUSTER,
+    LABEL_CLUSTER,
+    BrokerIdentity,
+    Object,
+    PartitionSet,
+    PartitionState,
+)
 from strandline_cluster.reasons import Effect, Reason
 from strandline_cluster.recovery import is_store_older
 from strandline_cluster.transitions import effective_min_isr
@@ -35,9 +42,9 @@ from strandline_operator.controller.actions import Notice
 from strandline_operator.controller.conditions import Problem, name_brokers
 from strandline_operator.controller.elections import expected_brokers
 from strandline_operator.controller.loop import Controller
-from strandline_operator.kubernetes.blueprint import CONTAINER, changed_by_operator
+from strandline_operator.kubernetes.blueprint import COMPONENT, CONTAINER, FIELD_MANAGER, changed_by_operator
 from strandline_operator.kubernetes.client import KubernetesClient
-from strandline_operator.kubernetes.objects import ANNOTATION_CONFIG
+from strandline_operator.kubernetes.config_maps import ANNOTATION_CONFIG
 from strandline_operator.kubernetes.pods import (
     broker_id_of,
     container_failure,
@@ -45,8 +52,8 @@ from strandline_operator.kubernetes.pods import (
     is_ready,
     only_sidecar_is_unready,
 )
+from strandline_operator.kubernetes.revisions import REVISION_LABEL
 
-REVISION_LABEL: Final = "controller-revision-hash"
 _NAMED: Final = 3
 # The Cluster stays Ready for this long while a restarted broker is unavailable.
 RESTART_ALLOWANCE_S: Final = 300.0
@@ -93,11 +100,7 @@ class RollingUpdate:
             self._restarting.clear()
             self.close()
             return Progress(done=True)
-        known = [
-            broker_pod(broker_id, pod, stateful_set)
-            for pod in pods
-            if (broker_id := broker_id_of(pod)) is not None
-        ]
+        known = _broker_pods(stateful_set, pods)
         # A restore of etcd can bring a replaced pod back, even before the watch has shown its deletion.
         self._replaced &= {broker.pod["metadata"]["uid"] for broker in known}
         if asyncio.get_running_loop().time() > self._restart_deadline:
@@ -138,6 +141,8 @@ class RollingUpdate:
         expected = expected_brokers(stateful_set["spec"]["replicas"], view.leases, view.state)
         outcome = next_restart(stateful_set, known, view.partition_sets(), self._controller.live(), expected)
         cluster = f"{self._namespace}/{self._cluster_name}"
+        if is_in_turn(stateful_set, known):
+            self._turns.resume(cluster)
         if wait_until and isinstance(outcome, Restart):
             outcome = Wait(f"brokers are not restarted until {wait_until}")
         is_serving = isinstance(outcome, Restart) and outcome.broker_id in self._controller.live()
@@ -145,7 +150,7 @@ class RollingUpdate:
             outcome = Wait("brokers are not restarted until the cluster's state is recovered")
         match outcome:
             case Restart():
-                first = self._turns.take(cluster) if changed_by_operator(stateful_set) else ""
+                first = await self._take_turn(cluster) if changed_by_operator(stateful_set) else ""
                 if first:
                     reason = f"brokers restart when Cluster {first} has applied the operator's last change"
                     return Progress(done=False, problems=(_problem(reason),))
@@ -157,6 +162,14 @@ class RollingUpdate:
                 if not expected or any(broker.ready for broker in known):
                     self._turns.release(cluster)
                 return Progress(done=True)
+
+    async def _take_turn(self, cluster: str) -> str:
+        """Take a turn, or return the name of a Cluster that must finish first."""
+        if self._turns.is_held_by(cluster):
+            return ""
+        # After a restart of the operator, the Cluster that has the turn may not have had a pass yet, or may be paused.
+        others = await clusters_in_turn(self._client, self._turns.namespace) if self._turns.is_free else ()
+        return self._turns.take(cluster, others)
 
     def close(self) -> None:
         """Release this Cluster's turn."""
@@ -201,18 +214,40 @@ class Turns:
     """Limits how many Clusters restart brokers at once after a change of the operator or its values.
 
     A bad change therefore stops at the first Clusters. A change to a Cluster's own spec needs no turn.
+
+    The pods show which Clusters have a turn (`is_in_turn`). This object only keeps two Clusters from taking the same turn
+    before the first one's restart is visible.
     """
 
-    def __init__(self, limit: int) -> None:
+    def __init__(self, limit: int, namespace: str = "") -> None:
         self._limit = limit
+        # The only namespace with Clusters, or empty for all namespaces.
+        self.namespace = namespace
         self._holders: set[str] = set()
 
-    def take(self, cluster: str) -> str:
-        """Take a turn. Return the name of a Cluster that must finish first, or an empty string on success."""
-        if cluster not in self._holders and len(self._holders) >= self._limit:
-            return min(self._holders)
+    @property
+    def is_free(self) -> bool:
+        """Whether a turn is left, unless Clusters have turns that this process does not know of."""
+        return len(self._holders) < self._limit
+
+    def is_held_by(self, cluster: str) -> bool:
+        """Return whether a Cluster has a turn."""
+        return cluster in self._holders
+
+    def take(self, cluster: str, observed: Iterable[str] = ()) -> str:
+        """Take a turn. Return the name of a Cluster that must finish first, or an empty string on success.
+
+        `observed` are the Clusters whose pods show that they have a turn.
+        """
+        holders = self._holders.union(observed)
+        if cluster not in holders and len(holders) >= self._limit:
+            return min(holders)
         self._holders.add(cluster)
         return ""
+
+    def resume(self, cluster: str) -> None:
+        """Record the turn of an update that has begun. No limit applies, or two updates could wait for each other."""
+        self._holders.add(cluster)
 
     def release(self, cluster: str) -> None:
         """Release the turn of a Cluster that is finished or deleted."""
@@ -260,6 +295,44 @@ def broker_pod(broker_id: int, pod: Object, stateful_set: Object) -> BrokerPod:
     outdated = _revision(pod) != (stateful_set.get("status") or {}).get("updateRevision")
     ready = is_ready(pod) or (outdated and only_sidecar_is_unready(pod))
     return BrokerPod(broker_id, pod, ready, is_idle(pod))
+
+
+def is_in_turn(stateful_set: Object, pods: Sequence[BrokerPod]) -> bool:
+    """Return whether the operator's last change has reached some broker of a Cluster, and has not succeeded yet."""
+    replicas = stateful_set["spec"]["replicas"]
+    if not replicas or not changed_by_operator(stateful_set) or not is_settled(stateful_set):
+        return False
+    revision = stateful_set["status"]["updateRevision"]
+    present = [broker for broker in pods if broker.broker_id < replicas and not broker.ending]
+    outdated = [broker for broker in present if _revision(broker.pod) != revision]
+    # A pod that is missing or terminating returns with the change.
+    has_begun = len(outdated) < replicas
+    has_succeeded = not outdated and any(broker.ready for broker in present)
+    return has_begun and not has_succeeded
+
+
+async def clusters_in_turn(client: KubernetesClient, namespace: str) -> set[str]:
+    """Return `namespace/name` of each Cluster whose pods show a turn. An empty `namespace` means all namespaces."""
+    labels = {"app.kubernetes.io/managed-by": FIELD_MANAGER, "app.kubernetes.io/component": COMPONENT}
+    stateful_sets, _ = await client.list("StatefulSet", namespace or None, labels)
+    clusters = set()
+    for stateful_set in filter(changed_by_operator, stateful_sets):
+        metadata = stateful_set["metadata"]
+        name = metadata["labels"].get(LABEL_CLUSTER)
+        if name is None or metadata.get("deletionTimestamp"):
+            continue
+        pods, _ = await client.list("Pod", metadata["namespace"], {LABEL_CLUSTER: name})
+        if is_in_turn(stateful_set, _broker_pods(stateful_set, pods)):
+            clusters.add(f"{metadata['namespace']}/{name}")
+    return clusters
+
+
+def _broker_pods(stateful_set: Object, pods: Iterable[Object]) -> list[BrokerPod]:
+    return [
+        broker_pod(broker_id, pod, stateful_set)
+        for pod in pods
+        if (broker_id := broker_id_of(pod)) is not None
+    ]
 
 
 def next_restart(

@@ -31,17 +31,23 @@ _MAX_ERROR_LENGTH: Final = 300
 
 
 async def has_claims(client: KubernetesClient, namespace: str, cluster_name: str) -> bool:
-    """Return whether a Cluster's brokers would start on existing claims. Raises Unavailable.
-
-    A StatefulSet finds its claims by name, so a claim that an administrator has created counts without any label.
-    """
+    """Return whether a Cluster's brokers would start on existing claims. Raises Unavailable."""
     try:
-        claims, _ = await client.list("PersistentVolumeClaim", namespace)
+        claims = await list_claims(client, namespace, cluster_name)
     except ApiRejection as error:
         raise Unavailable(f"the PersistentVolumeClaims cannot be listed: {error}") from error
-    pattern = re.compile(rf"{DATA_VOLUME}-{re.escape(cluster_name)}-broker-\d+")
-    names = (claim["metadata"]["name"] for claim in claims if not claim["metadata"].get("deletionTimestamp"))
-    return any(map(pattern.fullmatch, names))
+    return any(not claim["metadata"].get("deletionTimestamp") for claim in claims)
+
+
+async def list_claims(client: KubernetesClient, namespace: str, cluster_name: str) -> list[Object]:
+    """Return the claims of a Cluster's present and former brokers. Raises ApiRejection, Unavailable.
+
+    A StatefulSet finds its claims by name. Labels prove nothing, because a copy of a claim has them too, and a claim that
+    an administrator has created may lack them.
+    """
+    claims, _ = await client.list("PersistentVolumeClaim", namespace)
+    pattern = re.compile(rf"{DATA_VOLUME}-{re.escape(cluster_name)}-broker-(0|[1-9][0-9]*)")
+    return [claim for claim in claims if pattern.fullmatch(claim["metadata"]["name"])]
 
 
 async def grow_volumes(

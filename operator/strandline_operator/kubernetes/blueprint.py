@@ -36,6 +36,7 @@ from strandline_cluster.model import (
 from strandline_cluster.recovery import recovery_of
 from strandline_cluster.user_credentials import credentials_secret_name
 from strandline_operator.controller.scaling import broker_count, member_count
+from strandline_operator.kubernetes.config_maps import config_checksum, mounted_config, stored_settings
 from strandline_operator.kubernetes.pod_security import PodPermissions
 
 CONTAINER: Final = "broker"
@@ -356,6 +357,14 @@ class RetainedSpec:
 
 
 @dataclass(frozen=True, slots=True)
+class SharedConfigUse:
+    """The image and the checksum of the settings of brokers that mount the shared ConfigMap (see `config_maps`)."""
+
+    image: str
+    checksum: str
+
+
+@dataclass(frozen=True, slots=True)
 class Blueprint:
     """Everything that is needed to build one Cluster's objects.
 
@@ -384,6 +393,8 @@ class Blueprint:
     writes_back: bool = False
     accounts_in_use: frozenset[str] = frozenset()
     credentials_in_use: bool = False
+    shared_config_uses: frozenset[SharedConfigUse] = frozenset()
+    """A spec that matches one of these keeps the shared ConfigMap, so that no broker restarts for a new name."""
 
     @property
     def broker_ids(self) -> range:
@@ -449,7 +460,7 @@ class Blueprint:
 
     @property
     def config_map(self) -> str:
-        """Name of the ConfigMap with the brokers' configuration."""
+        """Name of the shared ConfigMap, and the prefix of the immutable ones (see `config_maps`)."""
         return f"{self.name}-broker-config"
 
     @property
@@ -600,6 +611,7 @@ def blueprint_of(
         if "apps.kubernetes.io/pod-index" in (pod["metadata"].get("labels") or {})
     }
     first = _with_permissions_in_use(first, observed, brokers.values())
+    first = replace(first, shared_config_uses=_shared_config_uses(first, observed, brokers.values()))
     present = max(brokers, default=-1) + 1
     set_replicas = existing["spec"].get("replicas", 0) if existing is not None else 0
     size = max(set_replicas, present)
@@ -630,7 +642,7 @@ def blueprint_of(
     if before.same_cluster(origin):
         changed = before.settings != origin.settings
         if before.operator != origin.operator and not changed and not first.follows_operator:
-            retained = _retained_spec(existing, observed.get(("ConfigMap", first.config_map)))
+            retained = _retained_spec(existing, observed.get(("ConfigMap", mounted_config(spec["template"]))))
         elif changed or before.operator != origin.operator:
             before = replace(before, settings=origin.settings, operator=origin.operator, cause=_BY_OPERATOR)
         origin = replace(before, spec=origin.spec)
@@ -665,6 +677,21 @@ def _with_permissions_in_use(
         blueprint,
         accounts_in_use=bound_accounts.intersection(spec.get("serviceAccountName") for spec in specs),
         credentials_in_use=credentials_secret_name(blueprint.name) in mounted_secrets,
+    )
+
+
+def _shared_config_uses(
+    blueprint: Blueprint, observed: Mapping[tuple[str, str], Object], pods: Iterable[Object]
+) -> frozenset[SharedConfigUse]:
+    """Return the uses of the shared ConfigMap by the template, and by the pods that a revert would make current again."""
+    stored = checksum(stored_settings(observed.get(("ConfigMap", blueprint.config_map), {})))
+    users = [pod for pod in pods if config_checksum(pod) == stored]
+    if stateful_set := observed.get(("StatefulSet", blueprint.set_name)):
+        users.append(stateful_set["spec"].get("template") or {})
+    return frozenset(
+        SharedConfigUse(_image(user["spec"]), config_checksum(user))
+        for user in users
+        if mounted_config(user) == blueprint.config_map
     )
 
 

@@ -1,15 +1,17 @@
-"""Keeps external Services away from brokers that clients must not reach. Pure.
+"""Derives a Cluster's Services, TLSRoutes and NetworkPolicy from every revision that runs. Pure.
 
-One change of a Cluster can expose a listener and give it authentication. The Services would take effect at once, but each
-broker requires authentication only after its restart, which waits for a missing certificate without a time limit. A new
-Service therefore selects no pod until its brokers run the new configuration. It still gets its address, which the
-certificate may need. A Service whose type changes counts as new, because it reaches other clients.
+These objects take effect at once, but brokers change one restart at a time, and a restart can wait for a certificate
+without a time limit. Three rules keep a single change of the spec from opening a port or closing the last working one:
 
-The Service of a listener without authentication records which clients it admits (`ANNOTATION_OPEN_TO`), until its brokers
-require authentication. If those clients change in the meantime, the Service counts as new too.
+1. **A port stays** while a revision listens on it. The spec can still take clients away from it.
+2. **A port gains clients** only when every revision that they would reach authenticates it as the spec does. Until then the
+   NetworkPolicy and the source ranges admit the clients that both the stored object and the spec admit, and routes and
+   Service annotations stay as they are. A new Service, or one of another type, selects no pod. It still gets its address,
+   which the certificate may need.
+3. **Authentication goes** only after the narrower objects exist, because the API server may reject them, or keep a deleted
+   Service for a while (`Exposure.too_wide`).
 
-The opposite change closes a listener and removes its authentication. The API server may reject the new Service, or keep a
-deleted one for a while, so the brokers keep their configuration until then (`outdated_services`).
+The stored objects are the only record of the clients that a port has had, so the rules survive a restart of the operator.
 
 If the installation does not allow TLSRoutes, the operator has no permission to delete existing ones. Their Services then
 select no pod either.
@@ -17,13 +19,27 @@ select no pod either.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+import json
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from typing import Final
 
 from strandline_cluster.model import Object
-from strandline_operator.kubernetes.blueprint import NO_AUTHENTICATION, Blueprint, checksum
-from strandline_operator.kubernetes.objects import ANNOTATION_CONFIG
-from strandline_operator.kubernetes.plan import Key, Remove, is_owned, is_restored, key_of
+from strandline_operator.kubernetes.addresses import ANNOTATION_PLACEMENT
+from strandline_operator.kubernetes.blueprint import NO_AUTHENTICATION, TLS_ROUTE, Blueprint, checksum
+from strandline_operator.kubernetes.peers import Peers, admits_all, common_peers, common_ranges
+from strandline_operator.kubernetes.plan import (
+    ANNOTATION_APPLIED,
+    Apply,
+    Key,
+    Remove,
+    Step,
+    is_owned,
+    is_restored,
+    key_of,
+    plan,
+)
+from strandline_operator.kubernetes.revisions import OPEN, Revisions, Use, listener_ports, revisions_of
 from strandline_operator.kubernetes.services import POD_NAME_LABEL, has_external_name, tls_routes
 
 LABEL_AWAITING_RESTART: Final = "strandline.io/awaiting-restart"
@@ -32,89 +48,90 @@ LABEL_ROUTES_DISABLED: Final = "strandline.io/routes-disabled"
 """The same, for the Service of a TLSRoute that the installation does not allow."""
 ANNOTATION_OPEN_TO: Final = "strandline.io/open-to"
 """Marks a Service whose brokers may require no credentials. The value is a digest of what decides who can reach it."""
+_POLICY: Final = "NetworkPolicy"
+_RANGES: Final = "loadBalancerSourceRanges"
+_CLASS: Final = "loadBalancerClass"
 
 
-def withhold_endpoints(
+@dataclass(frozen=True, slots=True)
+class Exposure:
+    """The desired objects of a Cluster, given the revisions that run."""
+
+    objects: list[Object]
+    """The objects to apply."""
+    kept: frozenset[Key]
+    """Objects that are neither applied nor removed for now."""
+    waiting_ports: list[int]
+    """The listeners' ports whose new clients wait for brokers to restart."""
+    too_wide: list[Key]
+    """Objects that must change or go before the brokers get the spec's configuration."""
+
+
+def expose(
     blueprint: Blueprint, desired: Sequence[Object], observed: Mapping[Key, Object], pods: Collection[Object]
-) -> list[Object]:
-    """Return `desired`, in which the Services that must not reach brokers select nothing."""
-    config = _desired_config(desired)
-    # Until the StatefulSet is updated, a pod that is missing now returns with the former template.
-    stateful_set = observed.get(("StatefulSet", blueprint.set_name))
-    templates = [] if stateful_set is None else [stateful_set["spec"]["template"]]
-    outdated = [pod for pod in (*pods, *templates) if _config_of(pod) != config]
-    ports = {
-        listener.port
-        for listener in blueprint.listeners
-        if listener.external and listener.authentication != NO_AUTHENTICATION
-    }
-    internal = (blueprint.headless_service, blueprint.bootstrap_service)
-    routes = {route["metadata"]["name"]: route["spec"] for route in tls_routes(blueprint)}
-    clients = (blueprint.cluster.spec.get("networkPolicy") or {}).get("clients")
-
-    def restricted(obj: Object) -> Object:
-        name = obj["metadata"]["name"]
-        if obj["kind"] != "Service" or name in internal:
-            return obj
-        if name in routes and not blueprint.settings.tls_routes:
-            return _without_endpoints(obj, LABEL_ROUTES_DISABLED)
-        spec, existing = obj["spec"], observed.get(key_of(obj))
-        port, ranges = spec["ports"][0]["targetPort"], spec.get("loadBalancerSourceRanges")
-        audience = checksum([obj["metadata"]["annotations"], ranges, routes.get(name), clients])
-        if port not in ports:
-            return _marked_open(obj, audience)
-        if not any(_serves(pod, spec["selector"], port) for pod in outdated):
-            return obj
-        # A Service that keeps its clients and its port is never interrupted.
-        if existing is not None and _exposes(existing, spec["type"], port):
-            if not open_to(existing):
-                return obj
-            if open_to(existing) == audience:
-                return _marked_open(obj, audience)
-        return _without_endpoints(obj, LABEL_AWAITING_RESTART)
-
-    return [restricted(obj) for obj in desired]
+) -> Exposure:
+    """Return what to apply now. `desired` has the objects for the time when all brokers run the spec."""
+    revisions = revisions_of(blueprint, observed, pods)
+    services = {obj["metadata"]["name"]: obj for obj in desired if obj["kind"] == "Service"}
+    routes = {route["metadata"]["name"]: route for route in tls_routes(blueprint)}
+    kept = set(_former_objects(blueprint, desired, observed, revisions))
+    objects: list[Object] = []
+    waiting_ports: set[int] = set()
+    for obj in desired:
+        kind, name = key_of(obj)
+        existing = observed.get((kind, name))
+        if kind == _POLICY:
+            objects.append(_policy(blueprint, obj, existing, revisions))
+            waiting_ports.update(_restricted_ports(blueprint, obj, objects[-1]))
+        elif kind == TLS_ROUTE and not _may_switch(
+            services[name], observed.get(("Service", name)), revisions
+        ):
+            kept.add((kind, name))
+        elif kind == "Service" and _is_internal(blueprint, name):
+            objects.append(_internal_service(blueprint, obj, revisions))
+        elif kind == "Service":
+            objects.append(_external_service(blueprint, obj, routes.get(name), existing, revisions))
+            if LABEL_AWAITING_RESTART in objects[-1]["spec"]["selector"]:
+                waiting_ports.add(_target_ports(obj)[0])
+        else:
+            objects.append(obj)
+    too_wide = sorted(_too_wide(blueprint, objects, kept, observed, revisions))
+    return Exposure(objects, frozenset(kept), sorted(waiting_ports), too_wide)
 
 
-def outdated_services(
-    blueprint: Blueprint, desired: Sequence[Object], observed: Mapping[Key, Object]
-) -> list[str]:
-    """Return the external Services that must change or go before brokers stop requiring credentials on their port."""
-    stateful_set = observed.get(("StatefulSet", blueprint.set_name))
-    if stateful_set is None or _config_of(stateful_set["spec"]["template"]) == _desired_config(desired):
-        return []
-    ports = [
-        listener.port for listener in blueprint.listeners if listener.authentication == NO_AUTHENTICATION
-    ]
-    return sorted(
-        name
-        for (kind, name), obj in observed.items()
-        if kind == "Service"
-        and name not in (blueprint.headless_service, blueprint.bootstrap_service)
-        and (is_owned(obj, blueprint.cluster.uid) or _is_restored_external(blueprint, obj))
-        and not open_to(obj)
-        and any(_exposes(obj, obj["spec"].get("type"), port) for port in ports)
-    )
+def plan_exposure(blueprint: Blueprint, exposure: Exposure, observed: Mapping[Key, Object]) -> list[Step]:
+    """Return the steps towards `exposure`. Removals and the NetworkPolicy precede the Services that could open a path."""
+    present = {key: obj for key, obj in observed.items() if key not in exposure.kept}
+    steps = plan(exposure.objects, present, blueprint.cluster.uid)
+    # `plan` ignores Services that a backup has brought back without their owner. They would expose whichever listener has
+    # their port now.
+    wanted_keys = {key_of(obj) for obj in exposure.objects}
+    for (kind, name), obj in present.items():
+        if kind == "Service" and (kind, name) not in wanted_keys and _is_restored_external(blueprint, obj):
+            steps.append(Remove(kind, name, obj["metadata"]["uid"]))
+
+    def order(step: Step) -> int:
+        if isinstance(step, Remove):
+            return 0
+        return 1 if isinstance(step, Apply) and step.object["kind"] == _POLICY else 2
+
+    return sorted(steps, key=order)
 
 
-def removal_of_restored_services(
-    blueprint: Blueprint, desired: Sequence[Object], observed: Mapping[Key, Object]
-) -> list[Remove]:
-    """Return the steps that remove the external Services that a backup has brought back and the Cluster no longer has.
-
-    `plan` ignores them, because they have no owner. They would expose whichever listener has their port now.
-    """
-    desired_keys = {key_of(obj) for obj in desired}
-    return [
-        Remove(kind, name, obj["metadata"]["uid"])
-        for (kind, name), obj in observed.items()
-        if kind == "Service" and (kind, name) not in desired_keys and _is_restored_external(blueprint, obj)
-    ]
-
-
-def _is_restored_external(blueprint: Blueprint, service: Object) -> bool:
-    # An administrator's copy of a Service has the same labels and annotations, but another name.
-    return is_restored(service, blueprint.labels()) and has_external_name(blueprint, service)
+def with_former_addresses(blueprint: Blueprint, pod: Object, placement_json: str) -> str:
+    """Return a pod's placement, in which the listeners that the spec has moved or dropped keep their addresses."""
+    wanted_ports = {listener.name: listener.port for listener in blueprint.listeners}
+    former = [name for name, port in listener_ports(pod).items() if wanted_ports.get(name) != port]
+    try:
+        current = json.loads(pod["metadata"]["annotations"][ANNOTATION_PLACEMENT])["advertised"]
+        addresses = {name: current[name] for name in former if name in current}
+    except (KeyError, TypeError, ValueError):
+        return placement_json  # The pod has no external address, or its annotation was overwritten.
+    if not addresses:
+        return placement_json
+    placement = json.loads(placement_json)
+    placement["advertised"] = placement.get("advertised", {}) | addresses
+    return json.dumps(placement, sort_keys=True, separators=(",", ":"))
 
 
 def open_to(service: Object) -> str:
@@ -122,40 +139,289 @@ def open_to(service: Object) -> str:
     return str((service["metadata"].get("annotations") or {}).get(ANNOTATION_OPEN_TO, ""))
 
 
-def _marked_open(service: Object, audience: str) -> Object:
+def _policy(blueprint: Blueprint, wanted: Object, existing: Object | None, revisions: Revisions) -> Object:
+    """Return the NetworkPolicy, with a rule for the ports of every revision."""
+    peers_by_use = {
+        Use.LISTENER: _admitted(wanted, blueprint.listeners[0].port),
+        Use.HTTP: _admitted(wanted, blueprint.http_port),
+        Use.INTER_BROKER: _admitted(wanted, blueprint.internal_port),
+    }
+    everywhere = (revisions.wanted, *revisions.running)
+    peers_by_port: dict[int, Peers] = {}
+    for number in sorted({number for revision in everywhere for number in revision.ports}):
+        uses = {revision.ports[number].use for revision in everywhere if number in revision.ports}
+        if uses == {Use.SIDECAR} or revisions.may_gain_clients(number):
+            peers_by_port[number] = _admitted(wanted, number)
+        elif Use.INTER_BROKER in uses:
+            peers_by_port[number] = peers_by_use[Use.INTER_BROKER]  # Replication must not stop.
+        else:
+            # A port with several uses is closed to Kafka clients, because only a listener authenticates them.
+            peers = peers_by_use[Use.LISTENER if uses == {Use.LISTENER} else Use.HTTP]
+            peers_by_port[number] = common_peers(_admitted(existing, number), peers, blueprint.namespace)
+    if all(peers == _admitted(wanted, number) for number, peers in peers_by_port.items()):
+        return wanted
+    rules = []
+    for number, peers in peers_by_port.items():
+        ports = [{"port": number, "protocol": "TCP"}]
+        if peers is None:
+            rules.append({"ports": ports})
+        elif peers:
+            rules.append({"from": peers, "ports": ports})
+    return {**wanted, "spec": {**wanted["spec"], "ingress": rules}}
+
+
+def _admitted(policy: Object | None, number: int) -> Peers:
+    """Return the sources that may reach a port. Without a policy, every source may."""
+    if policy is None:
+        return None
+    peers: list[Object] = []
+    for rule in policy.get("spec", {}).get("ingress") or ():
+        if rule.get("ports") and all(entry.get("port") != number for entry in rule["ports"]):
+            continue
+        if not rule.get("from"):
+            return None
+        peers += rule["from"]
+    return peers
+
+
+def _restricted_ports(blueprint: Blueprint, wanted: Object, derived: Object) -> list[int]:
+    ports = (listener.port for listener in blueprint.listeners)
+    return [port for port in ports if _admitted(derived, port) != _admitted(wanted, port)]
+
+
+def _internal_service(blueprint: Blueprint, wanted: Object, revisions: Revisions) -> Object:
+    """Return a Service with the ports of every revision. It admits no client that cannot reach the pods anyway."""
+    uses = {Use.LISTENER, Use.INTER_BROKER} if wanted["spec"].get("clusterIP") == "None" else {Use.LISTENER}
+    running = {
+        number
+        for revision in revisions.running
+        for number, port in revision.ports.items()
+        if port.use in uses
+    }
+    former = sorted(running.difference(_target_ports(wanted)))
+    return _with_spec(wanted, ports=[*wanted["spec"]["ports"], *map(_former_port, former)])
+
+
+def _external_service(
+    blueprint: Blueprint, wanted: Object, route: Object | None, existing: Object | None, revisions: Revisions
+) -> Object:
+    """Return a Service of an external listener. `route` is the spec's TLSRoute to the Service, if it has one."""
+    if route is not None and not blueprint.settings.tls_routes:
+        return _without_endpoints(wanted, LABEL_ROUTES_DISABLED)
+    port = _target_ports(wanted)[0]
+    listener = next(listener for listener in blueprint.listeners if listener.port == port)
+    is_open = listener.authentication == NO_AUTHENTICATION
+    if is_open:
+        wanted = _marked_open(blueprint, wanted, route)
+    selected = _selected(wanted, revisions)
+    if existing is None or not _is_same_path(wanted, existing):
+        return (
+            wanted if selected.may_gain_clients(port) else _without_endpoints(wanted, LABEL_AWAITING_RESTART)
+        )
+    former = _former_ports(wanted, existing, selected)
+    if not _may_switch(wanted, existing, revisions):
+        if port not in _target_ports(existing) and not former:
+            return _without_endpoints(wanted, LABEL_AWAITING_RESTART)
+        ports = wanted["spec"]["ports"] if _target_ports(existing) == [port] else existing["spec"]["ports"]
+        return _without_new_clients(_with_spec(wanted, ports=ports), existing)
+    # A broker's own Service needs only the port of its pod.
+    if not former or POD_NAME_LABEL in wanted["spec"]["selector"]:
+        return wanted
+    # The ports of a Service share their clients, so an open port cannot join a port that has other clients.
+    if is_open and open_to(existing) != open_to(wanted):
+        return wanted
+    ports = [*wanted["spec"]["ports"], *map(_former_port, former)]
+    return _without_new_clients(_with_spec(wanted, ports=ports), existing)
+
+
+def _may_switch(wanted: Object, existing: Object | None, revisions: Revisions) -> bool:
+    """Return whether an external Service and its route may get the spec's port and clients."""
+    selected, port = _selected(wanted, revisions), _target_ports(wanted)[0]
+    if not selected.may_gain_clients(port):
+        return False
+    if existing is None or not _is_same_path(wanted, existing):
+        return True
+    if port in _target_ports(existing) or not _former_ports(wanted, existing, selected):
+        return True
+    # The listener moves to another port. The former port is the only one that works until some pod has the new one.
+    return any(revision.pod_name is not None and port in revision.ports for revision in selected.running)
+
+
+def _former_ports(wanted: Object, existing: Object, selected: Revisions) -> list[int]:
+    """Return the ports that a Service has, that the spec gives to no listener, and on which its pods still listen."""
+    return [
+        number
+        for number in _target_ports(existing)
+        if number not in selected.wanted.ports and selected.is_listening(number)
+    ]
+
+
+def _without_new_clients(service: Object, existing: Object) -> Object:
+    """Return a Service that admits only clients that `existing` admits too."""
+    # Annotations can make a load balancer public. Those of other controllers stay theirs too, because the values are equal.
+    annotations = dict(existing["metadata"].get("annotations") or {})
+    annotations.pop(ANNOTATION_APPLIED, None)
+    spec = {key: value for key, value in service["spec"].items() if key != _CLASS}
+    if existing["spec"].get(_CLASS):
+        spec[_CLASS] = existing["spec"][_CLASS]
+    current, wanted = existing["spec"].get(_RANGES), spec.get(_RANGES)
+    if current:
+        spec[_RANGES] = common_ranges(current, wanted) if wanted else current
+        if not spec[_RANGES]:  # An empty list would admit every client.
+            return _without_endpoints(service, LABEL_AWAITING_RESTART)
+    return {**service, "metadata": {**service["metadata"], "annotations": annotations}, "spec": spec}
+
+
+def _former_objects(
+    blueprint: Blueprint, desired: Sequence[Object], observed: Mapping[Key, Object], revisions: Revisions
+) -> Iterator[Key]:
+    """Yield the objects that the spec no longer has, and that a running revision still needs."""
+    wanted_keys = {key_of(obj) for obj in desired}
+    wanted_node_ports = {number for obj in desired if obj["kind"] == "Service" for number in _node_ports(obj)}
+    for name, service in _external_services(blueprint, observed).items():
+        if ("Service", name) in wanted_keys or wanted_node_ports.intersection(_node_ports(service)):
+            continue
+        selected = _selected(service, revisions)
+        ports = set(_target_ports(service))
+        needed = {number for number in ports if _is_former_listener(blueprint, number, selected)}
+        reused = ports.intersection(revisions.wanted.ports) - needed
+        if needed and not reused:
+            yield "Service", name
+            yield TLS_ROUTE, name
+    # Without the NetworkPolicy, every port gains clients.
+    listening = {
+        number
+        for revision in revisions.running
+        for number, port in revision.ports.items()
+        if port.use is Use.LISTENER
+    }
+    if (_POLICY, blueprint.set_name) not in wanted_keys and not all(
+        map(revisions.may_gain_clients, listening)
+    ):
+        yield _POLICY, blueprint.set_name
+
+
+def _is_former_listener(blueprint: Blueprint, number: int, selected: Revisions) -> bool:
+    """Return whether a port has a listener that the spec has dropped, and the listener's Services may stay."""
+    if not selected.is_listening(number):
+        return False
+    successor = next((listener for listener in blueprint.listeners if listener.port == number), None)
+    if successor is None:
+        return True
+    is_renamed = any(port.listener != successor.name for port in selected.running_ports(number))
+    return is_renamed and successor.external and successor.authentication != NO_AUTHENTICATION
+
+
+def _too_wide(
+    blueprint: Blueprint,
+    objects: Sequence[Object],
+    kept: Collection[Key],
+    observed: Mapping[Key, Object],
+    revisions: Revisions,
+) -> Iterator[Key]:
+    """Yield the stored objects that may admit more clients than `objects` to a port that is about to be less protected."""
+    ports = _weakened_ports(revisions)
+    derived = {key_of(obj): obj for obj in objects}
+    policy_key = (_POLICY, blueprint.set_name)
+    if policy_key in derived:
+        wanted, stored = derived[policy_key], observed.get(policy_key)
+        if not all(
+            admits_all(_admitted(wanted, port), _admitted(stored, port), blueprint.namespace)
+            for port in ports
+        ):
+            yield policy_key
+    routed = {key_of(route)[1] for route in tls_routes(blueprint)} if blueprint.settings.tls_routes else set()
+    for name, service in _external_services(blueprint, observed).items():
+        if ports.isdisjoint(_target_ports(service)):
+            continue
+        if _has_endpoints(service) and not _is_applied(derived.get(("Service", name)), service):
+            yield "Service", name
+        route_key = (TLS_ROUTE, name)
+        if route_key in kept:
+            continue  # This route waits for the brokers, so they cannot wait for it.
+        if route_key in observed and not _is_applied(derived.get(route_key), observed[route_key]):
+            yield route_key
+        elif name in routed and route_key not in derived:
+            yield route_key  # The routes cannot be read.
+
+
+def _weakened_ports(revisions: Revisions) -> set[int]:
+    """Return the ports that the spec leaves open, and that the StatefulSet's template protects or does not have."""
+    templates = [revision for revision in revisions.running if revision.pod_name is None]
+    weakened = set()
+    for number, wanted in revisions.wanted.ports.items():
+        for template in templates:
+            current = template.ports.get(number)
+            is_open_already = current is not None and (current.use, current.authentication) == (
+                wanted.use,
+                OPEN,
+            )
+            if wanted.authentication == OPEN and not is_open_already:
+                weakened.add(number)
+    return weakened
+
+
+def _is_applied(wanted: Object | None, existing: Object) -> bool:
+    annotations = existing["metadata"].get("annotations") or {}
+    return wanted is not None and annotations.get(ANNOTATION_APPLIED) == checksum(wanted)
+
+
+def _external_services(blueprint: Blueprint, observed: Mapping[Key, Object]) -> dict[str, Object]:
+    return {
+        name: obj
+        for (kind, name), obj in observed.items()
+        if kind == "Service"
+        and not _is_internal(blueprint, name)
+        and (is_owned(obj, blueprint.cluster.uid) or _is_restored_external(blueprint, obj))
+    }
+
+
+def _is_internal(blueprint: Blueprint, service_name: str) -> bool:
+    return service_name in (blueprint.headless_service, blueprint.bootstrap_service)
+
+
+def _is_restored_external(blueprint: Blueprint, service: Object) -> bool:
+    # An administrator's copy of a Service has the same labels and annotations, but another name.
+    return is_restored(service, blueprint.labels()) and has_external_name(blueprint, service)
+
+
+def _is_same_path(wanted: Object, existing: Object) -> bool:
+    """Return whether clients reach brokers through `existing`, and it keeps its type."""
+    return existing["spec"].get("type") == wanted["spec"]["type"] and _has_endpoints(existing)
+
+
+def _has_endpoints(service: Object) -> bool:
+    return {LABEL_AWAITING_RESTART, LABEL_ROUTES_DISABLED}.isdisjoint(service["spec"].get("selector") or ())
+
+
+def _selected(service: Object, revisions: Revisions) -> Revisions:
+    return revisions.of_pod((service["spec"].get("selector") or {}).get(POD_NAME_LABEL))
+
+
+def _target_ports(service: Object) -> list[int]:
+    return [entry.get("targetPort") for entry in service["spec"].get("ports") or ()]
+
+
+def _node_ports(service: Object) -> list[int]:
+    return [entry["nodePort"] for entry in service["spec"].get("ports") or () if entry.get("nodePort")]
+
+
+def _former_port(number: int) -> Object:
+    return {"name": f"former-{number}", "port": number, "targetPort": number, "protocol": "TCP"}
+
+
+def _marked_open(blueprint: Blueprint, service: Object, route: Object | None) -> Object:
     metadata = service["metadata"]
-    annotations = {**metadata["annotations"], ANNOTATION_OPEN_TO: audience}
+    clients = (blueprint.cluster.spec.get("networkPolicy") or {}).get("clients")
+    route_spec = None if route is None else route["spec"]
+    digest = checksum([metadata["annotations"], service["spec"].get(_RANGES), route_spec, clients])
+    annotations = {**metadata["annotations"], ANNOTATION_OPEN_TO: digest}
     return {**service, "metadata": {**metadata, "annotations": annotations}}
 
 
-def _desired_config(desired: Sequence[Object]) -> str | None:
-    (config,) = (_config_of(obj["spec"]["template"]) for obj in desired if obj["kind"] == "StatefulSet")
-    return config
-
-
-def _config_of(pod: Object) -> str | None:
-    config: str | None = (pod["metadata"].get("annotations") or {}).get(ANNOTATION_CONFIG)
-    return config
-
-
-def _exposes(service: Object, service_type: str, port: int) -> bool:
-    spec = service["spec"]
-    return (
-        spec.get("type") == service_type
-        and {LABEL_AWAITING_RESTART, LABEL_ROUTES_DISABLED}.isdisjoint(spec.get("selector") or ())
-        and any(entry.get("targetPort") == port for entry in spec.get("ports") or ())
-    )
-
-
-def _serves(pod: Object, selector: Mapping[str, str], port: int) -> bool:
-    containers = (pod.get("spec") or {}).get("containers") or ()
-    # A template has no pod name, and stands for the pod of every name.
-    labels = {POD_NAME_LABEL: selector.get(POD_NAME_LABEL), **pod["metadata"]["labels"]}
-    return selector.items() <= labels.items() and any(
-        entry["containerPort"] == port for container in containers for entry in container.get("ports") or ()
-    )
-
-
 def _without_endpoints(service: Object, label: str) -> Object:
-    spec = service["spec"]
-    return {**service, "spec": {**spec, "selector": {**spec["selector"], label: "true"}}}
+    return _with_spec(service, selector={**service["spec"]["selector"], label: "true"})
+
+
+def _with_spec(obj: Object, **fields: object) -> Object:
+    return {**obj, "spec": {**obj["spec"], **fields}}

@@ -4,8 +4,8 @@
 the ConfigMap, the Secret and the ServiceAccount.
 
 - **ConfigMap**: the settings that all brokers share, without secrets. Per-broker values, such as the id, come from the
-  pod's environment.
-- **Services and TLSRoutes**: see `services`.
+  pod's environment. Each configuration has its own ConfigMap (`config_maps`).
+- **Services and TLSRoutes**: see `services`. `exposure` adapts them and the NetworkPolicy to the pods that run.
 - **Role**: a broker reads the cluster state in its namespace. It writes ISR changes, its Lease, and Topics on behalf of
   Kafka admin clients. Writes are restricted by resource name where RBAC allows it. With password authentication, a
   broker also reads and patches the credentials Secret. During a recovery it also writes lost objects back.
@@ -18,7 +18,6 @@ the ConfigMap, the Secret and the ServiceAccount.
 from __future__ import annotations
 
 import base64
-import json
 import secrets
 from collections.abc import Mapping
 from typing import Any, Final
@@ -46,13 +45,21 @@ from strandline_operator.kubernetes.blueprint import (
     TMP_VOLUME,
     Blueprint,
     OperatorSettings,
+    SharedConfigUse,
     checksum,
 )
 from strandline_operator.kubernetes.chosen_settings import chosen_settings
+from strandline_operator.kubernetes.config_maps import (
+    ANNOTATION_CONFIG,
+    CONFIG_FILE,
+    CONFIG_VOLUME,
+    immutable_name,
+    mounted_config,
+    render_settings,
+)
 from strandline_operator.kubernetes.pod_overlay import MergedTemplate, merge_overlay
 from strandline_operator.kubernetes.services import HTTP_PORT_NAME, services, tls_routes
 
-CONFIG_FILE: Final = "broker.yaml"
 CONFIG_DIRECTORY: Final = "/etc/strandline/config"
 TOKEN_DIRECTORY: Final = "/etc/strandline/inter-broker"  # noqa: S105 - a path
 TOKEN_KEY: Final = "token"  # noqa: S105 - a name
@@ -77,7 +84,6 @@ PLACEMENT_WAIT_MS: Final = 10_000
 _READ: Final = ["get", "list", "watch"]
 _TOKEN_BYTES: Final = 32
 
-ANNOTATION_CONFIG: Final = "strandline.io/config-checksum"
 ANNOTATION_IDENTITY: Final = "strandline.io/identity-checksum"
 LABEL_AZURE_IDENTITY: Final = "azure.workload.identity/use"
 # The Cluster of a Mirror's pod.
@@ -218,13 +224,21 @@ def identity_labels(tiering: Mapping[str, Any]) -> dict[str, str]:
 
 
 def config_map(blueprint: Blueprint) -> Object:
-    """Return the ConfigMap."""
-    # One line per key. A JSON scalar is also valid YAML.
-    lines = [f"{key}: {json.dumps(value)}" for key, value in broker_settings(blueprint).items()]
-    data = {CONFIG_FILE: "\n".join(lines) + "\n"}
+    """Return the ConfigMap that the StatefulSet's template mounts."""
     if blueprint.retained is not None:
-        data = blueprint.retained.config
-    return blueprint.object("v1", "ConfigMap", blueprint.config_map, data=data)
+        name, data = mounted_config(blueprint.retained.template), blueprint.retained.config
+    else:
+        name, data = _config_map_name(blueprint), {CONFIG_FILE: render_settings(broker_settings(blueprint))}
+    if name == blueprint.config_map:
+        return blueprint.object("v1", "ConfigMap", name, data=data)
+    return blueprint.object("v1", "ConfigMap", name, immutable=True, data=data)
+
+
+def _config_map_name(blueprint: Blueprint) -> str:
+    settings = broker_settings(blueprint)
+    if SharedConfigUse(blueprint.image, checksum(settings)) in blueprint.shared_config_uses:
+        return blueprint.config_map
+    return immutable_name(blueprint.config_map, settings)
 
 
 def service_account_name(blueprint: Blueprint) -> str:
@@ -609,7 +623,7 @@ def _mounts(blueprint: Blueprint) -> list[dict[str, Any]]:
     return [
         {"name": DATA_VOLUME, "mountPath": VOLUME_DIRECTORY},
         {"name": TMP_VOLUME, "mountPath": "/tmp"},  # noqa: S108 - a volume of this pod
-        {"name": "config", "mountPath": CONFIG_DIRECTORY, "readOnly": True},
+        {"name": CONFIG_VOLUME, "mountPath": CONFIG_DIRECTORY, "readOnly": True},
         {"name": "inter-broker", "mountPath": TOKEN_DIRECTORY, "readOnly": True},
         {"name": "pod", "mountPath": PLACEMENT_DIRECTORY, "readOnly": True},
         *(
@@ -695,7 +709,7 @@ def _volumes(blueprint: Blueprint) -> list[dict[str, Any]]:
     place = {"path": PLACEMENT_FILE, "fieldRef": {"apiVersion": "v1", "fieldPath": annotation}}
     return [
         {"name": TMP_VOLUME, "emptyDir": {"sizeLimit": "64Mi"}},
-        {"name": "config", "configMap": {"name": blueprint.config_map, "defaultMode": mode}},
+        {"name": CONFIG_VOLUME, "configMap": {"name": _config_map_name(blueprint), "defaultMode": mode}},
         {
             "name": "inter-broker",
             "secret": {

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 import yaml
-from tests.harness.operator.kubernetes.builders import SETTINGS, cluster_of, named
+from tests.harness.operator.kubernetes.builders import SETTINGS, broker_config, cluster_of, named
 
 from strandline_cluster import topic_config
 from strandline_cluster.validation.manifests import load_path
@@ -76,7 +76,7 @@ def test_the_bucket_of_the_example_is_the_one_that_its_server_has() -> None:
     assert f"mb --ignore-existing s3/{tiering['bucket']}" in maker["command"][-1]
     assert tiering["endpointUrl"] in maker["command"][-1]
     blueprint = Blueprint(cluster_of(cluster["spec"], "tiered"), "shop", SETTINGS, 3)
-    settings = named(children(blueprint), "ConfigMap", blueprint.config_map)["data"]["broker.yaml"]
+    settings = broker_config(children(blueprint))["data"]["broker.yaml"]
     assert f'tiering_bucket: "s3://{tiering["bucket"]}"' in settings
     assert f'tiering_endpoint_url: "{tiering["endpointUrl"]}"' in settings
     labels = server["StatefulSet"]["spec"]["template"]["metadata"]["labels"]

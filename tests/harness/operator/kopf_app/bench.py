@@ -19,6 +19,7 @@ from strandline_operator.controller.loop import Controller
 from strandline_operator.kopf_app.resources import ResourceLoop
 from strandline_operator.kubernetes.blueprint import OperatorSettings
 from strandline_operator.kubernetes.client import KubernetesClient
+from strandline_operator.kubernetes.config_maps import mounted_config
 
 ROOT = "/apis/apps/v1/namespaces/shop/statefulsets/demo-broker"
 SERVICES = "/api/v1/namespaces/shop/services"
@@ -74,6 +75,12 @@ class Bench:
         cluster = self.controller.view.cluster
         found = cluster.status.get("conditions", ()) if cluster is not None else ()
         return {one["type"]: one["message"] for one in found if one["status"] == "True"}
+
+    def broker_config(self) -> str:
+        """Return the configuration that a new pod would read."""
+        name = mounted_config(self.api.objects[ROOT]["spec"]["template"])
+        text: str = self.api.objects[f"/api/v1/namespaces/shop/configmaps/{name}"]["data"]["broker.yaml"]
+        return text
 
     def service(self, name: str) -> Object:
         return self.api.objects[f"{SERVICES}/{name}"]

@@ -158,6 +158,8 @@ class FakeApi:
                 merged["spec"]["selector"] = content["spec"]["selector"]  # an atomic map
                 # The operator owns these annotations, so an apply removes those that it omits.
                 merged["metadata"]["annotations"] = content["metadata"]["annotations"]
+                if "loadBalancerSourceRanges" not in content["spec"]:
+                    merged["spec"].pop("loadBalancerSourceRanges", None)
             return await self.put(path, merged)
         old = self._found(path)
         if content_type.startswith("application/json-patch"):

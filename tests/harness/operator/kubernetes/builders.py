@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any
 
 from strandline_cluster.model import API_VERSION, CLUSTER, Cluster, Object
@@ -29,6 +30,12 @@ def blueprint_of_spec(
     return Blueprint(
         cluster, "shop", settings, cluster.replicas if replicas is None else replicas, template_size
     )
+
+
+def broker_config(objects: Iterable[Object]) -> Object:
+    """Return the only ConfigMap with a broker configuration. Its name depends on its content."""
+    (config_map,) = (obj for obj in objects if obj["kind"] == "ConfigMap" and "broker.yaml" in obj["data"])
+    return config_map
 
 
 def named(objects: list[Object], kind: str, name: str) -> Object:

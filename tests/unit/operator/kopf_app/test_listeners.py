@@ -13,13 +13,17 @@ from tests.harness.operator.kubernetes.builders import SETTINGS, blueprint_of_sp
 from strandline_cluster.kubernetes_api import ApiRejection, Denied
 from strandline_cluster.reasons import Effect
 from strandline_operator.controller.conditions import conditions
-from strandline_operator.kopf_app.listeners import authentication_problems, route_problems
+from strandline_operator.kopf_app.listeners import (
+    authentication_problems,
+    closed_listener_problems,
+    route_problems,
+)
 from strandline_operator.kubernetes.exposure import LABEL_AWAITING_RESTART
 from strandline_operator.kubernetes.services import POD_NAME_LABEL
 
 GATEWAY_API = "gateway.networking.k8s.io/v1"
 ROUTES = f"/apis/{GATEWAY_API}/namespaces/shop/tlsroutes"
-CONFIG = "/api/v1/namespaces/shop/configmaps/demo-broker-config"
+POLICY = "/apis/networking.k8s.io/v1/namespaces/shop/networkpolicies/demo-broker"
 WITH_ROUTES = dataclasses.replace(SETTINGS, tls_routes=True)
 ROUTED = {
     "name": "GW",
@@ -178,6 +182,17 @@ def test_an_open_listener_gets_no_new_clients_until_its_authentication_applies(
     secure = listener | {"tls": {"secretName": "new"}, "authentication": {"type": "scram-sha-512"}}
     names = ("demo-bootstrap-gw", "demo-broker-0-gw")
 
+    def clients(b):
+        """Return everything that decides who reaches the listener."""
+        services = [b.service(name) for name in names]
+        rules = b.api.objects[POLICY]["spec"]["ingress"]
+        return (
+            [service["spec"].get("loadBalancerSourceRanges") for service in services],
+            [service["metadata"]["annotations"].get("example.org/scheme") for service in services],
+            [b.api.objects.get(f"{ROUTES}/{name}", {}).get("spec") for name in names],
+            [rule.get("from") for rule in rules if rule["ports"][0]["port"] == listener["port"]],
+        )
+
     async def scenario():
         async with bench(WITH_ROUTES, listeners=[listener | before], networkPolicy=policy) as b:
             await add_certificate(b)
@@ -188,16 +203,18 @@ def test_an_open_listener_gets_no_new_clients_until_its_authentication_applies(
             assert [reached(b, name) for name in names] == [1, 1]
             assert "until all brokers have restarted" in b.conditions()["UnauthenticatedListener"]
 
+            former_clients = clients(b)
             await b.respec(listeners=[secure | after], networkPolicy={})
             await asyncio.sleep(1)
-            is_unchanged = not (before or after or policy)
-            assert [reached(b, name) for name in names] == [is_unchanged] * 2
+            assert clients(b) == former_clients
+            assert [reached(b, name) for name in names] == [1, 1], "the former clients keep their access"
 
             await b.api.put("/api/v1/namespaces/shop/secrets/new", {"metadata": {"name": "new"}})
             await until(b, lambda: '"new"' in json.dumps(b.api.objects[ROOT]))
             await restart(b, 0)
             await until(b, lambda: [reached(b, name) for name in names] == [1, 1])
             await until(b, lambda: "UnauthenticatedListener" not in b.conditions())
+            assert (clients(b) != former_clients) == bool(before or after or policy)
 
             await b.respec(listeners=[secure | before | {"authentication": {"type": "tls"}}])
             await asyncio.sleep(1)
@@ -214,7 +231,7 @@ def test_brokers_keep_their_authentication_until_the_load_balancer_has_changed(c
             await until(b, lambda: ROOT in b.api.objects)
 
             def requires_credentials():
-                return "SASL" in b.api.objects[CONFIG]["data"]["broker.yaml"]
+                return "SASL" in b.broker_config()
 
             b.api.refusals["-gw"] = ApiRejection(422, "Invalid", "rejected")
             if is_restored:
@@ -338,6 +355,26 @@ def test_only_a_route_that_needs_a_correction_stalls(accepted, resolved, effects
     assert [problem.effect for problem in problems] == effects
 
 
+@pytest.mark.parametrize(
+    ("listener", "clients", "is_closed"),
+    [
+        (BALANCED, None, False),
+        (BALANCED, [{"namespaceSelector": {}}], True),
+        (BALANCED | {"type": "NodePort"}, [], True),
+        (BALANCED, [{"namespaceSelector": {}}, {"ipBlock": {"cidr": "10.0.0.0/8"}}], False),
+        (BALANCED | {"type": "ClusterIP"}, [], False),
+        (ROUTED, [{"namespaceSelector": {}}], False),
+        (ROUTED, [], True),
+    ],
+)
+def test_an_external_listener_that_the_policy_closes_is_a_warning(listener, clients, is_closed):
+    spec = {"listeners": [listener], "networkPolicy": {"clients": clients}}
+    problems = list(closed_listener_problems(blueprint_of_spec(spec)))
+    assert [problem.effect for problem in problems] == [Effect.WARNING] * is_closed
+    without_policy = dataclasses.replace(SETTINGS, network_policy=False)
+    assert not list(closed_listener_problems(blueprint_of_spec(spec, settings=without_policy)))
+
+
 def test_restored_services_of_a_former_listener_are_removed_but_a_copy_stays():
     async def scenario():
         async with bench(listeners=[BALANCED | {"authentication": {"type": "scram-sha-512"}}]) as b:
@@ -347,7 +384,7 @@ def test_restored_services_of_a_former_listener_are_removed_but_a_copy_stays():
             copied = original | {"metadata": original["metadata"] | {"name": "demo-bootstrap-vpn"}}
             await b.api.put(f"{SERVICES}/demo-bootstrap-vpn", copied)
             await b.respec(listeners=[{"name": "INSIDE", "port": BALANCED["port"]}])
-            await until(b, lambda: "SASL" not in b.api.objects[CONFIG]["data"]["broker.yaml"])
+            await until(b, lambda: "SASL" not in b.broker_config())
             names = {path.rpartition("/")[2] for path in b.api.objects if path.startswith(SERVICES)}
             assert names == {"demo-brokers", "demo-bootstrap", "demo-bootstrap-vpn"}
 

@@ -39,6 +39,7 @@ from strandline_operator.kubernetes.client import KubernetesClient
 
 NOW = datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)
 OURS = f"/apis/{API_VERSION}/namespaces/shop"
+CLAIMS = "/api/v1/namespaces/shop/persistentvolumeclaims"
 LEASES = "/apis/coordination.k8s.io/v1/namespaces/shop/leases"
 EVENTS = "/api/v1/namespaces/shop/events"
 
@@ -135,16 +136,21 @@ async def cluster_with_parts(api: FakeApi, policy: str, *, deleting: bool = True
             f"{OURS}/partitionsets",
             f"{OURS}/clusterstates",
             f"{OURS}/accessrules",
-            "/api/v1/namespaces/shop/persistentvolumeclaims",
             "/apis/apps/v1/namespaces/shop/statefulsets",
             LEASES,
         ):
             await api.put(f"{path}/{name}", {"metadata": dict(labels)})
+        claim = f"data-{name}-broker-0"
+        await api.put(f"{CLAIMS}/{claim}", {"metadata": labels | {"name": claim}})
     return await client_of(api).get("Cluster", "shop", "demo") or {}
 
 
 def remaining(api: FakeApi) -> set[str]:
-    return {path for path in api.objects if path.endswith("/demo") and "/clusters/" not in path}
+    return {
+        path
+        for path in api.objects
+        if path.endswith(("/demo", "/data-demo-broker-0")) and "/clusters/" not in path
+    }
 
 
 def delete(api: FakeApi, cluster: Object) -> list[str]:
@@ -187,10 +193,13 @@ def test_a_deletion_that_cannot_reach_the_bucket_warns_and_continues(policy: str
 def test_the_delete_policy_removes_only_the_objects_of_the_cluster() -> None:
     api = FakeApi()
     cluster = virtual_run.run(cluster_with_parts(api, "Delete"))
-    others = {path for path in api.objects if path.endswith("/other")}
+    copy = {"name": "copy", "labels": {"strandline.io/cluster": "demo"}}
+    virtual_run.run(api.put(f"{CLAIMS}/copy", {"metadata": copy}))
+    del api.objects[f"{CLAIMS}/data-demo-broker-0"]["metadata"]["labels"]
+    others = {path for path in api.objects if "other" in path or path.endswith("/copy")}
     assert delete(api, cluster) == ["Erased"]
     assert remaining(api) == set()
-    assert {path for path in api.objects if path.endswith("/other")} == others
+    assert others <= set(api.objects)
 
 
 def test_credentials_are_owned_by_a_cluster_only_under_the_delete_policy() -> None:

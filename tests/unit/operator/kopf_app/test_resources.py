@@ -10,7 +10,7 @@ from tests.harness import virtual_run
 from tests.harness.operator.kopf_app.bench import PODS, ROOT, SERVICES, Bench, bench
 from tests.harness.operator.kopf_app.fake_api import FakeApi
 from tests.harness.operator.kopf_app.pods import pod
-from tests.harness.operator.kubernetes.builders import SETTINGS
+from tests.harness.operator.kubernetes.builders import SETTINGS, blueprint_of_spec
 
 from strandline_cluster.kubernetes_api import ApiRejection, Denied, KubernetesApi
 from strandline_cluster.model import CLUSTER, LEASE, BrokerLease, BrokerPhase, Object, new_object
@@ -19,6 +19,7 @@ from strandline_operator.kopf_app import resources
 from strandline_operator.kopf_app.rolling import RollingUpdate, Turns
 from strandline_operator.kubernetes.blueprint import Blueprint
 from strandline_operator.kubernetes.client import KubernetesClient
+from strandline_operator.kubernetes.objects import config_map
 
 ZONE = "topology.kubernetes.io/zone"
 
@@ -296,11 +297,10 @@ def test_nothing_changes_for_brokers_before_their_secret_is_there() -> None:
     async def scenario() -> None:
         async with bench() as b:
             await b.until(lambda: ROOT in b.api.objects)
-            config = "/api/v1/namespaces/shop/configmaps/demo-broker-config"
-            before = b.api.objects[ROOT], b.api.objects[config]
+            before = b.api.objects[ROOT], b.broker_config()
             await b.respec(listeners=TLS)
             await b.until_said("SecretNotFound", "there is no Secret demo-tls (listener SECURE)")
-            assert (b.api.objects[ROOT], b.api.objects[config]) == before
+            assert (b.api.objects[ROOT], b.broker_config()) == before
             assert f"{SECRETS}/demo-tls" not in b.api.objects, "asking makes none"
             await b.api.put(f"{SECRETS}/demo-tls", {"metadata": {"name": "demo-tls"}})
             await b.until(lambda: b.api.objects[ROOT] != before[0])
@@ -309,7 +309,6 @@ def test_nothing_changes_for_brokers_before_their_secret_is_there() -> None:
     virtual_run.run(scenario())
 
 
-@pytest.mark.usefixtures("hasty")
 def test_where_clients_log_in_there_is_a_secret_for_their_credentials() -> None:
     async def scenario() -> None:
         path = f"{SECRETS}/demo-scram-credentials"
@@ -403,7 +402,10 @@ def test_no_broker_is_restarted_while_its_permissions_are_rejected(kind: str) ->
     virtual_run.run(scenario())
 
 
-@pytest.mark.parametrize("path", ["serviceaccounts/demo-broker", "configmaps/demo-broker-config"])
+CONFIG_NAME = config_map(blueprint_of_spec())["metadata"]["name"]
+
+
+@pytest.mark.parametrize("path", ["serviceaccounts/demo-broker", f"configmaps/{CONFIG_NAME}"])
 def test_no_pod_is_created_with_a_foreign_object(path: str) -> None:
     async def scenario() -> None:
         b = Bench()

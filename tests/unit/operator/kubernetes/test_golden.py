@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 import yaml
-from tests.harness.operator.kubernetes.builders import blueprint_of_spec, named
+from tests.harness.operator.kubernetes.builders import blueprint_of_spec, broker_config, named
 from tests.harness.operator.kubernetes.golden_cases import CASES
 
 from strandline_broker.config.broker import load
@@ -36,7 +36,7 @@ def test_a_broker_understands_its_configuration(name: str, tmp_path: Path) -> No
     spec, settings = CASES[name]
     objects = children(blueprint_of_spec(spec, settings=settings))
     file = tmp_path / "broker.yaml"
-    file.write_text(named(objects, "ConfigMap", "demo-broker-config")["data"]["broker.yaml"])
+    file.write_text(broker_config(objects)["data"]["broker.yaml"])
     pod = named(objects, "StatefulSet", "demo-broker")["spec"]["template"]["spec"]
     environment = {"POD_NAME": "demo-broker-1", "STRANDLINE_BROKER_ID": "1"}
     for variable in pod["containers"][0]["env"]:

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from tests.harness.operator.kubernetes.builders import SETTINGS, UID, blueprint_of_spec, named
+from tests.harness.operator.kubernetes.builders import SETTINGS, UID, blueprint_of_spec, broker_config, named
 from tests.harness.operator.kubernetes.golden_cases import CASES
 
 from strandline_cli.commands.operate import on_all_addresses
@@ -82,7 +82,7 @@ def test_pods_have_minimal_privileges(name: str) -> None:
 def test_a_stopping_broker_gets_the_time_that_it_takes() -> None:
     objects = children(blueprint_of_spec({}))
     pod = named(objects, "StatefulSet", "demo-broker")["spec"]["template"]["spec"]
-    config = named(objects, "ConfigMap", "demo-broker-config")["data"]["broker.yaml"]
+    config = broker_config(objects)["data"]["broker.yaml"]
     (shutdown,) = [line for line in config.splitlines() if line.startswith("shutdown_timeout_ms")]
     assert pod["terminationGracePeriodSeconds"] * 1000 >= int(shutdown.split(": ")[1]) + 20_000
 

@@ -9,7 +9,13 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from tests.harness.operator.kubernetes.builders import SETTINGS, blueprint_of_spec, cluster_of, named
+from tests.harness.operator.kubernetes.builders import (
+    SETTINGS,
+    blueprint_of_spec,
+    broker_config,
+    cluster_of,
+    named,
+)
 
 from strandline_cluster.model import Cluster, ClusterState, Leaving, Object
 from strandline_operator.controller.scaling import broker_count, may_remove
@@ -49,11 +55,11 @@ def test_another_operator_changes_no_pod() -> None:
     _, first = built(cluster(), SETTINGS, {})
     # Another version would write both otherwise.
     template(first)["spec"]["terminationGracePeriodSeconds"] = 7
-    first["ConfigMap", "demo-broker-config"]["data"]["broker.yaml"] = "old: true"
+    broker_config(first.values())["data"]["broker.yaml"] = "old: true"
     blueprint, second = built(cluster(), NEXT, first)
     assert blueprint.image == SETTINGS.image
     assert template(second) == template(first)
-    assert second["ConfigMap", "demo-broker-config"]["data"] == {"broker.yaml": "old: true"}
+    assert broker_config(second.values())["data"] == {"broker.yaml": "old: true"}
     assert built(cluster(), NEXT, second)[1] == second, "nor later"
 
 

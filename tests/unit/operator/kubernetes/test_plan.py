@@ -3,7 +3,7 @@ from __future__ import annotations
 import copy
 from typing import Any
 
-from tests.harness.operator.kubernetes.builders import UID, blueprint_of_spec
+from tests.harness.operator.kubernetes.builders import UID, blueprint_of_spec, broker_config
 
 from strandline_cluster.model import Object
 from strandline_operator.kubernetes.objects import children
@@ -100,9 +100,9 @@ def test_foreign_objects_are_not_modified() -> None:
     desired = children(blueprint_of_spec({}))
     observed = store(desired)
     observed["Service", "demo-bootstrap"]["metadata"] = {"name": "demo-bootstrap"}
-    observed["ConfigMap", "demo-broker-config"]["metadata"]["ownerReferences"][0]["uid"] = "former"
+    broker_config(observed.values())["metadata"]["ownerReferences"][0]["uid"] = "former"
     assert plan(desired, observed, UID) == [
-        Blocked("ConfigMap", "demo-broker-config", leaving=True),
+        Blocked(*key_of(broker_config(observed.values())), leaving=True),
         Blocked("Service", "demo-bootstrap", leaving=False),
     ]
 

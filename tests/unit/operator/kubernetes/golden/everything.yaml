@@ -144,7 +144,7 @@ subjects:
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: demo-broker-config
+  name: demo-broker-config-cc68e46e80
   namespace: shop
   labels:
     app.kubernetes.io/name: strandline
@@ -162,6 +162,7 @@ metadata:
     uid: 5b1f6d5e-0000-4000-8000-000000000001
     controller: true
     blockOwnerDeletion: false
+immutable: true
 data:
   broker.yaml: 'cluster_name: "demo"
 
@@ -852,7 +853,7 @@ spec:
           sizeLimit: 64Mi
       - name: config
         configMap:
-          name: demo-broker-config
+          name: demo-broker-config-cc68e46e80
           defaultMode: 288
       - name: inter-broker
         secret:

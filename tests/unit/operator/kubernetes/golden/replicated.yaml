@@ -145,7 +145,7 @@ subjects:
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: demo-broker-config
+  name: demo-broker-config-0a940d7ecf
   namespace: shop
   labels:
     app.kubernetes.io/name: strandline
@@ -163,6 +163,7 @@ metadata:
     uid: 5b1f6d5e-0000-4000-8000-000000000001
     controller: true
     blockOwnerDeletion: false
+immutable: true
 data:
   broker.yaml: 'cluster_name: "demo"
 
@@ -509,7 +510,7 @@ spec:
           sizeLimit: 64Mi
       - name: config
         configMap:
-          name: demo-broker-config
+          name: demo-broker-config-0a940d7ecf
           defaultMode: 288
       - name: inter-broker
         secret:

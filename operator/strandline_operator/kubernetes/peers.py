@@ -1,0 +1,168 @@
+"""Computes which sources two lists of NetworkPolicy peers both admit. Pure.
+
+During a rolling update, a port may lose clients but not gain any (`exposure`). For example, if the namespaces `a` and `b`
+become `b` and `c`, the port admits only `b` until the update ends.
+
+A result never admits a source that one of the lists rejects. It can admit fewer than both, because a peer does not tell
+whether the addresses of its pods are in another peer's `ipBlock`.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from strandline_cluster.model import Object
+
+Peers = list[Object] | None
+"""The `from` of an ingress rule. As in `spec.networkPolicy`, None admits every source and an empty list admits none."""
+
+_NAMESPACE_NAME: Final = "kubernetes.io/metadata.name"
+# Each change of the peers during one update can multiply the number of overlaps. Further overlaps are not admitted.
+_MAX_OVERLAPS: Final = 100
+
+
+class _Requirement(NamedTuple):
+    """One entry of a label selector's `matchExpressions`."""
+
+    key: str
+    operator: str
+    values: frozenset[str]
+
+
+def common_peers(current: Peers, wanted: Peers, namespace: str) -> Peers:
+    """Return peers for the sources that both lists admit. `namespace` is that of the NetworkPolicy."""
+    if current is None or admits_all(current, wanted, namespace):
+        return wanted
+    if wanted is None:
+        return current
+    kept = [peer for peer in current if admits_all(wanted, [peer], namespace)]
+    overlaps: list[Object] = []
+    for current_peer in current:
+        for wanted_peer in wanted:
+            overlap = _overlap(current_peer, wanted_peer, namespace)
+            if overlap is None or len(overlaps) == _MAX_OVERLAPS:
+                continue
+            if not admits_all([*kept, *overlaps], [overlap], namespace):
+                overlaps.append(overlap)
+    return [*kept, *overlaps]
+
+
+def admits_all(outer: Peers, inner: Peers, namespace: str) -> bool:
+    """Return whether `outer` certainly admits every source that `inner` admits."""
+    if outer is None or inner is None:
+        return outer is None
+    return all(any(_contains(candidate, peer, namespace) for candidate in outer) for peer in inner)
+
+
+def common_ranges(current: Sequence[str], wanted: Sequence[str]) -> list[str]:
+    """Return the CIDRs of the addresses that are in both lists of CIDRs."""
+    ranges = [cidr for cidr in wanted if any(_is_subnet(cidr, other) for other in current)]
+    for cidr in current:
+        if cidr not in ranges and any(_is_subnet(cidr, other) for other in wanted):
+            ranges.append(cidr)
+    return ranges
+
+
+def _contains(outer: Object, inner: Object, namespace: str) -> bool:
+    if outer == inner:
+        return True
+    if "ipBlock" in outer and "ipBlock" in inner:
+        return _block_contains(outer["ipBlock"], inner["ipBlock"])
+    if "ipBlock" in outer or "ipBlock" in inner:
+        return False
+    has_namespaces = _implies(_namespaces(inner, namespace), _namespaces(outer, namespace))
+    return has_namespaces and _implies(_pods(inner), _pods(outer))
+
+
+def _overlap(first: Object, second: Object, namespace: str) -> Object | None:
+    """Return a peer for the sources of both peers, or None if they are not known to have any."""
+    if "ipBlock" in first and "ipBlock" in second:
+        return _block_overlap(first["ipBlock"], second["ipBlock"])
+    if "ipBlock" in first or "ipBlock" in second:
+        return None
+    namespaces = _selector([*_namespaces(first, namespace), *_namespaces(second, namespace)])
+    pods = _selector([*_pods(first), *_pods(second)])
+    if namespaces is None or pods is None:
+        return None
+    return {"namespaceSelector": namespaces, "podSelector": pods}
+
+
+def _namespaces(peer: Object, own_namespace: str) -> list[_Requirement]:
+    if peer.get("namespaceSelector") is None:
+        return [_Requirement(_NAMESPACE_NAME, "In", frozenset({own_namespace}))]
+    return _requirements(peer["namespaceSelector"])
+
+
+def _pods(peer: Object) -> list[_Requirement]:
+    return _requirements(peer.get("podSelector") or {})
+
+
+def _requirements(selector: Object) -> list[_Requirement]:
+    labels = selector.get("matchLabels") or {}
+    requirements = [_Requirement(key, "In", frozenset({value})) for key, value in labels.items()]
+    for entry in selector.get("matchExpressions") or ():
+        values = frozenset(entry.get("values") or ())
+        requirements.append(_Requirement(entry.get("key", ""), entry.get("operator", ""), values))
+    return requirements
+
+
+def _implies(given: Sequence[_Requirement], required: Sequence[_Requirement]) -> bool:
+    """Return whether all labels that meet `given` also meet `required`."""
+
+    def follows(requirement: _Requirement, fact: _Requirement) -> bool:
+        if requirement.key == fact.key and requirement.operator == fact.operator == "In":
+            return fact.values <= requirement.values
+        return requirement == fact
+
+    return all(any(follows(requirement, fact) for fact in given) for requirement in required)
+
+
+def _selector(requirements: Sequence[_Requirement]) -> Object | None:
+    """Return the selector with all these requirements, or None if they leave some label no value."""
+    allowed_values: dict[str, frozenset[str]] = {}
+    expressions: list[Object] = []
+    for key, operator, values in dict.fromkeys(requirements):
+        if operator == "In":
+            allowed_values[key] = allowed_values.get(key, values) & values
+        elif values:
+            expressions.append({"key": key, "operator": operator, "values": sorted(values)})
+        else:
+            expressions.append({"key": key, "operator": operator})
+    for key, values in allowed_values.items():
+        if not values:
+            return None
+        expressions.append({"key": key, "operator": "In", "values": sorted(values)})
+    return {"matchExpressions": expressions} if expressions else {}
+
+
+def _block_contains(outer: Object, inner: Object) -> bool:
+    if not _is_subnet(inner["cidr"], outer["cidr"]):
+        return False
+    for hole in outer.get("except") or ():
+        overlaps = _is_subnet(hole, inner["cidr"]) or _is_subnet(inner["cidr"], hole)
+        if overlaps and not any(_is_subnet(hole, other) for other in inner.get("except") or ()):
+            return False
+    return True
+
+
+def _block_overlap(first: Object, second: Object) -> Object | None:
+    # Two CIDRs are either disjoint, or one contains the other.
+    ranges = common_ranges([first["cidr"]], [second["cidr"]])
+    if not ranges:
+        return None
+    cidr = ranges[0]
+    holes = [*(first.get("except") or ()), *(second.get("except") or ())]
+    if any(_is_subnet(cidr, hole) for hole in holes):
+        return None
+    inside = sorted({hole for hole in holes if _is_subnet(hole, cidr)})
+    return {"ipBlock": {"cidr": cidr, "except": inside} if inside else {"cidr": cidr}}
+
+
+def _is_subnet(inner: str, outer: str) -> bool:
+    try:
+        small, large = (ipaddress.ip_network(cidr.strip(), strict=False) for cidr in (inner, outer))
+    except ValueError:
+        return False  # The API server rejects a malformed CIDR, so it admits no source.
+    return small.network_address in large and small.prefixlen >= large.prefixlen

@@ -1,0 +1,262 @@
+"""Tells what each port of a Cluster's pods is used for, and how it authenticates clients. Pure.
+
+A *revision* is one pod template with its broker configuration. Several revisions run during a rolling update, which
+may stall for any length of time. The StatefulSet's template counts as running, because a missing pod returns with it.
+
+Everything is derived from the pods and their ConfigMaps, so a restarted operator comes to the same result. If no ConfigMap
+has a pod's configuration any more, the authentication of its listeners is unknown, and satisfies no requirement.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import dataclass, replace
+from enum import Enum, auto
+from typing import Any, Final
+
+from strandline_cluster.model import Object
+from strandline_operator.kubernetes.blueprint import CONTAINER, Blueprint, checksum
+from strandline_operator.kubernetes.config_maps import (
+    config_checksum,
+    is_config_name,
+    mounted_config,
+    stored_settings,
+)
+from strandline_operator.kubernetes.objects import broker_settings, pod_template
+from strandline_operator.kubernetes.plan import Key, Remove, is_owned, is_restored
+from strandline_operator.kubernetes.pods import broker_id_of
+from strandline_operator.kubernetes.services import HTTP_PORT_NAME
+
+REVISION_LABEL: Final = "controller-revision-hash"
+_LISTENER_PORT_PREFIX: Final = "l-"
+
+
+class Use(Enum):
+    """What a port is for."""
+
+    LISTENER = auto()
+    INTER_BROKER = auto()
+    HTTP = auto()
+    SIDECAR = auto()
+    """A port of another container, which `spec.pod` or an admission webhook has added."""
+
+
+_USE_BY_PORT_NAME: Final = {"inter-broker": Use.INTER_BROKER, HTTP_PORT_NAME: Use.HTTP}
+
+
+@dataclass(frozen=True, slots=True)
+class Authentication:
+    """What a listener requires of its clients. An empty field requires nothing."""
+
+    protocol: str = ""
+    """Kafka's security protocol, such as SASL_SSL."""
+    mechanisms: str = ""
+    token_issuer: str = ""
+    token_audience: str = ""
+    client_ca_secret: str = ""
+
+
+OPEN: Final = Authentication()
+"""A listener that needs no credentials, with or without TLS."""
+
+
+@dataclass(frozen=True, slots=True)
+class Port:
+    """One TCP port of a pod."""
+
+    use: Use
+    listener: str = ""
+    """The listener's name."""
+    authentication: Authentication | None = OPEN
+    """None if it is unknown."""
+
+    def satisfies(self, wanted: Port) -> bool:
+        """Return whether the sources that are meant for `wanted` may also reach this port."""
+        return self.use is wanted.use and wanted.authentication in (OPEN, self.authentication)
+
+
+@dataclass(frozen=True, slots=True)
+class Revision:
+    """The ports of a pod or of a pod template, by number."""
+
+    ports: Mapping[int, Port]
+    pod_name: str | None = None
+    """None for a template, which stands for the pod of every name."""
+
+
+@dataclass(frozen=True, slots=True)
+class Revisions:
+    """The revision that the spec describes, and those that run."""
+
+    wanted: Revision
+    running: tuple[Revision, ...]
+    is_complete: bool
+    """False while Kubernetes may have created a pod of an earlier template that the operator has not seen."""
+
+    def of_pod(self, pod_name: str | None) -> Revisions:
+        """Return the revisions that a pod of this name runs or may return with. None selects every pod."""
+        if pod_name is None:
+            return self
+        running = tuple(revision for revision in self.running if revision.pod_name in (None, pod_name))
+        return replace(self, running=running)
+
+    def running_ports(self, number: int) -> list[Port]:
+        """Return what the running revisions have on a port."""
+        return [revision.ports[number] for revision in self.running if number in revision.ports]
+
+    def may_gain_clients(self, number: int) -> bool:
+        """Return whether the spec has a port, and every revision that serves it authenticates it as the spec does."""
+        wanted = self.wanted.ports.get(number)
+        if wanted is None or not (self.is_complete or wanted.authentication == OPEN):
+            return False
+        return all(port.satisfies(wanted) for port in self.running_ports(number))
+
+    def is_listening(self, number: int) -> bool:
+        """Return whether a running revision has a listener on a port, and no revision uses the port otherwise."""
+        uses = {port.use for port in self.running_ports(number)}
+        wanted = self.wanted.ports.get(number)
+        return uses == {Use.LISTENER} and (wanted is None or wanted.use is Use.LISTENER)
+
+
+def revisions_of(blueprint: Blueprint, observed: Mapping[Key, Object], pods: Collection[Object]) -> Revisions:
+    """Return the revisions of a Cluster."""
+    stored = {name: stored_settings(obj) for name, obj in _config_maps(blueprint, observed).items()}
+    by_checksum = {checksum(settings): settings for settings in stored.values()}
+    template = pod_template(blueprint) if blueprint.retained is None else blueprint.retained.template
+    wanted_settings = by_checksum[config_checksum(template)] = broker_settings(blueprint)
+
+    def revisions_in(pod: Object, name: str | None) -> Iterator[Revision]:
+        created_with = by_checksum.get(config_checksum(pod))
+        yield Revision(_ports(pod, created_with), name)
+        # An earlier operator has rewritten the shared ConfigMap, and a restarted container reads the new content.
+        mounted = stored.get(mounted_config(pod), created_with)
+        if mounted != created_with:
+            yield Revision(_ports(pod, mounted), name)
+
+    brokers = [pod for pod in pods if broker_id_of(pod) is not None]
+    running = [revision for pod in brokers for revision in revisions_in(pod, pod["metadata"]["name"])]
+    stateful_set = observed.get(("StatefulSet", blueprint.set_name))
+    if stateful_set is not None:
+        running += revisions_in(stateful_set["spec"]["template"], None)
+    is_complete = stateful_set is None or _are_all_seen(stateful_set, brokers)
+    return Revisions(Revision(_ports(template, wanted_settings)), tuple(running), is_complete)
+
+
+def removal_of_config_maps(
+    blueprint: Blueprint, wanted_name: str, observed: Mapping[Key, Object], pods: Collection[Object]
+) -> list[Remove]:
+    """Return the steps that remove the configurations that no pod uses or may return with."""
+    stateful_set = observed.get(("StatefulSet", blueprint.set_name))
+    if stateful_set is None or not _are_all_seen(stateful_set, pods):
+        return []
+    needed = {wanted_name, *map(mounted_config, (stateful_set["spec"]["template"], *pods))}
+    return [
+        Remove("ConfigMap", name, obj["metadata"]["uid"])
+        for name, obj in _config_maps(blueprint, observed).items()
+        if name not in needed
+        and not obj["metadata"].get("deletionTimestamp")
+        and (is_owned(obj, blueprint.cluster.uid) or is_restored(obj, blueprint.labels()))
+    ]
+
+
+def mounted_secrets(pod: Object) -> set[str]:
+    """Return the names of the Secrets that a pod or a pod template mounts."""
+    volumes = (pod.get("spec") or {}).get("volumes") or ()
+    return {volume["secret"]["secretName"] for volume in volumes if "secret" in volume}
+
+
+def listener_ports(pod: Object) -> dict[str, int]:
+    """Return the ports of a pod's listeners, by name."""
+    return {port.listener: number for number, port in _ports(pod, None).items() if port.use is Use.LISTENER}
+
+
+def _config_maps(blueprint: Blueprint, observed: Mapping[Key, Object]) -> dict[str, Object]:
+    return {
+        name: obj
+        for (kind, name), obj in observed.items()
+        if kind == "ConfigMap" and is_config_name(blueprint.config_map, name)
+    }
+
+
+def _are_all_seen(stateful_set: Object, pods: Collection[Object]) -> bool:
+    """Return whether the StatefulSet creates pods from its current template only, and `pods` has all outdated ones."""
+    status = stateful_set.get("status") or {}
+    generation = stateful_set["metadata"].get("generation", 1)
+    # The first generation has no earlier template.
+    if status and generation > 1 and status.get("observedGeneration", 0) < generation:
+        return False
+    # `updatedReplicas` does not count terminating pods.
+    seen = sum(
+        bool(pod["metadata"].get("deletionTimestamp"))
+        or (pod["metadata"].get("labels") or {}).get(REVISION_LABEL) != status.get("updateRevision")
+        for pod in pods
+    )
+    not_updated: int = status.get("replicas", 0) - status.get("updatedReplicas", 0)
+    return seen >= not_updated
+
+
+def _ports(pod: Object, settings: Mapping[str, Any] | None) -> dict[int, Port]:
+    """Return the TCP ports of a pod or a pod template. `settings` is its configuration, or None if that is unknown."""
+    spec = pod.get("spec") or {}
+    ports = {}
+    for container in (*(spec.get("initContainers") or ()), *(spec.get("containers") or ())):
+        for entry in container.get("ports") or ():
+            if entry.get("protocol", "TCP") != "TCP":
+                continue
+            name = entry.get("name", "") if container.get("name") == CONTAINER else ""
+            if name.startswith(_LISTENER_PORT_PREFIX):
+                index = name.removeprefix(_LISTENER_PORT_PREFIX)
+                listener = _listener_names(container).get(index, "")
+                authentication = _authentication(settings, listener, _client_ca_secret(spec, index))
+                port = Port(Use.LISTENER, listener, authentication)
+            else:
+                port = Port(_USE_BY_PORT_NAME.get(name, Use.SIDECAR))
+            ports[entry["containerPort"]] = port
+    return ports
+
+
+def _listener_names(container: Object) -> dict[str, str]:
+    """Return the names of a broker's listeners, by their index in `spec.listeners`."""
+    for variable in container.get("env") or ():
+        if variable["name"] == "STRANDLINE_ADVERTISED_LISTENERS":
+            addresses = variable.get("value", "").split(",")
+            return {str(index): address.partition(":")[0] for index, address in enumerate(addresses)}
+    return {}
+
+
+def _client_ca_secret(pod_spec: Object, index: str) -> str:
+    for volume in pod_spec.get("volumes") or ():
+        if volume.get("name") == f"client-ca-{index}":
+            return str((volume.get("secret") or {}).get("secretName", ""))
+    return ""
+
+
+def _authentication(
+    settings: Mapping[str, Any] | None, listener: str, client_ca_secret: str
+) -> Authentication | None:
+    if settings is None:
+        return None
+    protocol = _value_for(listener, settings.get("listener_security_protocol_map"), ":")
+    if not protocol:
+        return None
+    mechanisms = _value_for(listener, settings.get("sasl_enabled_mechanisms"), "=")
+    needs_certificate = _value_for(listener, settings.get("ssl_client_auth"), "=") == "required"
+    if not (mechanisms or needs_certificate):
+        return OPEN
+    uses_tokens = "OAUTHBEARER" in mechanisms
+    return Authentication(
+        protocol,
+        mechanisms,
+        token_issuer=settings.get("sasl_oauthbearer_expected_issuer", "") if uses_tokens else "",
+        token_audience=settings.get("sasl_oauthbearer_expected_audience", "") if uses_tokens else "",
+        client_ca_secret=client_ca_secret if needs_certificate else "",
+    )
+
+
+def _value_for(listener: str, setting: object, separator: str) -> str:
+    """Return a listener's value in a setting such as `A=x,B=y`, or an empty string."""
+    for entry in str(setting or "").split(","):
+        name, _, value = entry.partition(separator)
+        if name == listener:
+            return value
+    return ""

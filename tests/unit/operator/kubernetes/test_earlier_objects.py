@@ -1,0 +1,46 @@
+"""An upgrade of the operator alone restarts no broker.
+
+`golden/written-by-0.3.0.json` has the StatefulSet and the ConfigMap that the operator of 0.3.0 builds for each spec.
+"""
+
+import json
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from tests.harness.operator.kubernetes.builders import SETTINGS, broker_config, cluster_of, named
+
+from strandline_operator.kubernetes.blueprint import blueprint_of
+from strandline_operator.kubernetes.config_maps import mounted_config
+from strandline_operator.kubernetes.objects import children
+from strandline_operator.kubernetes.plan import key_of
+
+CASES = json.loads((Path(__file__).with_name("golden") / "written-by-0.3.0.json").read_text(encoding="utf-8"))
+
+
+def rebuilt(spec, settings, objects):
+    observed = {key_of(obj): obj for obj in objects}
+    return children(blueprint_of(cluster_of(spec), "shop", settings, observed, ()))
+
+
+def template(objects):
+    return named(objects, "StatefulSet", "demo-broker")["spec"]["template"]
+
+
+@pytest.mark.parametrize("case", CASES)
+@pytest.mark.parametrize("image", [SETTINGS.image, "example.org/strandline:2.0.0"])
+def test_the_template_and_the_configuration_stay(case, image):
+    objects = case["objects"]
+    for _ in range(2):
+        objects = rebuilt(case["spec"], replace(SETTINGS, image=image), objects)
+        assert template(objects) == template(case["objects"])
+        assert broker_config(objects)["data"] == broker_config(case["objects"])["data"]
+        assert key_of(broker_config(objects)) == ("ConfigMap", "demo-broker-config")
+        assert "immutable" not in broker_config(objects)
+
+
+@pytest.mark.parametrize("change", [{"image": "example.org/strandline:2.0.0"}, {"flush": "Replicated"}])
+def test_the_next_image_or_configuration_gets_an_immutable_config_map(change):
+    objects = rebuilt(CASES[0]["spec"] | change, SETTINGS, CASES[0]["objects"])
+    assert broker_config(objects)["immutable"]
+    assert mounted_config(template(objects)) == broker_config(objects)["metadata"]["name"]
