@@ -52,11 +52,12 @@ class Bench(NamedTuple):
     directory: Path
 
 
-def fill(bench: Bench, load: str, records: int) -> None:
-    """Create the load's topic, and write its records evenly to the partitions."""
+def fill(bench: Bench, load: str, records: int, *, is_new: bool = True) -> None:
+    """Create the load's topic if it is new, and write its records evenly to the partitions."""
     client = {"bootstrap.servers": bench.broker.bootstrap}
     admin = AdminClient(client)
-    admin.create_topics([NewTopic(load, PARTITIONS)], request_timeout=_STALL_S)[load].result()
+    if is_new:
+        admin.create_topics([NewTopic(load, PARTITIONS)], request_timeout=_STALL_S)[load].result()
     encode, rng = LOADS[load].make_encoder(bench.registry_url), random.Random(0)
     values = [encode(order(number, rng)) for number in range(min(_DISTINCT_VALUES, records))]
     batching = {"batch.num.messages": BATCH_RECORDS, "linger.ms": 100, "compression.type": "lz4"}

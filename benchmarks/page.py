@@ -48,6 +48,7 @@ Use an idle Linux machine with 30 GB of free disk space. The first seven command
 | `python -m benchmarks.run --suite volume` | a volume with limited IOPS; needs Java, root and loop devices |
 | `python -m benchmarks.mirror` | a mirror and MirrorMaker 2; needs Java and Maven |
 | `python -m benchmarks.export` | `strandline.read` and a confluent-kafka loop, and the memory of exports |
+| `python -m benchmarks.table` | an Iceberg table's writer against `strandline export`, and the cost of its commits |
 | `python -m benchmarks.run --only steady-state --commit COMMIT` | one experiment on an earlier commit |
 | `python -m benchmarks.scanner` | CPU per record of the scanner, compiled and uncompiled |
 | `python -m benchmarks.clean --commit COMMIT` | CPU of compaction, also on an earlier commit |

@@ -18,6 +18,7 @@ from benchmarks.experiments import (
     share_groups,
     small_records,
     steady_state,
+    table,
     three_brokers,
     validation,
 )
@@ -39,6 +40,8 @@ EXPERIMENTS = (
     restore_points.EXPERIMENT,
     mirror.EXPERIMENT,
     export.EXPERIMENT,
+    table.EXPERIMENT,
+    table.COMMIT_EXPERIMENT,
     partitions.EXPERIMENT,
     large_group.EXPERIMENT,
     kubernetes.EXPERIMENT,

@@ -58,5 +58,5 @@ class Backlog:
 def _position_at(slice_: Slice, next_offset: int, before: Position) -> Position:
     for _, header in iter_batches(slice_.data):
         if header.next_offset >= next_offset:
-            return Position(next_offset, BatchDigest.of(header), before.complete_ms)
+            return before._replace(next_offset=next_offset, last_batch=BatchDigest.of(header))
     raise AssertionError("a slice's batches cover its offsets")

@@ -43,6 +43,8 @@ class Position(NamedTuple):
     """The last batch that was read. It may reach beyond `next_offset`."""
     complete_ms: int | None = None
     """A time at which every tombstone for the records below `next_offset` had been read, or was not yet written."""
+    tombstone_retention_ms: int | None = None
+    """The topic's `delete.retention.ms` at `complete_ms`, if the topic was known to be compacted."""
 
 
 @dataclass(frozen=True)
@@ -60,7 +62,12 @@ class Checkpoint:
     def to_json(self) -> str:
         """Return the stored form."""
         partitions = {
-            str(partition): [position.next_offset, position.complete_ms, *(position.last_batch or ())]
+            str(partition): [
+                position.next_offset,
+                position.complete_ms,
+                position.tombstone_retention_ms,
+                *(position.last_batch or ()),
+            ]
             for partition, position in sorted(self.positions.items())
         }
         fields = {
@@ -96,9 +103,13 @@ class Checkpoint:
             raise ValueError("it is damaged") from None
 
 
-def _position(next_offset: Any, complete_ms: Any, *digest: Any) -> Position:
+def _position(next_offset: Any, complete_ms: Any, retention_ms: Any, *digest: Any) -> Position:
     last_batch = BatchDigest(*map(int, digest)) if digest else None
-    return Position(int(next_offset), last_batch, None if complete_ms is None else int(complete_ms))
+    return Position(int(next_offset), last_batch, _optional(complete_ms), _optional(retention_ms))
+
+
+def _optional(number: Any) -> int | None:
+    return None if number is None else int(number)
 
 
 def offsets_of(positions: Mapping[int, Position]) -> dict[int, int]:

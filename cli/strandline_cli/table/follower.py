@@ -8,6 +8,7 @@ the same cluster. Every error ends the verification.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import itertools
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
@@ -34,7 +35,9 @@ _LEADERS_PER_ROUND: Final = 8
 _PARTITIONS_PER_FETCH: Final = 256
 _BACKLOG_WAIT_MS: Final = 500
 """A leader may need this time to read from its bucket."""
+_SETTINGS_INTERVAL_S: Final = 60.0
 _SETTINGS_AGE_S: Final = 10.0
+"""The oldest settings by which a hole is judged."""
 _DENIALS: Final = (ErrorCode.TOPIC_AUTHORIZATION_FAILED, ErrorCode.SASL_AUTHENTICATION_FAILED)
 
 
@@ -96,6 +99,7 @@ class Follower:
         self._losses: list[losses.Loss] = []
         self._settings: dict[str, str] = {}
         self._settings_read_at: float | None = None
+        self._settings_due = clock.monotonic()
 
     # -- results -----------------------------------------------------------------------------------------------------
 
@@ -169,6 +173,7 @@ class Follower:
             if self._cluster_id is None or self._metadata_failure is not None:
                 await self._refresh()
             await self._verify_partitions()
+            await self._watch_settings()
             requested_ms = self._clock.now_ms()
             rows = await self._fetch_round() if self.has_started else {}
             await self._refresh()
@@ -355,7 +360,7 @@ class Follower:
             state.first_stable_end = row.last_stable_offset
         if state.position.last_batch is None:
             # The table has no record of this partition, so it needs none of the tombstones that are already gone.
-            state.position = state.position._replace(complete_ms=requested_ms)
+            state.position = losses.mark_complete(state.position, requested_ms, self._settings)
         slice_ = self._slice_of(number, state.position.next_offset, row)
         if slice_.offsets:
             if (loss := await self._find_loss(slice_, state.position, row.last_stable_offset)) is not None:
@@ -363,7 +368,7 @@ class Follower:
                 return
             state.position = self.backlog.add(slice_, state.position)
         if not state.has_backlog:
-            state.position = state.position._replace(complete_ms=requested_ms)
+            state.position = losses.mark_complete(state.position, requested_ms, self._settings)
         if slice_.offsets or not state.has_backlog:
             # The partition moves to the end, because a broker serves the first partitions of a fetch first.
             state.failure = None
@@ -388,11 +393,16 @@ class Follower:
             if losses.is_accepted(slice_.partition, hole.offsets, self._spec.accepted_losses):
                 continue
             settings, now_ms = await self._read_settings(), self._clock.now_ms()
-            if loss := losses.judge_hole(
-                slice_.partition, hole, stable_end, position.complete_ms, now_ms, settings
-            ):
+            if loss := losses.judge_hole(slice_.partition, hole, stable_end, position, now_ms, settings):
                 return loss
         return None
+
+    async def _watch_settings(self) -> None:
+        """Keep the settings fairly current. Only a hole makes them necessary, so a failure is no problem here."""
+        if self._clock.monotonic() >= self._settings_due:
+            self._settings_due = self._clock.monotonic() + _SETTINGS_INTERVAL_S
+            with contextlib.suppress(RequestError):
+                await self._read_settings()
 
     async def _read_settings(self) -> Mapping[str, str]:
         now = self._clock.monotonic()

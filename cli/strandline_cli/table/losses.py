@@ -9,6 +9,7 @@ from strandline_broker.wire.batch import NO_PRODUCER_ID, iter_batches
 from strandline_cli.client.gaps import Cause
 from strandline_cli.export.model import Slice
 from strandline_cli.mirror.rules import may_lack_tombstones
+from strandline_cli.table.checkpoint import Position
 from strandline_cli.table.errors import ProblemError
 from strandline_cluster.model.table import AcceptedLoss, TableReason
 
@@ -51,12 +52,16 @@ def judge_hole(
     partition: int,
     hole: Hole,
     stable_end: int,
-    complete_ms: int | None,
+    position: Position,
     now_ms: int,
     settings: Mapping[str, str],
 ) -> Loss | None:
     """Return the loss that a hole may be, or None if it is harmless compaction. `settings` are the topic's."""
-    if may_lack_tombstones(complete_ms, now_ms, settings):
+    # A longer retention, or the end of compaction, does not bring back a tombstone that was removed before that change.
+    earlier = {}
+    if position.tombstone_retention_ms is not None:
+        earlier = {"cleanup.policy": "compact", "delete.retention.ms": str(position.tombstone_retention_ms)}
+    if any(may_lack_tombstones(position.complete_ms, now_ms, version) for version in (settings, earlier)):
         cause = (
             "were compacted while the table was further behind than delete.retention.ms, so the table may lack "
             "tombstones, and deleted keys may stay in it"
@@ -68,6 +73,13 @@ def judge_hole(
             TableReason.RECORDS_LOST, partition, hole.offsets, "were left out by a restore or a mirror"
         )
     return None
+
+
+def mark_complete(position: Position, now_ms: int, settings: Mapping[str, str]) -> Position:
+    """Return a position for which no tombstone is missing at this time. `settings` are empty if they are unknown."""
+    is_compacted = "compact" in settings.get("cleanup.policy", "")
+    retention_ms = int(settings.get("delete.retention.ms", 0)) if is_compacted else None
+    return position._replace(complete_ms=now_ms, tombstone_retention_ms=retention_ms)
 
 
 def before_log_start(partition: int, offsets: range, log_start: int) -> Loss:

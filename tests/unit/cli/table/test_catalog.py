@@ -1,0 +1,82 @@
+"""A failing catalog is a problem in the status, and its credentials appear nowhere."""
+
+import contextlib
+import http.server
+import json
+import logging
+import socket
+import threading
+
+import pytest
+from tests.harness.tables import IDENTITY, NOW_MS, Lake, prepare_commit, raw_rows, spec_of
+
+from strandline_cli.table import catalog
+from strandline_cli.table.iceberg_table import IcebergTable
+from strandline_cluster.model.table import TableReason
+
+SECRET = "hunter2/+secret"
+
+
+@contextlib.contextmanager
+def echoing_catalog(status):
+    """Yield the URL of a server that quotes every request in its response."""
+
+    class Handler(http.server.BaseHTTPRequestHandler):
+        def do_GET(self):
+            quote = f"{self.headers['Authorization']} {self.rfile.read(int(self.headers.get('Content-Length', 0)))}"
+            body = {"error": {"message": quote, "type": "Echo", "code": status}, "defaults": "issued-hunter2"}
+            self.send_response(status)
+            self.end_headers()
+            self.wfile.write(json.dumps(body).encode())
+
+        do_POST = do_GET  # noqa: N815
+
+        def log_message(self, *_):
+            pass
+
+    with http.server.HTTPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        yield f"http://127.0.0.1:{server.server_port}"
+        server.shutdown()
+
+
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")
+@pytest.mark.parametrize(
+    ("status", "properties"),
+    [
+        (403, {"token": SECRET}),
+        (200, {"token": SECRET}),
+        (403, {"header.Authorization": f"Bearer {SECRET}"}),
+        (500, {"credential": f"id:{SECRET}"}),
+    ],
+)
+def test_a_response_that_quotes_credentials_is_redacted(tmp_path, caplog, status, properties):
+    caplog.set_level(logging.INFO)
+    with echoing_catalog(status) as url:
+        result = Lake(tmp_path, properties={"uri": url, **properties}).write_once(spec_of())
+    assert (result.problem.reason, result.rows, result.lag) == (TableReason.CATALOG_UNAVAILABLE, None, None)
+    assert "hunter2" not in result.problem.message + caplog.text
+
+
+def test_urls_lose_their_passwords_and_signatures():
+    error = OSError("https://user:pw@host/a and https://host/file?sig=abc&se=1 failed")
+    assert (
+        catalog.Failures().describe(error) == "OSError: https://***@host/a and https://host/file?*** failed"
+    )
+
+
+def test_a_catalog_that_never_responds_times_out(tmp_path, monkeypatch):
+    monkeypatch.setattr(catalog, "REQUEST_TIMEOUT_S", 0.05)
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        lake = Lake(tmp_path, properties={"uri": f"http://127.0.0.1:{silent.getsockname()[1]}"})
+        assert "ReadTimeout" in lake.write_once(spec_of()).problem.message
+
+
+def test_no_file_of_the_table_has_a_credential(tmp_path):
+    lake = Lake(tmp_path)
+    lake.properties["s3.secret-access-key"] = SECRET
+    with contextlib.closing(IcebergTable(spec_of(), IDENTITY, lake.access)) as table:
+        prepare_commit(table, spec_of(), raw_rows([b"x"])).attempt(NOW_MS)
+    files = [path for path in tmp_path.rglob("*") if path.is_file()]
+    assert len(files) > 4
+    assert not [path for path in files if SECRET.encode() in path.read_bytes()]

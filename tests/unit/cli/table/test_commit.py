@@ -1,0 +1,246 @@
+"""Commits to a SQLite catalog while other writers and engines change the table, and while responses are lost."""
+
+import contextlib
+import dataclasses
+
+import pyarrow as pa
+import pytest
+from pyiceberg.table.snapshots import Operation, Summary
+from pyiceberg.table.update import AddSnapshotUpdate, SetSnapshotRefUpdate
+from pyiceberg.types import StringType
+from tests.harness.tables import IDENTITY, NAME, NOW_MS, Lake, prepare_commit, raw_rows, spec_of
+
+from strandline_cli.table import commit as commit_module
+from strandline_cli.table import data_files, expiry, snapshots
+from strandline_cli.table.catalog import open_catalog
+from strandline_cli.table.checkpoint import KEY
+from strandline_cli.table.commit import Outcome
+from strandline_cli.table.errors import ProblemError
+from strandline_cli.table.iceberg_table import IcebergTable
+from strandline_cluster.model.table import TableReason
+
+SPEC = spec_of()
+DAY_MS = 86_400_000
+
+
+@pytest.fixture
+def lake(tmp_path):
+    return Lake(tmp_path)
+
+
+@pytest.fixture
+def open_table(lake):
+    with contextlib.ExitStack() as stack:
+        yield lambda: stack.enter_context(contextlib.closing(IcebergTable(SPEC, IDENTITY, lake.access)))
+
+
+def prepare(table, now_ms=NOW_MS):
+    """Return the commit of the table's next record."""
+    offset = table.checkpoint.positions[0].next_offset if table.checkpoint else 0
+    return prepare_commit(table, SPEC, raw_rows([b"x"], offset), now_ms)
+
+
+def append(table, count=1, now_ms=NOW_MS):
+    for _ in range(count):
+        assert prepare(table, now_ms).attempt(now_ms) is Outcome.COMMITTED
+
+
+def around_next_request(table, before=lambda send: send()):
+    """Let `before` decide what happens to the table's next commit request."""
+    commit_table = table.catalog.commit_table
+
+    def intercept(*arguments):
+        del table.catalog.commit_table
+        return before(lambda: commit_table(*arguments))
+
+    table.catalog.commit_table = intercept
+
+
+def rewrite_and_expire(lake):
+    """Add a snapshot without a checkpoint, as an engine does that merges files, and expire all others."""
+    with lake.table() as table:
+        staged = snapshots.stage_append(table, table.schema(), [], {}, NOW_MS).snapshot
+        snapshot = staged.model_copy(update={"summary": Summary(Operation.REPLACE)})
+        branch = SetSnapshotRefUpdate(ref_name="main", type="branch", snapshot_id=snapshot.snapshot_id)
+        table.catalog.commit_table(table, (), (AddSnapshotUpdate(snapshot=snapshot), branch))
+        table.refresh().maintenance.expire_snapshots().by_ids(
+            [old.snapshot_id for old in table.snapshots()[:-1]]
+        ).commit()
+    return snapshot.snapshot_id
+
+
+def roll_back(lake, snapshot_id):
+    with lake.table() as table:
+        table.manage_snapshots().rollback_to_snapshot(snapshot_id).commit()
+
+
+def stall_of(open_table):
+    with pytest.raises(ProblemError) as caught:
+        open_table()
+    return caught.value.problem.reason
+
+
+def used_files(lake):
+    with lake.table() as table:
+        manifests = {
+            manifest.manifest_path
+            for snapshot in table.snapshots()
+            for manifest in snapshot.manifests(table.io)
+        }
+        return manifests | {snapshot.manifest_list for snapshot in table.snapshots()}
+
+
+@pytest.mark.parametrize("earlier", [0, 1])
+def test_a_stale_writer_is_refused_and_deletes_its_files(lake, open_table, earlier):
+    stale = open_table()
+    append(stale, earlier)
+    with lake.table() as table:
+        table.transaction().set_properties({"commit.retry.num-retries": "9"}).commit_transaction()
+    commit = prepare(stale)
+    around_next_request(stale, lambda send: (append(open_table()), send()))
+    assert [commit.attempt(NOW_MS), commit.attempt(NOW_MS)] == [Outcome.REFUSED, Outcome.ABANDONED]
+    assert lake.rows("offset") == list(range(earlier + 1))
+    assert (len(lake.files("*.parquet")), lake.files("*.avro")) == (earlier + 1, used_files(lake))
+
+
+def test_the_same_files_are_committed_after_a_rewrite(lake, open_table):
+    table = open_table()
+    append(table)
+    commit = prepare(table)
+    around_next_request(table, lambda send: (rewrite_and_expire(lake), send()))
+    assert [commit.attempt(NOW_MS), commit.attempt(NOW_MS)] == [Outcome.REFUSED, Outcome.COMMITTED]
+    assert (lake.rows("offset"), len(lake.files("*.parquet"))) == ([0, 1], 2)
+
+
+@pytest.mark.parametrize("fate", ["applied", "applied and expired", "lost", "delayed"])
+def test_an_unknown_outcome_neither_repeats_nor_deletes_rows(lake, open_table, fate):
+    table, requests = open_table(), []
+
+    def drop(send):
+        requests.append(send)
+        if fate.startswith("applied"):
+            send()
+        raise TimeoutError
+
+    append(table)
+    commit = prepare(table)
+    around_next_request(table, drop)
+    with pytest.raises(ProblemError, match="TimeoutError"):
+        commit.attempt(NOW_MS)
+    if fate == "applied and expired":
+        rewrite_and_expire(lake)
+    if fate == "delayed":
+        around_next_request(table, lambda send: (requests[0](), send()))
+        assert commit.attempt(NOW_MS) is Outcome.REFUSED
+    assert commit.attempt(NOW_MS) is (
+        Outcome.ABANDONED if fate == "applied and expired" else Outcome.COMMITTED
+    )
+    assert lake.rows("offset") == [0, 1]
+
+
+def test_an_abandoned_commit_keeps_the_files_of_a_request_that_may_still_arrive(lake, open_table):
+    table, requests = open_table(), []
+    commit = prepare(table)
+    around_next_request(table, lambda send: requests.append(send) or 1 / 0)
+    with pytest.raises(ProblemError):
+        commit.attempt(NOW_MS)
+    assert commit.attempt(NOW_MS + commit_module.MAX_FILE_AGE_MS) is Outcome.ABANDONED
+    requests[0]()
+    assert lake.rows("offset") == [0]
+
+
+def test_new_field_ids_are_not_committed_after_another_engine_took_them(lake, open_table):
+    commit = prepare(open_table())
+    with lake.table() as table:
+        table.update_schema().add_column("note", StringType()).commit()
+    assert commit.attempt(NOW_MS) is Outcome.ABANDONED
+    append(open_table())
+    assert lake.rows("value", "note") == [(b"x", None)]
+
+
+def test_the_checkpoint_survives_an_expiry_and_follows_a_rollback(lake, open_table):
+    append(open_table(), 2)
+    rewritten = rewrite_and_expire(lake)
+    table = open_table()
+    assert (table.checkpoint.rows, table.has_outdated_property) == (2, False)
+    append(table)
+    third = table.metadata.current_snapshot_id
+    append(table)
+    roll_back(lake, third)
+    table.reload()
+    assert (table.checkpoint.rows, table.has_outdated_property) == (3, True)
+    roll_back(lake, rewritten)
+    assert stall_of(open_table) is TableReason.CHECKPOINT_LOST
+
+
+@pytest.mark.parametrize("earlier", [0, 1])
+def test_rows_of_another_program_stall_the_writer(lake, open_table, earlier):
+    append(open_table(), earlier)
+    files = prepare(open_table())._files
+    with (
+        lake.table() as table,
+        table.transaction() as transaction,
+        transaction.update_snapshot().fast_append() as other,
+    ):
+        other.append_data_file(*files)
+    assert stall_of(open_table) is TableReason.FOREIGN_TABLE
+
+
+def test_erasing_a_row_does_not_stall_the_writer(lake, open_table):
+    append(open_table(), 2)
+    with lake.table() as table:
+        table.delete("offset = 0")
+    append(open_table())
+    assert lake.rows("offset") == [1, 2]
+
+
+def test_an_empty_table_with_another_layout_and_a_newer_checkpoint_stall(lake, open_table):
+    with contextlib.closing(open_catalog(lake.properties)) as catalog:
+        catalog.create_namespace("shop")
+        catalog.create_table(NAME, pa.schema({"id": pa.int64()}))
+        assert stall_of(open_table) is TableReason.FOREIGN_TABLE
+        catalog.drop_table(NAME)
+    append(open_table())
+    rewrite_and_expire(lake)
+    with lake.table() as table:
+        table.transaction().set_properties({KEY: '{"version": 2}'}).commit_transaction()
+    assert stall_of(open_table) is TableReason.CHECKPOINT_LOST
+
+
+def test_a_warehouse_under_the_clusters_prefix_gets_no_file(lake, open_table):
+    lake.access = dataclasses.replace(lake.access, reserved_location=f"{lake.folder}/")
+    assert (stall_of(open_table), list(lake.folder.iterdir())) == (TableReason.WAREHOUSE_NOT_ALLOWED, [])
+    lake.access = dataclasses.replace(lake.access, reserved_location=f"{lake.folder}/ware")
+    open_table()
+
+
+def test_metadata_stays_small_and_only_unused_files_are_deleted(lake, open_table, monkeypatch):
+    monkeypatch.setattr(expiry, "MAX_SNAPSHOTS", 12)
+    monkeypatch.setattr(snapshots, "_MERGE_COUNT", 3)
+    monkeypatch.setattr(snapshots, "_TIER_LIMITS", (3, 9, 27))
+    table = open_table()
+    append(table, 2)
+    tagged = table.metadata.current_snapshot_id
+    table.loaded.manage_snapshots().create_tag(tagged, "audit").commit()
+    append(table, 30)
+    assert (len(table.metadata.snapshots), table.cleanup_failure) == (13, None)
+    assert len(snapshots.read_manifests(table.loaded, table.metadata.current_snapshot())) <= 6
+    assert (lake.files("*.avro"), len(lake.files("*.metadata.json")) <= 12) == (used_files(lake), True)
+    assert (lake.rows("offset"), len(table.loaded.scan(snapshot_id=tagged).to_arrow())) == (
+        list(range(32)),
+        2,
+    )
+    assert len(expiry.choose_expired(table.metadata, NOW_MS + 60_000)) == 1
+    assert len(expiry.choose_expired(table.metadata, NOW_MS + 400 * DAY_MS)) == 3
+
+
+def test_each_day_has_its_own_file_whatever_the_timestamp(lake, open_table, monkeypatch):
+    monkeypatch.setattr(data_files, "MAX_OPEN_FILES", 2)
+    table = open_table()
+    times_ms = [None, -2, 0, DAY_MS - 1, DAY_MS, 1 << 52]
+    assert prepare_commit(table, SPEC, raw_rows([b"x"] * 6, 0, times_ms)).attempt(NOW_MS) is Outcome.COMMITTED
+    (manifest,) = snapshots.read_manifests(table.loaded, table.metadata.current_snapshot())
+    files = [entry.data_file for entry in manifest.fetch_manifest_entry(table.loaded.io)]
+    days = {file.partition[0]: file.record_count for file in files}
+    assert days == {None: 1, -1: 1, 0: 2, 1: 1, (1 << 52) // DAY_MS: 1}
+    assert len(list(table.loaded.scan("offset = 3").plan_files())) == 1
