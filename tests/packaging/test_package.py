@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
+from tests.harness.ports import reserve_ports
 from tests.harness.schema_registry import FakeRegistry
 from tests.harness.waiting import HANG_TIMEOUT_S
 from tests.kubernetes import api
@@ -94,6 +95,27 @@ def export_without_and_with_the_extra(strandline: Path, wheel: Path, folder: Pat
     assert run(python, "-c", program, folder=folder) == "[b'hello tide', b'low tide']\n"
 
 
+def write_table_without_and_with_the_extra(strandline: Path, wheel: Path, folder: Path) -> None:
+    """Create a table. The cluster in `folder` is stopped, so the writer then fails to read its topic."""
+    python = strandline.with_name("python")
+    (folder / "table.yaml").write_text(
+        "kind: Table\nmetadata: {name: a}\nspec: {topic: orders, table: shop.orders}\n"
+    )
+    (folder / "lake.properties").write_text("uri=sqlite:///catalog.db\nwarehouse=warehouse\n")
+    command = [strandline, "table", "run", "table.yaml", "--catalog-properties", "lake.properties", "--once"]
+    command += ["--server", f"127.0.0.1:{reserve_ports()}"]
+
+    def error() -> str:
+        return subprocess.run(
+            command, cwd=folder, capture_output=True, text=True, timeout=BUILD_S, check=False
+        ).stderr
+
+    assert f'{python} -m pip install ".[iceberg]"' in error()
+    run(*PIP, "--python", python, "install", "--no-compile", f"{wheel}[iceberg]", folder=folder)
+    assert "SourceUnavailable" in error()
+    assert list(folder.glob("warehouse/**/*.metadata.json"))
+
+
 def run(*command: object, folder: Path) -> str:
     done = subprocess.run(
         [str(word) for word in command],
@@ -171,6 +193,7 @@ def test_the_commands_run_in_an_empty_directory(
     restore = f"tier restore --bucket .strandline/bucket --data-dir restored --from {source['clusterId']}"
     assert "orders" in run(strandline, *restore.split(), folder=tmp_path)
     export_without_and_with_the_extra(strandline, wheel, tmp_path)
+    write_table_without_and_with_the_extra(strandline, wheel, tmp_path)
 
 
 def test_the_operator_reconciles_a_cluster(strandline: Path) -> None:

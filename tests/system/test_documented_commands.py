@@ -1,8 +1,8 @@
 """Every `strandline` command in the guides runs against `strandline dev`, or is listed with the reason why it cannot.
 
 Commands in `console` blocks run in the order of their page. Commands inside a sentence are not run, but their names and
-options must exist. test_tutorial.py runs the README and the tutorial. The compaction, export, tenants, tiering and security
-guides have their own tests.
+options must exist. test_tutorial.py runs the README and the tutorial. The compaction, export, Iceberg, tenants, tiering and
+security guides have their own tests.
 """
 
 from __future__ import annotations
@@ -31,6 +31,7 @@ TUTORIALS = (
     "docs/getting-started.md",
     "docs/guides/compaction.md",
     "docs/guides/export.md",
+    "docs/guides/iceberg.md",
     "docs/guides/tenants.md",
     "docs/guides/tiering.md",
     *SECURITY_GUIDES,
