@@ -43,7 +43,9 @@ def pytest_ignore_collect(config: pytest.Config) -> bool | None:
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     # These tests replace the installation that the other tests share.
-    items.sort(key=lambda item: item.path.name not in ("test_openshift.py", "test_upgrade.py"))
+    items.sort(
+        key=lambda item: item.path.name not in ("test_gitops.py", "test_openshift.py", "test_upgrade.py")
+    )
 
 
 _measured: list[Measured] = []

@@ -16,13 +16,14 @@ from e2e.environment import ROOT, Environment
 
 PAGES = tuple(
     ROOT / "docs" / "guides" / f"{name}.md"
-    for name in ("install", "platforms", "upgrade", "backup", "undo", "storage-class")
+    for name in ("install", "platforms", "upgrade", "backup", "undo", "storage-class", "gitops")
 )
 BLOCKS = (
     "install",
     "install-openshift",
     "bucket-secret",
     "production",
+    "argo-cd",
     "create",
     "uninstall",
     "upgrade-operator",

@@ -11,6 +11,9 @@ E2E_HOOKS             an optional program for node operations that the Kubernete
 E2E_S3_ENDPOINT, E2E_S3_BUCKET, E2E_S3_ACCESS_KEY, E2E_S3_SECRET_KEY
                       a bucket that pods can reach; without it tiered storage is not tested
 E2E_S3_HOST_ENDPOINT  the S3 server's address for this machine, if it differs from E2E_S3_ENDPOINT
+E2E_GIT_TREE, E2E_GIT_URL
+                      a disposable Git work tree on `main`, and the URL at which an Argo CD in the namespace argocd reads
+                      it; without them GitOps is not tested. All Applications of that Argo CD are removed
 E2E_PORT_MAPPING      HOST_PORT:NODE_PORT, the start of a range of ports that 127.0.0.1 forwards to node ports; without
                       it, clients connect to the nodes' addresses
 E2E_RESULTS           the file in which measured seconds are kept (default .cache/e2e/measured.json)

@@ -6,22 +6,28 @@ read COUNT             returns the first values
 fill TOPIC COUNT       writes the numbers below COUNT to a topic, and returns the errors
 numbers TOPIC          returns all values of a topic with one partition, as numbers
 retention TOPIC        returns the topic's retention.ms, as the brokers describe it
+add TOPIC              creates a topic, and returns the name of the error, if any
+remove TOPIC           deletes a topic, and returns the name of the error, if any
+steady RUN TOPIC...    writes to the topics forever, and prints `TOPIC VALUE` for each acknowledged record
+values TOPIC...        returns all values of each topic
 reconnect              connects to every broker again and again until the file /data/stop exists
 """
 
 from __future__ import annotations
 
+import itertools
 import json
 import socket
 import ssl
 import sys
 import time
 from collections import Counter, defaultdict
+from concurrent.futures import Future
 from contextlib import closing
 from pathlib import Path
 from typing import Any
 
-from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
+from confluent_kafka import OFFSET_BEGINNING, Consumer, Message, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic
 
 SECRET, TOPIC, PARTITIONS, TIMEOUT_S = Path("/var/run/kafka"), "shop.orders", 4, 60.0
@@ -95,6 +101,51 @@ def retention(topic: str) -> int:
     return int(admin.describe_configs([resource])[resource].result(TIMEOUT_S)["retention.ms"].value)
 
 
+def add(topic: str) -> str:
+    """Create a topic with the cluster's defaults."""
+    admin = AdminClient(SETTINGS)
+    return _error_name(admin.create_topics([NewTopic(topic, 1)])[topic])
+
+
+def remove(topic: str) -> str:
+    """Delete a topic."""
+    admin = AdminClient(SETTINGS)
+    return _error_name(admin.delete_topics([topic])[topic])
+
+
+def _error_name(result: Future[None]) -> str:
+    error = result.exception(TIMEOUT_S)
+    return str(error.args[0].name()) if error else ""
+
+
+def steady(run: str, *topics: str) -> None:
+    """Write two records a second to each topic. `run` makes the values differ from those of other producers."""
+
+    def report(error: object, message: Message) -> None:
+        if error is None:
+            print(message.topic(), (message.value() or b"").decode(), flush=True)
+
+    producer = Producer(SETTINGS | {"log_level": 0, "message.timeout.ms": int(TIMEOUT_S * 1000)})
+    for number in itertools.count():
+        for topic in topics:
+            producer.produce(topic, f"{run}-{number}", on_delivery=report)
+        time.sleep(0.5)
+        producer.poll(0)
+
+
+def values(*topics: str) -> dict[str, list[str]]:
+    """Read every partition from its log start to its high watermark."""
+    stored: dict[str, list[str]] = {topic: [] for topic in topics}
+    with closing(Consumer(SETTINGS | {"group.id": "shop.values"})) as consumer:
+        for topic in topics:
+            for number in consumer.list_topics(topic, TIMEOUT_S).topics[topic].partitions:
+                start, end = consumer.get_watermark_offsets(TopicPartition(topic, number), TIMEOUT_S)
+                consumer.assign([TopicPartition(topic, number, start)])
+                messages = consumer.consume(end - start, TIMEOUT_S) if end > start else []
+                stored[topic] += [(message.value() or b"").decode() for message in messages]
+    return stored
+
+
 def reconnect() -> dict[str, Any]:
     """Return the errors, and the number of handshakes by host and serial number."""
     context = ssl.create_default_context(cadata=SETTINGS["ssl.ca.pem"])
@@ -120,6 +171,18 @@ def reconnect() -> dict[str, Any]:
 
 
 if __name__ == "__main__":
-    functions: tuple[Any, ...] = (create, write, read, fill, numbers, retention, reconnect)
+    functions: tuple[Any, ...] = (
+        create,
+        write,
+        read,
+        fill,
+        numbers,
+        retention,
+        add,
+        remove,
+        steady,
+        values,
+        reconnect,
+    )
     commands = {function.__name__: function for function in functions}
     print(json.dumps(commands[sys.argv[1]](*sys.argv[2:])))

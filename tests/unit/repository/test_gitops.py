@@ -14,6 +14,7 @@ import yaml
 from lupa import lua51
 
 from strandline_cluster.reasons import Effect, Reason
+from strandline_cluster.validation.manifests import load_path
 from strandline_operator.controller.conditions import Problem, conditions
 
 GITOPS = Path(__file__).resolve().parents[3] / "manifests" / "gitops"
@@ -108,3 +109,23 @@ def test_flux_calls_the_same_clusters_healthy(obj: dict[str, Any], status: str, 
             "Degraded": "failed",
         }
         assert answer == expected[status]
+
+
+def documents(path: Path) -> list[dict[str, Any]]:
+    return list(yaml.safe_load_all(path.read_text(encoding="utf-8")))
+
+
+def test_the_repository_has_the_cluster_of_the_production_example() -> None:
+    (cluster,), (admin,) = (
+        documents(GITOPS / "production" / name) for name in ("cluster.yaml", "admin.yaml")
+    )
+    del cluster["spec"]["image"]
+    assert [cluster, admin] == documents(GITOPS.parent / "examples" / "production.yaml")
+
+
+@pytest.mark.parametrize("folder", ["production", "shop"])
+def test_an_application_has_a_folder_of_valid_manifests(folder: str) -> None:
+    application = documents(GITOPS / "applications" / f"{folder}.yaml")[-1]
+    loaded = load_path(GITOPS / application["spec"]["source"]["path"])
+    assert loaded.documents
+    assert [str(problem) for problem in loaded.problems] == []

@@ -1,0 +1,52 @@
+# A cluster for production data. It needs the Secret bucket-credentials with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+apiVersion: strandline.io/v1alpha1
+kind: Cluster
+metadata:
+  name: production
+  namespace: kafka
+spec:
+  image: registry.example/strandline:0.3.0 # CHANGE; a commit that changes it restarts the brokers one at a time
+  replicas: 3
+  config:
+    min.insync.replicas: "2" # acks=all needs two volumes; with the default of 1, a single volume may have the only copy
+  podSpread: Required
+  rack:
+    topologyKey: topology.kubernetes.io/zone # CHANGE to kubernetes.io/hostname if you have fewer than three zones
+  pod:
+    resources: # CHANGE to fit your load
+      requests: {cpu: "2", memory: 4Gi}
+      limits: {memory: 4Gi} # includes the page cache; a CPU limit would add latency
+  storage:
+    size: 100Gi # of the default storage class; className selects another
+  listeners:
+    - name: CLIENTS
+      port: 9093
+      tls: {secretName: production-tls, issuer: Operator} # the operator creates and renews this Secret
+      authentication: {type: scram-sha-512}
+  authorization:
+    type: simple
+    superUsers: [admin]
+  kafkaAdmin: CreatedByKafka # Kafka clients cannot change the Topics that you keep in Git
+  retentionGracePeriod: 1h # a shorter retention waits this long, so that a revert can undo a typo
+  tenants:
+    - namespace: shop # one entry for each namespace with applications; also list it under networkPolicy
+      limits: {topics: 100, partitions: 1000}
+  networkPolicy:
+    clients:
+      - namespaceSelector:
+          matchExpressions:
+            - {key: kubernetes.io/metadata.name, operator: In, values: [kafka, shop]}
+    monitoring:
+      - namespaceSelector:
+          matchLabels: {kubernetes.io/metadata.name: monitoring} # CHANGE to the namespace of Prometheus
+  tiering: # CHANGE the bucket and the region; outside AWS, also set endpointUrl
+    bucket: example-records
+    region: us-east-1
+    credentialsSecret: {name: bucket-credentials}
+  brokerConfig:
+    default_replication_factor: 3 # the default too; setting it also rejects a scale-down below three brokers
+    tiering_restore_point_interval_ms: 300000 # a restore loses the records after the last restore point
+  # If the namespace is lost, this manifest restores the cluster from the bucket.
+  bootstrap:
+    fromBucket: IfPresent
+    recoveryTarget: Point # keeps transactions whole
