@@ -201,7 +201,8 @@ class Pipeline:
         try:
             if fault.signal is signal.SIGSTOP:
                 child = psutil.Process(process.pid)
-                wait_for(lambda: child.status() == psutil.STATUS_STOPPED)
+                wait_for(lambda: not process.is_alive() or child.status() == psutil.STATUS_STOPPED)
+                assert process.is_alive(), fault
                 meanwhile()
                 child.resume()
             process.join(HANG_TIMEOUT_S)

@@ -280,3 +280,16 @@ def test_an_export_needs_read_and_names_that_permission(setup: Setup, tmp_path: 
         result = invoke("export", "plain", tmp_path / "out.parquet", "--properties", setup.properties(user))
         assert (result.exit_code, list(tmp_path.iterdir())) == (1, [])
         assert re.search(message, result.stderr)
+
+
+def test_a_table_needs_read_on_its_topic_and_only_warns_about_its_group(setup: Setup, tmp_path: Path):
+    (tmp_path / "table.yaml").write_text(manifest("Table", "plain", topic="plain", table="shop.plain"))
+    (tmp_path / "lake.properties").write_text("uri=sqlite:///catalog.db\nwarehouse=warehouse\n")
+
+    def write_as(user: str):
+        words = ("table", "run", "table.yaml", "--catalog-properties", "lake.properties", "--once")
+        return invoke(*words, "--properties", setup.properties(user), folder=tmp_path)
+
+    denied, allowed = write_as("writer"), write_as("reader")
+    assert (denied.exit_code, "AccessDenied: cannot read plain" in denied.stderr) == (1, True)
+    assert (allowed.exit_code, "needs the permission Read on that group" in allowed.stderr) == (0, True)
