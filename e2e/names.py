@@ -13,6 +13,7 @@ TEST_NAMESPACES = (
     "strandline-mistakes",
     "strandline-pods",
     "strandline-recovery",
+    "strandline-revisions",
     "strandline-staging",
     "strandline-suspension",
     "shop",

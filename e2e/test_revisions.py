@@ -42,10 +42,10 @@ WIDE_AND_SECURE = _spec({**LISTENER, "authentication": {"type": "scram-sha-512"}
 
 
 @pytest.fixture
-def kube(operator: Kube) -> Iterator[Kube]:
+def namespace(operator: Kube) -> Iterator[None]:
     remove_namespace(operator, NAMESPACE)
     operator.kubectl("create", "namespace", NAMESPACE)
-    yield operator
+    yield
     remove_namespace(operator, NAMESPACE)
 
 
@@ -82,6 +82,7 @@ def _needs_passwords(kube: Kube) -> list[bool]:
     return [any(volume["name"] == "users" for volume in pod["spec"]["volumes"]) for pod in pods]
 
 
+@pytest.mark.usefixtures("namespace")
 def test_new_clients_never_reach_a_port_without_authentication(kube: Kube, tmp_path: Path) -> None:
     cluster = Demo(kube, NAMESPACE, "shop")
     _apply(kube, tmp_path, NARROW_AND_OPEN)
