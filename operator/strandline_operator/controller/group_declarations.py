@@ -22,6 +22,8 @@ from strandline_operator.controller.conditions import Problem, name_brokers
 MAX_GROUPS_PER_USER: Final = 20
 # The widest range that a broker can be configured with. Each broker clamps the duration to its own range.
 _LOCK_RANGE_MS: Final = (1, 3_600_000)
+AWAITS_TENANTS: Final = Problem(Reason.APPLYING, "waiting until the Cluster's tenants are known")
+"""The obstacle of a new operator. Whether a group may use a dead-letter topic depends on the tenants' prefixes."""
 
 
 def declared_groups(user: User) -> tuple[GroupDeclaration, ...]:

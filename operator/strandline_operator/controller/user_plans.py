@@ -376,12 +376,13 @@ def _check_groups(plans: dict[str, Plan], stored: Stored, declared: Declared) ->
     The ACLs wait too, because a worker must not be allowed to join a group that lacks its configs.
     """
     tenants = {namespace: confinement.tenant for namespace, confinement in declared.confinements.items()}
+    awaits_tenants = declared.group_obstacle == group_declarations.AWAITS_TENANTS
     for key, plan in plans.items():
         if plan.user is None or not plan.groups:
             continue
         old = stored.rules_of(key, plan.user.uid)
         is_stored = old is not None and all(group in old.enforced.groups for group in plan.groups)
-        problem = group_declarations.target_problem(tenants, plan.groups)
+        problem = None if awaits_tenants else group_declarations.target_problem(tenants, plan.groups)
         if problem is None and is_stored:
             plans[key] = replace(plan, group_problem=declared.group_obstacle)
         elif problem := problem or declared.group_obstacle:

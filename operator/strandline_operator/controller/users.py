@@ -49,7 +49,7 @@ from strandline_operator.controller.conditions import (
     internal_error,
     is_rejected_as_outsider,
 )
-from strandline_operator.controller.group_declarations import broker_obstacle
+from strandline_operator.controller.group_declarations import AWAITS_TENANTS, broker_obstacle
 from strandline_operator.controller.user_hold import UserHold
 from strandline_operator.controller.user_passwords import (
     SCRAM_SHA_256,
@@ -313,7 +313,8 @@ class UserController:
         is_recovering = self._recovery is not None and self._recovery.phase is not RecoveryPhase.DONE
         if cluster is not None and not cluster.spec.get("tenants") and not is_recovering:
             confinements = {}
-        elif confinements is None:
+        awaits_tenants = confinements is None
+        if confinements is None:
             confinements, is_complete = {}, False
         await self._follow_others(self._trusted | confinements.keys())
         views = {"": self.view} | {namespace: other.view for namespace, other in self._others.items()}
@@ -323,7 +324,7 @@ class UserController:
         awaits_leases = self._brokers is not None and not self._brokers.knows(LEASE)
         declared = declared_users(views, namespace, all_namespaces=is_complete)._replace(
             confinements=confinements,
-            group_obstacle=self._group_obstacle,
+            group_obstacle=AWAITS_TENANTS if awaits_tenants else self._group_obstacle,
             authorization=cluster.authorization if cluster is not None else None,
         )
         self._knows_all_users = declared.is_complete

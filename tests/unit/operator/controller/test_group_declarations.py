@@ -197,6 +197,21 @@ def test_a_new_prefix_drops_the_declarations_that_a_tenant_may_no_longer_have():
     play(scenario)
 
 
+def test_dead_letter_topics_are_not_judged_before_the_tenants_are_known():
+    async def scenario(bench):
+        await edit(bench.store, CLUSTER, "demo", "tenants", [{"namespace": "apps", "prefix": "apps."}])
+        await bench.declare("valid", groups=groups("apps.valid", {DEAD_LETTER_TOPIC: "apps.dlq.jobs"}))
+        await bench.declare("invalid", groups=groups("apps.invalid", LETTERS))
+        assert await in_effect(bench) == {}
+        assert "InvalidConfig" not in await bench.said("valid")
+        await add_tenant(bench, "apps.")
+        assert set(await in_effect(bench)) == {"apps.valid"}
+        assert (await bench.said("valid")).startswith("True")
+        assert (await bench.said("invalid")).startswith("False InvalidConfig")
+
+    play(scenario)
+
+
 def test_a_tenant_uses_up_only_its_own_limit(monkeypatch):
     monkeypatch.setattr(group_plans, "MAX_GROUPS_PER_TENANT", 2)
     monkeypatch.setattr(group_plans, "MAX_GROUPS_OUTSIDE_TENANTS", 1)
