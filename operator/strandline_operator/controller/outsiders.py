@@ -13,6 +13,7 @@ from strandline_cluster.reasons import Effect, Listing, Reason
 from strandline_cluster.store import ClusterStore, Conflict, NotFound
 from strandline_cluster.tenancy import Labels, is_requested, obstacle_of, recorded_tenants
 from strandline_operator.controller.conditions import Problem
+from strandline_operator.controller.first_sync import allow_late_cluster
 from strandline_operator.controller.status import recorded_partitions, status_patch, topic_status
 from strandline_operator.controller.topics import release_only
 from strandline_operator.controller.users import write_status
@@ -78,7 +79,9 @@ async def _reject_topics(
             topic = Topic.from_object(obj)
             if topic.cluster != address:
                 continue
-            status = topic_status(World(address, now_ms), topic, None, [problem], None)
+            status = topic_status(
+                World(address, now_ms), topic, None, [allow_late_cluster(problem, topic)], None
+            )
             if has_brokers:
                 status |= recorded_partitions(topic)
             try:
@@ -100,4 +103,4 @@ async def report_to_users(
             user = User.from_object(obj)
             belongs = (user.cluster_namespace or namespace, user.cluster) == cluster
             if belongs and user.meta.deletion_timestamp is None:
-                await write_status(store, user, problem, now_ms=now_ms)
+                await write_status(store, user, allow_late_cluster(problem, user), now_ms=now_ms)

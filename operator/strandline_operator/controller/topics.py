@@ -44,6 +44,7 @@ from strandline_operator.controller import default_replicas, ownership
 from strandline_operator.controller.actions import Action, Delete, Notice, Patch, Priority
 from strandline_operator.controller.adoption import adoption_patch, current_replicas, kept_retention_problems
 from strandline_operator.controller.conditions import Problem, first_names, plural
+from strandline_operator.controller.first_sync import allow_late_cluster
 from strandline_operator.controller.pending_retention import RetentionDecision, decide_retention
 from strandline_operator.controller.restore_as_of import retention_problem
 from strandline_operator.controller.slices import Placer, patch_slice, place, replication_factor
@@ -95,7 +96,7 @@ def decide_topic(world: World, topic: Topic, placer: Placer) -> Outcome:
         return _decide_conflict(world, topic, owner)
     if world.cluster is None:
         message = f"there is no Cluster {topic.cluster} in this namespace; create it, or delete this Topic"
-        outcome.problems.append(Problem(Reason.CLUSTER_NOT_FOUND, message))
+        outcome.problems.append(allow_late_cluster(Problem(Reason.CLUSTER_NOT_FOUND, message), topic))
         return outcome
     sets = world.live_sets(topic.topic_name)
     if sets is not None and (postponed := _postpone_adoption(world, topic, sets)) is not None:

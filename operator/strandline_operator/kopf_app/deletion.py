@@ -50,7 +50,7 @@ from strandline_operator.controller.suspension import describe_flush, is_flushed
 from strandline_operator.controller.user_writes import in_background
 from strandline_operator.kopf_app.events import EventPoster
 from strandline_operator.kopf_app.foreground import RESTART_TIMEOUT_S, needs_restart_to_flush
-from strandline_operator.kopf_app.volumes import list_claims
+from strandline_operator.kopf_app.volumes import list_own_claims
 from strandline_operator.kubernetes.client import KubernetesClient
 
 logger = logging.getLogger(__name__)
@@ -297,7 +297,7 @@ async def _is_being_deleted(client: KubernetesClient, namespace: str, name: str,
 
 async def _remove(client: KubernetesClient, kind: str, namespace: str, cluster_name: str) -> None:
     if kind == "PersistentVolumeClaim":
-        objects = await list_claims(client, namespace, cluster_name)
+        objects = await list_own_claims(client, namespace, cluster_name)
     else:
         objects, _ = await client.list(kind, namespace, {LABEL_CLUSTER: cluster_name})
     for obj in objects:

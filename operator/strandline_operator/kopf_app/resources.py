@@ -95,6 +95,7 @@ from strandline_operator.kubernetes.objects import (
 )
 from strandline_operator.kubernetes.plan import Apply, Blocked, Key, Remove, Step, is_owned, key_of
 from strandline_operator.kubernetes.pod_overlay import MergedTemplate
+from strandline_operator.kubernetes.pod_progress import waiting_since
 from strandline_operator.kubernetes.pods import PodWatcher, broker_id_of, is_ready, never_ran, waiting_reason
 from strandline_operator.kubernetes.restore_pod import restore_children
 from strandline_operator.kubernetes.revisions import mounted_secrets, removal_of_config_maps
@@ -160,6 +161,11 @@ class _Obstacles:
     def freeze_stateful_set(self) -> bool:
         """Whether the StatefulSet had to stay unchanged."""
         return bool(self.missing_secrets or self.exposure.too_wide or self.unapplied)
+
+    @property
+    def has_foreign_stateful_set(self) -> bool:
+        """Whether the StatefulSet's name, and so the names of the claims, belong to another owner."""
+        return any(conflict.kind == "StatefulSet" for conflict in self.conflicts)
 
     @property
     def may_clear_soon(self) -> bool:
@@ -321,7 +327,8 @@ class ResourceLoop:
         claims = await self._attempt(
             "a read of the claims", read_claims(self._client, blueprint), default=None
         )
-        expansion = grow_volumes(self._client, blueprint, claims or (), self._notify)
+        own_claims = () if obstacles.has_foreign_stateful_set else claims or ()
+        expansion = grow_volumes(self._client, blueprint, own_claims, self._notify)
         expansion_problems = await self._attempt("the expansion of volumes", expansion, default=())
         running_set = None if blueprint.cluster.suspended or not blueprint.replicas else stateful_set
         wait_until = _restart_condition(obstacles, claims)
@@ -513,8 +520,7 @@ class ResourceLoop:
                     "StatefulSet", blueprint.set_name, since=self.pods.newest, naming=f"Pod {name} "
                 )
             else:
-                created_at = pod["metadata"].get("creationTimestamp", "")
-                warning = await self._newest_warning("Pod", name, since=created_at, naming="")
+                warning = await self._newest_warning("Pod", name, since=waiting_since(pod), naming="")
             if warning:
                 warnings[name] = warning
         return warnings

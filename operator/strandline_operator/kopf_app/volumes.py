@@ -50,6 +50,23 @@ async def list_claims(client: KubernetesClient, namespace: str, cluster_name: st
     return [claim for claim in claims if pattern.fullmatch(claim["metadata"]["name"])]
 
 
+async def list_own_claims(client: KubernetesClient, namespace: str, cluster_name: str) -> list[Object]:
+    """Return the claims that a Cluster's deletion may remove. Raises ApiRejection, Unavailable.
+
+    Another application's StatefulSet may have the name of the brokers' StatefulSet, and so have claims of the same names.
+    """
+    claims = await list_claims(client, namespace, cluster_name)
+    stateful_set = await client.get("StatefulSet", namespace, f"{cluster_name}-broker")
+    if stateful_set is None or _belongs_to(stateful_set, cluster_name):
+        return claims
+    return [claim for claim in claims if _belongs_to(claim, cluster_name)]
+
+
+def _belongs_to(obj: Object, cluster_name: str) -> bool:
+    labels: Mapping[str, str] = obj["metadata"].get("labels") or {}
+    return labels.get(LABEL_CLUSTER) == cluster_name
+
+
 async def grow_volumes(
     client: KubernetesClient, blueprint: Blueprint, claims: Sequence[Object], notify: Callable[[Notice], None]
 ) -> tuple[Problem, ...]:

@@ -85,6 +85,15 @@ def silent_failure(pod: Object, now_ms: int, *, holds_lease: bool) -> str:
     return "its broker has lost its Lease; check the pod's log and its node"
 
 
+def waiting_since(pod: Object) -> str:
+    """Return the time from which a pod's Events can explain its wait. Scheduling resolves the warnings before it."""
+    for condition in (pod.get("status") or {}).get("conditions") or ():
+        is_scheduled = condition.get("type") == "PodScheduled" and condition.get("status") == "True"
+        if is_scheduled and condition.get("lastTransitionTime"):
+            return str(condition["lastTransitionTime"])
+    return str(pod["metadata"].get("creationTimestamp", ""))
+
+
 def _last_progress_ms(pod: Object) -> int | None:
     times = [pod["metadata"].get("creationTimestamp")]
     conditions = (pod.get("status") or {}).get("conditions") or ()

@@ -202,6 +202,16 @@ def test_the_delete_policy_removes_only_the_objects_of_the_cluster() -> None:
     assert others <= set(api.objects)
 
 
+def test_the_delete_policy_leaves_the_claims_of_an_unrelated_stateful_set_of_the_same_name() -> None:
+    api = FakeApi()
+    cluster = virtual_run.run(cluster_with_parts(api, "Delete"))
+    unrelated = {"metadata": {"name": "demo-broker"}}
+    virtual_run.run(api.put("/apis/apps/v1/namespaces/shop/statefulsets/demo-broker", unrelated))
+    del api.objects[f"{CLAIMS}/data-demo-broker-0"]["metadata"]["labels"]
+    delete(api, cluster)
+    assert remaining(api) == {f"{CLAIMS}/data-demo-broker-0"}
+
+
 def test_credentials_are_owned_by_a_cluster_only_under_the_delete_policy() -> None:
     """The operator may not delete Secrets; Kubernetes does it for an owner that is gone."""
     path = "/api/v1/namespaces/shop/secrets/demo-scram-credentials"
