@@ -101,7 +101,7 @@ class Reason(StrEnum):
         Listing.SUMMARY,
     )
     PARTITIONS_OFFLINE = "PartitionsOffline", "Start the broker that has an in-sync replica.", Effect.WAITING
-    PARTITIONS_LOST = "PartitionsLost", "Restore the PartitionSet objects from a backup.", Effect.BLOCKED
+    PARTITIONS_LOST = "PartitionsLost", "Accept the write-back that the Cluster offers.", Effect.BLOCKED
     STORE_IS_OLDER = (
         "StoreIsOlder",
         "Start all brokers with their volumes; they write the newer state back.",

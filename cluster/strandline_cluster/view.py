@@ -47,6 +47,7 @@ from strandline_cluster.model import (
     KINDS,
     LEASE,
     MALFORMED,
+    MAX_PURGED_IDS,
     NAMESPACE,
     PARTITION_SET,
     REBALANCE,
@@ -275,6 +276,8 @@ class ClusterCache:
         # The result of `group_configs`, until the ClusterState or an AccessRules object changes.
         self._group_configs: EffectiveGroupConfigs | None = None
         self.provenance = Provenance()
+        # Set until the next list of PartitionSets if the slices that the list lacks are not lost (`_keep_if_lost`).
+        self._expects_missing_slices = False
         # Totals over all visible topics.
         self.partition_count = self.replica_count = 0
 
@@ -392,6 +395,15 @@ class ClusterCache:
         """Whether a topic is known to be deleted, that is, in its grace period or purged."""
         return topic_id not in self._by_id and (topic_id in self._slices or topic_id in self.purged_ids)
 
+    def is_lost(self, name: str) -> bool:
+        """Whether a topic of this name is missing although it was neither deleted nor given up (design section 11.9)."""
+        topic_id = self.provenance.lost_topic_id(name)
+        if topic_id is None or name in self._by_name:
+            return False
+        is_deleted = any(part.deleting for part in self._slices.get(topic_id, {}).values())
+        is_abandoned = self.state is not None and topic_id in self.state.abandoned_topic_ids
+        return not is_deleted and not is_abandoned
+
     def partition(self, name: str, index: int) -> PartitionState | None:
         """Return one partition, if there is one."""
         topic = self._by_name.get(name)
@@ -486,6 +498,8 @@ class ClusterCache:
             change = self._remove(kind, name)
             if change is not None:
                 changes.append(change)
+        if kind == PARTITION_SET:
+            self._expects_missing_slices = False
         return changes
 
     def apply(self, kind: str, event: Event) -> Change | None:
@@ -549,8 +563,9 @@ class ClusterCache:
         return change
 
     def _keep_if_lost(self, name: str, removed: Typed, encoded: bytes) -> None:
-        if isinstance(removed, PartitionSet) and removed.topic_id not in self.purged_ids:
-            self.provenance.keep(PARTITION_SET, name, encoded, removed.topic_id)
+        if isinstance(removed, PartitionSet):
+            if removed.topic_id not in self.purged_ids and not self._expects_missing_slices:
+                self.provenance.keep(PARTITION_SET, name, encoded, removed.topic_id)
         elif isinstance(removed, AccessRules) and removed.managed_by in (
             CREATED_BY_KAFKA_ADMIN,
             CLIENT_QUOTAS_MANAGER,
@@ -570,6 +585,10 @@ class ClusterCache:
         elif change.kind == CLUSTER_STATE:
             self.purged_ids = frozenset(self.state.purged_topic_ids if self.state is not None else ())
             self.provenance.forget_purged(self.purged_ids)
+            if _has_missed_purges(change):
+                # Any missing slice may belong to a topic whose purge the ClusterState no longer lists.
+                self.provenance.forget_kind(PARTITION_SET)
+                self._expects_missing_slices = True
         elif change.kind == PARTITION_SET:
             if isinstance(change.old, PartitionSet):
                 self._slices[change.old.topic_id].pop(change.old.slice_index, None)
@@ -728,6 +747,15 @@ class ClusterCache:
             yield from filter(None, (self._remove(kind, name) for name in names))
         self.provenance.load(saved)
         self._load_deleted_cluster(saved)
+
+
+def _has_missed_purges(change: Change) -> bool:
+    """Return whether so many topics were purged between two ClusterStates that the later one may not list them all."""
+    old, new = change.old, change.new
+    if not isinstance(old, ClusterState) or not isinstance(new, ClusterState):
+        return False
+    is_full = len(new.purged_topic_ids) >= MAX_PURGED_IDS
+    return is_full and not (old.purged_topic_ids and old.purged_topic_ids[-1] in new.purged_topic_ids)
 
 
 def _is_intact(appended_line: bytes) -> bool:
@@ -1018,8 +1046,12 @@ class ClusterView(ClusterCache):
             listing.objects[kind], listing.versions[kind] = await self._read_list(kind)
         return listing
 
-    def thaw(self, listing: Listing) -> None:
-        """Follow the store again. All kinds change in one step, so that no saved view mixes two eras."""
+    def thaw(self, listing: Listing, *, is_history_chosen: bool = False) -> None:
+        """Follow the store again. All kinds change in one step, so that no saved view mixes two eras.
+
+        If an administrator has chosen the history, the topics that it lacks were given up, and are not lost.
+        """
+        self._expects_missing_slices = is_history_chosen
         changes = [
             change for kind, objects in listing.objects.items() for change in self._replace(kind, objects)
         ]

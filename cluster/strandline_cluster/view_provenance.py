@@ -12,7 +12,8 @@ from uuid import UUID
 
 import orjson
 
-from strandline_cluster.model import ACCESS_RULES, PARTITION_SET, FrozenView
+from strandline_cluster.model import ACCESS_RULES, NO_LEADER, PARTITION_SET, FrozenView
+from strandline_cluster.model.lost_slices import LostSlice
 
 _MAX_LOST_OBJECTS: Final = 50_000
 
@@ -21,6 +22,26 @@ class _LostObject(NamedTuple):
     encoded: bytes
     # None for AccessRules.
     topic_id: UUID | None
+    # None unless this is a slice that clients could use.
+    served: LostSlice | None
+
+
+def has_never_run(spec: Mapping[str, Any]) -> bool:
+    """Return whether a PartitionSet is as a restore from the bucket created it. Another attempt may delete it."""
+    return all(
+        state.get("recovering")
+        and state.get("leader", NO_LEADER) == NO_LEADER
+        and not state.get("isr")
+        and not state.get("elr")
+        for state in spec["partitions"]
+    )
+
+
+def _served_slice(encoded: bytes) -> LostSlice | None:
+    spec = orjson.loads(encoded)["spec"]
+    if spec.get("deleting") or has_never_run(spec):
+        return None
+    return LostSlice(spec["topicName"], UUID(spec["topicId"]), spec["slice"], len(spec["partitions"]))
 
 
 class Provenance:
@@ -33,6 +54,10 @@ class Provenance:
         self.had_format_7 = False
         """Whether the cluster had format version 7 when the store was last known to be current."""
         self._lost: dict[str, dict[str, _LostObject]] = {PARTITION_SET: {}, ACCESS_RULES: {}}
+        # The result of `served_slices`, until the lost objects change.
+        self._served: tuple[LostSlice, ...] | None = None
+        # The ids of the topics that lack slice 0 in that result, by name.
+        self._lost_topic_ids: dict[str, UUID] = {}
 
     def lost(self, kind: str) -> list[bytes]:
         """Return the JSON of the lost objects of a kind, in the order of their loss."""
@@ -43,21 +68,39 @@ class Provenance:
         lost = self._lost[PARTITION_SET].get(name)
         return lost.encoded if lost is not None else None
 
+    def served_slices(self) -> tuple[LostSlice, ...]:
+        """Return the lost slices that clients could use, in the order of their loss."""
+        if self._served is None:
+            slices = self._lost[PARTITION_SET].values()
+            self._served = tuple(lost.served for lost in slices if lost.served is not None)
+            self._lost_topic_ids = {
+                lost.topic_name: lost.topic_id for lost in self._served if lost.slice_index == 0
+            }
+        return self._served
+
+    def lost_topic_id(self, name: str) -> UUID | None:
+        """Return the id of the last topic of this name that has lost its slice 0 while clients could use it."""
+        return self._lost_topic_ids.get(name) if self.served_slices() else None
+
     def keep(self, kind: str, name: str, encoded: bytes, topic_id: UUID | None = None) -> None:
         """Record a lost object. At the limit, the one that was lost first is dropped."""
         objects = self._lost[kind]
-        objects[name] = _LostObject(encoded, topic_id)
+        objects[name] = _LostObject(
+            encoded, topic_id, _served_slice(encoded) if kind == PARTITION_SET else None
+        )
+        self._served = None
         if len(objects) > _MAX_LOST_OBJECTS:
             del objects[next(iter(objects))]
 
     def forget(self, kind: str, name: str) -> None:
         """Drop the record of an object that exists again."""
-        if kind in self._lost:
-            self._lost[kind].pop(name, None)
+        if kind in self._lost and self._lost[kind].pop(name, None) is not None:
+            self._served = None
 
     def forget_kind(self, kind: str) -> None:
         """Drop all lost objects of a kind."""
         self._lost[kind].clear()
+        self._served = None
 
     def forget_purged(self, topic_ids: Collection[UUID]) -> None:
         """Drop the slices of purged topics. A view may see their deletion before it sees the purge."""
@@ -65,6 +108,8 @@ class Provenance:
         self._lost[PARTITION_SET] = {
             name: lost for name, lost in slices.items() if lost.topic_id not in topic_ids
         }
+        if len(self._lost[PARTITION_SET]) < len(slices):
+            self._served = None
 
     def encode_position(self) -> bytes:
         """Return the field `position` of the saved view and of each appended change."""

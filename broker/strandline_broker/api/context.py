@@ -24,7 +24,6 @@ from strandline_cluster.view import ClusterView
 if TYPE_CHECKING:
     from strandline_broker.api.authorization import Access
     from strandline_broker.api.client_quotas import ClientQuotas
-    from strandline_broker.api.lost_partitions import LostTopics
     from strandline_broker.audit import AuditLog
     from strandline_broker.coordinator.share import ShareCoordinator
     from strandline_broker.coordinator.transactions import TransactionCoordinator
@@ -324,11 +323,6 @@ class BrokerApi(Protocol):
     @property
     def view(self) -> ClusterView:
         """The latest known cluster state."""
-        ...
-
-    @property
-    def lost_topics(self) -> LostTopics:
-        """The topics that the view omits although they were not deleted."""
         ...
 
     @property

@@ -367,6 +367,11 @@ def plan_topic(
     check_collision(name, view.topics, is_shown)
     if view.topic_by_name(name) is not None:
         raise KafkaError(ErrorCode.TOPIC_ALREADY_EXISTS, f"Topic '{name}' already exists.")
+    if view.is_lost(name):
+        raise KafkaError(
+            ErrorCode.TOPIC_ALREADY_EXISTS,
+            f"Topic '{name}' already exists, but its partitions are lost; see the status of the Cluster.",
+        )
     if is_internal(name):
         raise KafkaError(
             ErrorCode.INVALID_REQUEST, f"Topic '{name}' is internal and is created by the cluster."

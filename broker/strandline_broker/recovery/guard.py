@@ -32,6 +32,7 @@ from strandline_cluster.model import (
     FrozenView,
     PartitionSet,
 )
+from strandline_cluster.model.lost_slices import NO_LOSSES, LossReport
 from strandline_cluster.recovery import recovery_of
 from strandline_cluster.store import ClusterStore, Unavailable
 from strandline_cluster.view import Change, ClusterView, Typed
@@ -149,11 +150,20 @@ class StoreGuard:
         self._stamp.continue_from(stored)
 
     def complete(self, lease: BrokerLease) -> BrokerLease:
-        """Return the Lease with the current stamp and announcement."""
+        """Return the Lease with the current stamp, announcement and lost slices."""
         stamp = self._stamp
         # A value that was continued from another volume is not this volume's until it is saved.
         volume_id = stamp.volume_id if stamp.saved in (0, stamp.value) else ""
-        return replace(lease, stamp=stamp.value, volume_id=volume_id, frozen=self._view.provenance.frozen)
+        frozen = self._view.provenance.frozen
+        return replace(
+            lease, stamp=stamp.value, volume_id=volume_id, frozen=frozen, losses=self._loss_report()
+        )
+
+    def _loss_report(self) -> LossReport:
+        state, lost = self._view.state, self._view.provenance.served_slices()
+        if state is None or not lost:
+            return NO_LOSSES
+        return LossReport.of(state.uid, lost, frozenset(state.abandoned_topic_ids))
 
     def after_write(self, lease: BrokerLease) -> None:
         """Record that the store has accepted this Lease."""

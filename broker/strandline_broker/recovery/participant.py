@@ -1,7 +1,7 @@
 """A frozen broker's part in a recovery (design section 11.5).
 
     frozen ──▶ compare the whole view with the store ──▶ announce the view for the controller's incident
-           ──▶ write back the kinds for which this broker is the donor
+           ──▶ write back the kinds for which this broker is the donor, or its copies of lost PartitionSets
            ──new era──▶ give up the records of an overruled history ──▶ apply the store's objects in one step
 
 The participant polls the ClusterState, because a watch of a restored store may hang. Every step is repeatable.
@@ -21,6 +21,7 @@ import orjson
 
 from strandline_broker.cluster.lease_keeper import LeaseKeeper, LeaseLost
 from strandline_broker.recovery.histories import overruled_logs
+from strandline_broker.recovery.lost_write_back import write_lost_slices
 from strandline_broker.recovery.reads import read_state
 from strandline_broker.recovery.write_back import WriteBack
 from strandline_cluster.lazy_partitions import in_steps
@@ -31,6 +32,7 @@ from strandline_cluster.model import (
     ClusterState,
     Evidence,
     FrozenView,
+    LostPhase,
     PartitionSet,
     RecoveryPhase,
 )
@@ -123,8 +125,16 @@ class Participant:
             self._view.freeze(replace(self._frozen, incident=recovery.incident))
             if recovery.phase is RecoveryPhase.WRITING:
                 await write_back.write_due_kind(recovery, self._frozen)
+            elif recovery.lost_phase is LostPhase.WRITING:
+                await self._write_lost(recovery.incident)
         elif recovery.era > self._frozen.era:
             await self._thaw(state)
+
+    async def _write_lost(self, incident: str) -> None:
+        if self._frozen.wrote_lost_in != incident and await write_lost_slices(
+            self._store, self._view, incident
+        ):
+            self._view.freeze(replace(self._frozen, wrote_lost_in=incident))
 
     async def _describe_view(self) -> None:
         """Look for evidence of this broker's own, and complete the announcement."""
@@ -173,5 +183,5 @@ class Participant:
                 self._broker_id, view.partition_sets(), listing.partition_sets(), recovery.witnesses
             )
             await self._replicas.overrule(truncate=logs.truncate, set_aside=logs.set_aside)
-        view.thaw(listing)
+        view.thaw(listing, is_history_chosen=recovery.is_chosen)
         logger.info("the cluster store is current again after recovery %s", recovery.incident)

@@ -37,7 +37,6 @@ from strandline_broker.api.fetch_sessions import FetchSessionCache
 from strandline_broker.api.handlers.fetch import FetchHandler
 from strandline_broker.api.handlers.produce import ProduceHandler
 from strandline_broker.api.held_requests import HeldRequests
-from strandline_broker.api.lost_partitions import LostTopics
 from strandline_broker.audit import AuditLog
 from strandline_broker.authentication.inter_broker import InterBroker, open_inter_broker
 from strandline_broker.config.broker import INT_MAX, RACK_AWARE_REPLICA_SELECTOR
@@ -478,7 +477,6 @@ class Broker:
 
     def _create_handlers(self) -> None:
         config, volume = self.config, self._volume
-        self.lost_topics = LostTopics(self.view)
         self.coordinators = Coordinators(
             config,
             replicas=self.replicas,

@@ -123,6 +123,7 @@ from strandline_cluster.model.recovery import (
     Evidence,
     FrozenView,
     Hold,
+    LostPhase,
     Recovery,
     RecoveryPhase,
 )
@@ -230,6 +231,7 @@ __all__ = [
     "Hold",
     "KindInfo",
     "Leaving",
+    "LostPhase",
     "Move",
     "Namespace",
     "Object",

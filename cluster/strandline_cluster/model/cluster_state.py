@@ -11,6 +11,7 @@ from datetime import datetime
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
+from strandline_cluster.model.lost_slices import ANNOTATION_ABANDONED_TOPICS, parse_abandoned
 from strandline_cluster.model.names import cluster_state_name
 from strandline_cluster.model.objects import CLUSTER_STATE, GROUP, LABEL_CLUSTER, Object, new_object
 from strandline_cluster.model.recovery import ANNOTATION_RECOVERY, Recovery
@@ -128,6 +129,8 @@ class ClusterState:
     # The `RecordedPeriod`, and the approval of the topic defaults that Kafka clients changed (`cluster.retention_grace`).
     retention_period: str = ""
     approved_defaults: str = ""
+    # The ids of the lost topics that were given up, oldest first. Unlike a purge, this lets no broker delete records.
+    abandoned_topics: str = ""
     generation: int = 0
     uid: str = ""
     resource_version: str = ""
@@ -136,6 +139,11 @@ class ClusterState:
     def name(self) -> str:
         """Name of the object."""
         return cluster_state_name(self.cluster)
+
+    @property
+    def abandoned_topic_ids(self) -> tuple[UUID, ...]:
+        """The ids in `abandoned_topics`."""
+        return parse_abandoned(self.abandoned_topics)
 
     @property
     def restoring(self) -> bool:
@@ -181,6 +189,7 @@ class ClusterState:
             bucket_stamp=BucketStamp.parse(annotations.get(ANNOTATION_BUCKET_STAMP, "")),
             retention_period=annotations.get(ANNOTATION_RETENTION_PERIOD, ""),
             approved_defaults=annotations.get(ANNOTATION_APPROVED_DEFAULTS, ""),
+            abandoned_topics=annotations.get(ANNOTATION_ABANDONED_TOPICS, ""),
             generation=metadata.get("generation", 0),
             uid=metadata.get("uid", ""),
             resource_version=metadata.get("resourceVersion", ""),
@@ -234,6 +243,8 @@ class ClusterState:
             annotations[ANNOTATION_RETENTION_PERIOD] = self.retention_period
         if self.approved_defaults:
             annotations[ANNOTATION_APPROVED_DEFAULTS] = self.approved_defaults
+        if self.abandoned_topics:
+            annotations[ANNOTATION_ABANDONED_TOPICS] = self.abandoned_topics
         return new_object(
             CLUSTER_STATE,
             self.name,

@@ -14,6 +14,12 @@ from ipaddress import ip_address
 from typing import Any, Final, NamedTuple
 
 from strandline_cluster.formats import FORMAT_2, FORMAT_5, FORMAT_7, FORMAT_8, released_format
+from strandline_cluster.model.lost_slices import (
+    ANNOTATION_LOST_SLICES,
+    NO_LOSSES,
+    LossReport,
+    parse_loss_report,
+)
 from strandline_cluster.model.names import lease_name
 from strandline_cluster.model.objects import GROUP, LABEL_CLUSTER, LEASE, Object, new_object
 from strandline_cluster.model.recovery import FrozenView
@@ -130,6 +136,8 @@ class BrokerLease:
     frozen: FrozenView | None = None
     # The broker's setting of this name, or 0 if it is unset. The operator applies it to Topics without `replicas`.
     default_replication_factor: int = 0
+    # The lost PartitionSets of which the broker has a copy. The report stays valid while the broker is down.
+    losses: LossReport = NO_LOSSES
     cluster: str = ""
     lease_duration_ms: int = 10_000
     # Kubernetes MicroTime values. Readers only check whether they change, and never compare them with a clock.
@@ -173,6 +181,7 @@ class BrokerLease:
         up_to_date = not incarnation or annotations.get(ANNOTATION_INCARNATION, incarnation) == incarnation
         frozen = annotations.get(ANNOTATION_FROZEN_VIEW) if format_version >= FORMAT_7 else None
         default_factor = annotations.get(ANNOTATION_DEFAULT_FACTOR) if format_version >= FORMAT_8 else None
+        losses = annotations.get(ANNOTATION_LOST_SLICES) if format_version >= FORMAT_8 else None
         return cls(
             broker_id=int(annotations[ANNOTATION_BROKER_ID]),
             incarnation=incarnation,
@@ -199,6 +208,7 @@ class BrokerLease:
             volume_id=annotations.get(ANNOTATION_VOLUME_ID, "") if format_version >= FORMAT_7 else "",
             frozen=FrozenView.parse(frozen) if frozen else None,
             default_replication_factor=int(default_factor or 0),
+            losses=parse_loss_report(losses or ""),
             cluster=(metadata.get("labels") or {}).get(LABEL_CLUSTER, ""),
             lease_duration_ms=1000 * spec.get("leaseDurationSeconds", 10),
             acquire_time=spec.get("acquireTime") or "",
@@ -235,6 +245,7 @@ class BrokerLease:
             ANNOTATION_VOLUME_ID: self.volume_id,
             ANNOTATION_FROZEN_VIEW: self.frozen.to_annotation() if self.frozen is not None else "",
             ANNOTATION_DEFAULT_FACTOR: str(self.default_replication_factor or ""),
+            ANNOTATION_LOST_SLICES: self.losses.to_annotation(),
         }
 
     def spec_object(self) -> dict[str, Any]:

@@ -52,6 +52,8 @@ class FrozenView:
     cluster_id: str = ""
     # Why the broker's last step of the recovery failed.
     error: str = ""
+    # The recovery in which the broker has written its copies of lost PartitionSets.
+    wrote_lost_in: str = ""
 
     def rank(self, kind: str) -> tuple[int, Evidence, int]:
         """Return a sort key by which the view with the newest objects of a kind comes last."""
@@ -70,11 +72,12 @@ class FrozenView:
             brokers=tuple(map(int, fields["brokers"])),
             cluster_id=str(fields["clusterId"]),
             error=str(fields["error"]),
+            wrote_lost_in=str(fields.get("wroteLostIn", "")),
         )
 
     def to_annotation(self) -> str:
         """Return the announcement as JSON."""
-        fields = {
+        fields: dict[str, Any] = {
             "era": self.era,
             "reason": self.reason,
             "evidence": self.evidence,
@@ -84,6 +87,8 @@ class FrozenView:
             "clusterId": self.cluster_id,
             "error": self.error,
         }
+        if self.wrote_lost_in:
+            fields["wroteLostIn"] = self.wrote_lost_in
         return json.dumps(fields, sort_keys=True)
 
 
@@ -101,6 +106,14 @@ class RecoveryPhase(StrEnum):
     DIVERGED = "Diverged"
     HELD = "Held"
     DONE = "Done"
+
+
+class LostPhase(StrEnum):
+    """The progress of a recovery that only writes lost PartitionSets back. Its own phase stays `Gathering`."""
+
+    NONE = ""
+    FREEZING = "Freezing"
+    WRITING = "Writing"
 
 
 class Donor(NamedTuple):
@@ -145,6 +158,8 @@ class Recovery:
     divergence: str = ""
     # Set from the write-back until the phase `Done`.
     hold: Hold | None = None
+    # Set if the store is not older, but an administrator has asked for lost PartitionSets (design section 11.9).
+    lost_phase: LostPhase = LostPhase.NONE
     # The annotation that this value was read from, for a compare-and-swap.
     stored_text: str = field(default="", compare=False, repr=False)
 
@@ -181,6 +196,7 @@ class Recovery:
             is_chosen=bool(fields["chosen"]),
             divergence=str(fields["divergence"]),
             hold=Hold(hold["clusterSpec"], hold["olderCredentials"], hold["recreated"]) if hold else None,
+            lost_phase=LostPhase(fields.get("lostPhase", "")),
             stored_text=text,
         )
 
@@ -197,6 +213,8 @@ class Recovery:
             "chosen": self.is_chosen,
             "divergence": self.divergence,
         }
+        if self.lost_phase:
+            fields["lostPhase"] = self.lost_phase
         if self.hold is not None:
             fields["hold"] = {
                 "clusterSpec": self.hold.cluster_spec,

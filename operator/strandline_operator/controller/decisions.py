@@ -9,6 +9,7 @@ that changed or are still pending, and examines all topics when an input that th
 
 from __future__ import annotations
 
+import contextlib
 import logging
 from collections import ChainMap
 from collections.abc import Iterable, Mapping, Sequence
@@ -25,24 +26,30 @@ from strandline_cluster.model import (
     TOPIC,
     TOPIC_FINALIZER,
     ClusterState,
+    LostPhase,
     Rebalance,
     Topic,
 )
 from strandline_cluster.reasons import Effect, Reason
 from strandline_cluster.tenancy import Usage
 from strandline_cluster.topic_config import InvalidTopicConfig
-from strandline_operator.controller import hold, restore, suspension, tenants, topic_hold
+from strandline_operator.controller import hold, lost_topics, restore, suspension, tenants, topic_hold
 from strandline_operator.controller.actions import Action, Create, Patch, StatusWrite, target_of
 from strandline_operator.controller.conditions import Problem, flipped, internal_error, rejection
 from strandline_operator.controller.crd_problems import crd_problems, first_start_obstacle
 from strandline_operator.controller.deadlines import next_deadline_ms, platform_problems
 from strandline_operator.controller.elections import Elections, decide_urgent, has_non_preferred_leader
 from strandline_operator.controller.flush import flush_status
-from strandline_operator.controller.internal_topics import STATUS_KEY, InternalOutcome, decide_internal
+from strandline_operator.controller.internal_topics import InternalOutcome, decide_internal
 from strandline_operator.controller.pending_retention import Delay, with_retention_writes
 from strandline_operator.controller.reassignments import Reassigner
 from strandline_operator.controller.rebalances import Goals
-from strandline_operator.controller.recovery import decide_recovery, is_recovering, recovery_statuses
+from strandline_operator.controller.recovery import (
+    begin_recovery,
+    decide_recovery,
+    is_recovering,
+    recovery_statuses,
+)
 from strandline_operator.controller.restore_points import point_status
 from strandline_operator.controller.retained_topics import is_retained, retained_problems
 from strandline_operator.controller.retention_period import decide_period
@@ -100,6 +107,8 @@ class DecisionCache:
     over_retention: set[str] = field(default_factory=set)
     # Topics that have no Topic object.
     retained: set[str] = field(default_factory=set)
+    # The topics that have lost partitions. They are examined in every decision.
+    losses: dict[str, lost_topics.Loss] = field(default_factory=dict)
     # The shorter retentions that wait for the grace period, and the topics whose approved retention is not stored yet.
     delays: dict[str, Delay] = field(default_factory=dict)
     approved: set[str] = field(default_factory=set)
@@ -147,7 +156,10 @@ def decide(world: World, previous: DecisionCache | None = None) -> Decision:
     if has_elections and (urgent := decide_urgent(world, filter(world.is_replicated, examined))):
         cache.pending = names
         return Decision(actions=[*urgent], quiet=False, cache=cache)
+    if lost_topics.is_write_back_due(world):
+        return Decision([begin_recovery(world, LostPhase.FREEZING)], quiet=False)
     decision, placer = Decision(_decide_state(world), cache=cache), Placer(world)
+    _decide_losses(world, names, decision)
     decision.actions += tenants.record_grants(world)
     _decide_topics(world, names, placer, decision)
     internal = InternalOutcome() if restore.is_restoring(world) else decide_internal(world, placer)
@@ -197,7 +209,7 @@ def _select_topics(world: World, previous: DecisionCache) -> tuple[set[str], Dec
     cache, before = DecisionCache(world, _shared_inputs(world)), previous.world
     cache.usage, cache.hidden_usage = dict(world.inventory.usage), dict(world.inventory.hidden_usage)
     if before is None or cache.shared_inputs != previous.shared_inputs:
-        names = world.inventory.names
+        names = world.inventory.names | world.reported_slices.keys() | world.vanished_by_name.keys()
     else:
         cache.factors, cache.ids = previous.factors.copy(), previous.ids.copy()
         cache.imbalanced, cache.unwritten = previous.imbalanced.copy(), previous.unwritten.copy()
@@ -209,6 +221,7 @@ def _select_topics(world: World, previous: DecisionCache) -> tuple[set[str], Dec
         ids |= before.purged ^ world.purged if before.state is not world.state else set()
         names = {sets.topic_name for one in ids if (sets := world.inventory.by_id.get(one)) is not None}
         names.update(world.inventory.changed, previous.pending, _differences(before.unopened, world.unopened))
+        names.update(previous.losses, world.reported_slices, world.vanished_by_name)
         if _has_fallen(previous.usage, cache.usage) or _has_fallen(previous.hidden_usage, cache.hidden_usage):
             names |= previous.over_limit
         cache.delays, cache.approved = previous.delays.copy(), previous.approved.copy()
@@ -230,6 +243,18 @@ def _select_topics(world: World, previous: DecisionCache) -> tuple[set[str], Dec
 def _has_fallen(before: Mapping[str, Usage], after: Mapping[str, Usage]) -> bool:
     pairs = (zip(used, after.get(name, Usage()), strict=True) for name, used in before.items())
     return any(new < old for pair in pairs for old, new in pair)
+
+
+def _decide_losses(world: World, names: set[str], decision: Decision) -> None:
+    """Find the lost topics among `names`, and record those that were given up."""
+    if restore.is_restoring(world):
+        return  # The statuses may describe the cluster that is being restored.
+    losses = decision.cache.losses
+    for name in sorted(names | INTERNAL_TOPICS):
+        with contextlib.suppress(*MALFORMED):  # The Topic reports its own malformed status.
+            if (loss := lost_topics.find_loss(world, name)) is not None:
+                losses[name] = loss
+    decision.actions += lost_topics.record_abandoned(world, losses.values())
 
 
 def _decide_topics(world: World, names: set[str], placer: Placer, decision: Decision) -> None:
@@ -374,6 +399,7 @@ def _shared_inputs(world: World) -> object:
         restore.is_restoring(world),
         world.recovery,
         world.crd_gaps,
+        (world.abandoned, lost_topics.omitted_partitions(world) > 0),
         (world.suspension.is_stopped, world.suspension.brokers),
     )
 
@@ -447,7 +473,7 @@ def _decide_cluster_status(
         return
     rejections = _rejections(world, (*decision.actions, *decision.later))
     problems = [*_cluster_problems(world), *platform_problems(world), *restore.problems(world)]
-    problems += [*found, *rejections]
+    problems += [*lost_topics.cluster_problems(world, decision.cache.losses), *found, *rejections]
     problems += tenants.cluster_problems(world, decision.cache.over_retention)
     problems += [*retained_problems(world, decision.cache.retained), *crd_problems(world)]
     status = cluster_status(world, tally, problems)
@@ -459,8 +485,9 @@ def _decide_cluster_status(
     for sets in _served(world, (s for name in INTERNAL_TOPICS for s in world.inventory.sets_named(name))):
         status["topics"] -= 1
         status["partitions"] -= sets.partition_count
+    lost_topics.add_to_totals(world, decision.cache.losses.values(), status)
     if internal.partition_counts:
-        status[STATUS_KEY] = dict(internal.partition_counts)
+        status[lost_topics.INTERNAL_STATUS_KEY] = dict(internal.partition_counts)
     slices = (part for sets in world.sets for part in sets.slices)
     if (flush := flush_status(world.cluster, world.state, world.leases, slices)) is not None:
         status["flush"] = flush.to_object()

@@ -9,7 +9,7 @@ number of brokers, up to the configured factor. `min.insync.replicas` follows it
 topic starts with fewer replicas, but never with fewer than its `min.insync.replicas`.
 
 The Cluster's status records the partition counts. If PartitionSets disappear from the store, brokers still have their
-records, so the controller reports the loss instead of creating an empty topic.
+records, so `lost_topics` reports the loss, and no empty topic is created.
 """
 
 from __future__ import annotations
@@ -27,15 +27,13 @@ from strandline_cluster.internal_topics import (
     InternalTopic,
 )
 from strandline_cluster.model import SLICE_SIZE, PartitionSet, derive_topic_id
-from strandline_cluster.reasons import Reason
 from strandline_cluster.topic_config import InvalidTopicConfig
 from strandline_operator.controller.actions import Action
 from strandline_operator.controller.conditions import Problem
 from strandline_operator.controller.default_replicas import missing_brokers
+from strandline_operator.controller.lost_topics import INTERNAL_STATUS_KEY, find_loss
 from strandline_operator.controller.slices import Placer, create_slice, patch_slice
 from strandline_operator.controller.world import TopicSets, World
-
-STATUS_KEY = "internalTopics"
 
 
 @dataclass(slots=True)
@@ -53,7 +51,7 @@ def decide_internal(world: World, placer: Placer) -> InternalOutcome:
     cluster = world.cluster
     if cluster is None:
         return InternalOutcome()
-    recorded = cluster.status.get(STATUS_KEY) or {}
+    recorded = cluster.status.get(INTERNAL_STATUS_KEY) or {}
     outcome = InternalOutcome(
         partition_counts={name: int(recorded[name]) for name in recorded if name in INTERNAL_TOPICS}
     )
@@ -79,9 +77,9 @@ def _decide_one(world: World, wanted: InternalTopic, placer: Placer, outcome: In
     sets, recorded = world.live_sets(wanted.name), outcome.partition_counts.get(wanted.name, 0)
     present = {slice_.slice_index: slice_ for slice_ in sets.slices} if sets is not None else {}
     stored = sets.partition_count if sets is not None else 0
-    if stored < recorded:
-        outcome.problems.append(_lost(wanted.name, recorded, stored))
-    elif sets is not None and (0 in present or recorded):
+    if find_loss(world, wanted.name) is not None:
+        return
+    if sets is not None and (0 in present or recorded):
         outcome.partition_counts[wanted.name] = stored
         outcome.actions += _reconfigure(sets, wanted)
         outcome.factors |= _factors(world, sets, wanted)
@@ -140,11 +138,3 @@ def _create(
 
 def _users_of(name: str) -> str:
     return {TRANSACTION_STATE: "transactions", SHARE_GROUP_STATE: "share groups"}.get(name, "consumer groups")
-
-
-def _lost(name: str, recorded: int, stored: int) -> Problem:
-    return Problem(
-        Reason.PARTITIONS_LOST,
-        f"{recorded - stored} of {recorded} partitions of {name} are no longer in the store; brokers keep their records. "
-        f"Restore the PartitionSet objects from a backup; until then {_users_of(name)} cannot be served",
-    )

@@ -171,6 +171,8 @@ class Controller:
         rng = rng or random.SystemRandom()
         self._has_listed_restore = False
         self._was_recovering = False
+        # The lost topics that a list has confirmed, by name.
+        self._listed_losses: frozenset[str] = frozenset()
         self._queue = WorkQueue(monotonic, rng, priority_of=_priority_of, first_retry_s=MIN_RETRY_S)
         self._plans = WorkQueue(monotonic, rng)
         self._confine = confine
@@ -358,6 +360,8 @@ class Controller:
             old.leaving if isinstance(old, ClusterState) else {}
         ):
             self._present = None
+        if isinstance(new, ClusterState) and (old is None or old.uid != new.uid):
+            self.view.forget_lost(PARTITION_SET)  # They belonged to an earlier cluster of this name.
         if isinstance(old, ClusterState) and isinstance(new, ClusterState):
             for namespace in tenancy.recorded_tenants(old).keys() - tenancy.recorded_tenants(new).keys():
                 self._dismiss(namespace)
@@ -409,6 +413,8 @@ class Controller:
         if world.recovery.is_held and world.recovery.era != self._listed_era:
             return  # The hold began during this pass, and its event has enqueued the next one.
         decision = self._decide(world)
+        if await self._list_for_new_losses(decision):
+            return
         self._start_timers(world, decision)
         self._writer.begin_pass([*decision.actions, *decision.later])
         due = (one for one in decision.actions if one.owner is None or not self._queue.is_delayed(one.owner))
@@ -448,8 +454,20 @@ class Controller:
                 # Brokers that started during the recovery are about to report `running`. They keep their partitions.
                 self._ever_live = set(self.live())
                 self._queue.add_after(_PLACEMENT, self._placement_wait_s)
+            view.forget_lost(PARTITION_SET)  # Only the brokers know what a recovery has left out.
             self._listed_era = era
         self._was_recovering = is_store_older(view.state, view.leases)
+
+    async def _list_for_new_losses(self, decision: Decision) -> bool:
+        """List before a loss is reported, because a slow watch looks the same. Return whether to decide again."""
+        lost = frozenset(decision.cache.losses)
+        has_new_loss = not lost <= self._listed_losses
+        if has_new_loss:
+            await self._refresh(PARTITION_SET, CLUSTER_STATE)
+            self._enqueue()
+        if lost or decision.quiet:  # A decision about urgent elections does not look for losses.
+            self._listed_losses = lost
+        return has_new_loss
 
     async def _refresh(self, *kinds: str) -> None:
         for kind in kinds:
@@ -596,6 +614,7 @@ class Controller:
             measurements=self._measurements,
             health=self._health,
             crd_gaps=self._crd_gaps,
+            vanished=self.view.provenance.served_slices(),
             record_checks=self._record_checks,
             user_differences=self._user_differences.get(self._listed_era) if self._has_users else (),
             defer_topic_statuses=self._queue.is_delayed(_TOPIC_STATUSES),

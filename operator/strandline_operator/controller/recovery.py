@@ -2,6 +2,8 @@
 
 `strandline_cluster.model.recovery` has the phases and the terms, and design section 11.5 the rules. The donors record their
 own progress, and the last one starts the hold. Until then, the controller makes no other decision.
+
+A recovery of lost PartitionSets (design section 11.9) has no donor and no hold, because the store is not older.
 """
 
 from __future__ import annotations
@@ -21,6 +23,7 @@ from strandline_cluster.model import (
     ClusterState,
     Donor,
     FrozenView,
+    LostPhase,
     Recovery,
     RecoveryPhase,
 )
@@ -31,6 +34,7 @@ from strandline_cluster.store import Operation
 from strandline_operator.controller import restore
 from strandline_operator.controller.actions import Action, Create, Notice, Patch, StatusWrite
 from strandline_operator.controller.conditions import Problem, conditions, flipped, name_brokers
+from strandline_operator.controller.lost_topics import expected_writers
 from strandline_operator.controller.status import status_patch
 from strandline_operator.controller.world import World
 
@@ -57,10 +61,12 @@ def decide_recovery(world: World) -> list[Action]:
         return []
     # A view of a later era may mean that this recovery and its announcements come from a backup themselves.
     if not recovery.is_frozen or _highest_era(world) > recovery.view_era:
-        return [_begin(world)]
+        return [begin_recovery(world)]
     views, chosen = _ready_views(world), _chosen_broker(world)
     if chosen is None and _missing_brokers(world):
         return []
+    if recovery.lost_phase and not any(view.evidence for view in views.values()):
+        return _decide_lost(world, views)
     # A chosen view is written back even without evidence, because its new epochs fence the missing brokers.
     has_donor = (
         bool(views[chosen].versions) if chosen is not None else any(view.evidence for view in views.values())
@@ -77,11 +83,29 @@ def decide_recovery(world: World) -> list[Action]:
     return [_patch(world, planned)]
 
 
+def _decide_lost(world: World, views: _Views) -> list[Action]:
+    """Let the frozen brokers write their copies of lost PartitionSets, and end the recovery when all have done so."""
+    recovery = world.recovery
+    if recovery.lost_phase is LostPhase.FREEZING:
+        return [_patch(world, replace(recovery, lost_phase=LostPhase.WRITING))]
+    return [] if _writing_brokers(world) else [_end_without_write_back(world, views)]
+
+
+def _writing_brokers(world: World) -> list[int]:
+    """Return the running brokers that have yet to write their copies of lost PartitionSets."""
+    return [
+        broker_id
+        for broker_id, view in _ready_views(world).items()
+        if view.versions and view.wrote_lost_in != world.recovery.incident
+    ]
+
+
 def _highest_era(world: World) -> int:
     return max((view.era for view in frozen_views(world.state, world.leases).values()), default=0)
 
 
-def _begin(world: World) -> Action:
+def begin_recovery(world: World, lost_phase: LostPhase = LostPhase.NONE) -> Action:
+    """Return the write that makes all brokers freeze their views."""
     assert world.cluster is not None
     # A restored store repeats UIDs and versions, so the time keeps an annotation in Git from matching a later incident.
     incident = (
@@ -93,7 +117,8 @@ def _begin(world: World) -> Action:
     recovery = Recovery(
         incident, RecoveryPhase.GATHERING, world.recovery.era, _highest_era(world), hold=world.recovery.hold
     )
-    message = f"{_cause(world)}; recovery {incident} begins"
+    recovery = replace(recovery, lost_phase=lost_phase)
+    message = f"{_cause(world, recovery)}; recovery {incident} begins"
     notices = (Notice(CLUSTER, world.cluster_name, Reason.STORE_IS_OLDER, message, warning=True),)
     if world.state is not None:
         return replace(_patch(world, recovery), notices=notices)
@@ -120,6 +145,8 @@ def _missing_brokers(world: World) -> list[int]:
         named_brokers(world.state, world.leases) or range(world.cluster.replicas)
     )
     if not any(view.evidence for view in views.values()):
+        if world.recovery.lost_phase:
+            expected = expected_writers(world) | world.alive
         # Brokers of an earlier version never announce a view.
         expected -= {
             broker_id for broker_id in world.alive if world.leases[broker_id].format_version < FORMAT_7
@@ -162,7 +189,12 @@ def _plan(recovery: Recovery, views: _Views, chosen: int | None) -> Recovery:
         donor = _newest(witnesses, kind)
         donors[kind] = Donor(donor, leading.era, witnesses[donor].versions[kind])
     planned = replace(
-        recovery, donors=donors, witnesses=tuple(witnesses), written=(), is_chosen=chosen is not None
+        recovery,
+        donors=donors,
+        witnesses=tuple(witnesses),
+        written=(),
+        is_chosen=chosen is not None,
+        lost_phase=LostPhase.NONE,
     )
     if chosen is None and any(view.cluster_id not in ("", leading.cluster_id) for view in views.values()):
         return replace(planned, phase=RecoveryPhase.DIVERGED, divergence="served a cluster with another id")
@@ -218,9 +250,11 @@ def recovery_statuses(world: World) -> list[StatusWrite]:
     return [StatusWrite(status_patch(CLUSTER, cluster.meta, status), flipped(cluster.status, status))]
 
 
-def _cause(world: World) -> str:
+def _cause(world: World, recovery: Recovery) -> str:
     views = frozen_views(world.state, world.leases)
     if not any(view.evidence for view in views.values()):
+        if recovery.lost_phase:
+            return "the brokers write lost PartitionSets back"
         return "the brokers' volumes may have a newer state than the cluster's objects"
     return f"the cluster's objects are older than the brokers' state ({views[_newest(views)].reason})"
 
@@ -233,7 +267,7 @@ def _problem(world: World) -> Problem:
         ignored = f'. The current value "{requested[:40]}" does not name this recovery and a broker that takes part in it'
     if recovery.phase is RecoveryPhase.DIVERGED:
         return Problem(Reason.HISTORIES_DIVERGED, _divergence_message(recovery, views, choice) + ignored)
-    message = f"{_cause(world)}, so failovers and changes have stopped"
+    message = f"{_cause(world, recovery)}, so failovers and changes have stopped"
     if _chosen_broker(world) is None and (missing := _missing_brokers(world)):
         message += f". The recovery waits for {name_brokers(missing)}"
         will_announce = any(
@@ -248,6 +282,8 @@ def _problem(world: World) -> Problem:
             return Problem(
                 Reason.STORE_IS_OLDER, message + ignored, Effect.BLOCKED if world.gathered else None
             )
+    elif recovery.lost_phase is LostPhase.WRITING and (writing := _writing_brokers(world)):
+        message += f". The recovery waits for the copies of {name_brokers(writing)}"
     elif recovery.phase is RecoveryPhase.WRITING:
         message += f". Broker {recovery.donors[recovery.due_kind].broker_id} writes the {recovery.due_kind} objects back"
     for broker_id, view in frozen_views(world.state, world.leases).items():

@@ -28,7 +28,7 @@ from strandline_cluster.model import (
 )
 from strandline_cluster.reasons import POSITIVE, Effect, Reason
 from strandline_cluster.transitions import Live, effective_min_isr, is_reassigning, required_factor
-from strandline_operator.controller import health, restore, suspension
+from strandline_operator.controller import health, lost_topics, restore, suspension
 from strandline_operator.controller.actions import Notice, Patch, Priority
 from strandline_operator.controller.conditions import (
     Finding,
@@ -250,6 +250,8 @@ def topic_status(
     found = list(problems)
     if any(problem.reason is Reason.PARTITIONS_LOST for problem in found):
         status |= recorded_partitions(topic)
+        if (loss := lost_topics.find_loss(world, topic.topic_name)) is not None:
+            status["offline"] = lost_topics.offline_count(world, loss)
     elif sets is not None and sets.head.slice_index == 0:
         counts = count(sets, world, factor)
         found += partition_problems(counts)

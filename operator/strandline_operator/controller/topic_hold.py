@@ -17,6 +17,7 @@ from strandline_cluster.model import GROUP, TOPIC, TOPIC_FINALIZER, Topic
 from strandline_operator.controller.actions import Action, Delete, Patch
 from strandline_operator.controller.adoption import current_replicas
 from strandline_operator.controller.hold import describe_change, held_problem
+from strandline_operator.controller.lost_topics import find_loss
 from strandline_operator.controller.ownership import heir_of
 from strandline_operator.controller.topics import (
     Outcome,
@@ -36,6 +37,12 @@ def decide_held(world: World, topic: Topic) -> Outcome | None:
     if not world.recovery.is_held or world.cluster is None or world.owner(topic.topic_name) is not topic:
         return None
     sets = world.live_sets(topic.topic_name)
+    if (
+        not topic.deleting
+        and not needs_rewrite(world, topic)
+        and find_loss(world, topic.topic_name) is not None
+    ):
+        return None  # The usual rules adopt and change nothing.
     if needs_rewrite(world, topic):
         return Outcome([_rewrite(world, topic, sets)])
     changes = list(_changes(world, topic, sets))

@@ -40,7 +40,7 @@ from strandline_cluster.placement import ANNOTATION_REPLICA_ASSIGNMENT, parse_as
 from strandline_cluster.reasons import Effect, Reason
 from strandline_cluster.tenancy import Tenant, Usage
 from strandline_cluster.validation.quantity import format_time, parse_duration_ms
-from strandline_operator.controller import default_replicas, ownership
+from strandline_operator.controller import default_replicas, lost_topics, ownership
 from strandline_operator.controller.actions import Action, Delete, Notice, Patch, Priority
 from strandline_operator.controller.adoption import adoption_patch, current_replicas, kept_retention_problems
 from strandline_operator.controller.conditions import Problem, first_names, plural
@@ -98,6 +98,8 @@ def decide_topic(world: World, topic: Topic, placer: Placer) -> Outcome:
         message = f"there is no Cluster {topic.cluster} in this namespace; create it, or delete this Topic"
         outcome.problems.append(allow_late_cluster(Problem(Reason.CLUSTER_NOT_FOUND, message), topic))
         return outcome
+    if (lost := lost_topics.topic_problem(world, topic)) is not None:
+        return Outcome(problems=[lost])
     sets = world.live_sets(topic.topic_name)
     if sets is not None and (postponed := _postpone_adoption(world, topic, sets)) is not None:
         return postponed
@@ -223,10 +225,6 @@ def _update(
 ) -> None:
     """Update the config, the partition count and the replication factor of an existing topic."""
     wanted = topic.partitions
-    lost = _lost_partitions(topic, sets)
-    if lost:
-        outcome.problems.append(lost)
-        return
     if wanted < sets.partition_count:
         outcome.problems.append(
             Problem(
@@ -279,24 +277,6 @@ def _needs_brokers(sets: TopicSets, factor: int) -> bool:
     )
 
 
-def _lost_partitions(topic: Topic, sets: TopicSets | None) -> Problem | None:
-    """Return a problem if partitions that the status records are missing from the store.
-
-    They must not be recreated, because they would start empty under ids and epochs for which brokers have records.
-    """
-    recorded = int(topic.status.get("partitions") or 0)
-    present = sets.partition_count if sets is not None else 0
-    is_replaced = sets is not None and _recorded_id(topic) not in (None, sets.topic_id)
-    if present >= recorded or is_replaced:
-        return None
-    return Problem(
-        Reason.PARTITIONS_LOST,
-        f"{recorded - present} of {recorded} partitions are no longer in the store, but the topic was not deleted; "
-        "brokers keep their records. Restore the PartitionSet objects from a backup; or, to give the records up, set "
-        "deletionPolicy Delete, delete this Topic and apply it again, which creates an empty topic",
-    )
-
-
 def was_deleted(world: World, topic: Topic) -> bool:
     """Return whether the topic that a Topic's status names is hidden or purged."""
     topic_id = _recorded_id(topic)
@@ -315,7 +295,7 @@ def _creation_problem(world: World, topic: Topic, topic_id: UUID) -> Problem | N
             f"{ANNOTATION_UNDELETE} brings the records back until they are purged"
         )
         return Problem(Reason.NOT_UNDELETED, message, Effect.BLOCKED)
-    return None if was_deleted(world, topic) else _lost_partitions(topic, None)
+    return None
 
 
 def _reconfigure(topic: Topic, sets: TopicSets, config: dict[str, str]) -> Iterator[Action]:
@@ -535,6 +515,8 @@ def _decide_deletion(world: World, topic: Topic, *, is_owner: bool) -> Outcome:
             f"its Cluster {topic.cluster} is gone; nothing was done to the records of {topic.topic_name}"
         )
         outcome.actions.append(_release(topic, Notice(TOPIC, topic.name, "Released", message)))
+    elif is_owner and lost_topics.is_deleted_by(world, topic, lost_topics.find_loss(world, topic.topic_name)):
+        pass  # The ClusterState must first list the topic as abandoned.
     elif not is_owner or sets is None:
         outcome.actions.append(_release(topic, None))
     elif topic.deletion_policy != "Delete":

@@ -28,6 +28,7 @@ from strandline_cluster.model import (
     lowest_format_version,
     parse_partitions,
 )
+from strandline_cluster.model.lost_slices import LossReport, LostSlice
 from strandline_cluster.placement import Load
 from strandline_cluster.reasons import Reason
 from strandline_cluster.recovery import recovery_of
@@ -345,6 +346,8 @@ class World:
     user_differences: tuple[str, ...] | None = ()
     # The kinds and fields that the API server's CRDs lack.
     crd_gaps: CrdGaps = field(default_factory=CrdGaps)
+    # The slices that this controller has seen disappear without a deletion.
+    vanished: tuple[LostSlice, ...] = ()
     # An existing index of `topics` and `sets`, if the caller maintains one.
     shared_inventory: Inventory | None = field(default=None, compare=False, repr=False)
 
@@ -461,6 +464,30 @@ class World:
         """The ids of topics whose data brokers may delete. Such a topic cannot be undeleted."""
         return frozenset(self.state.purged_topic_ids) if self.state is not None else frozenset()
 
+    @cached_property
+    def abandoned(self) -> frozenset[UUID]:
+        """The ids of lost topics that were given up."""
+        return frozenset(self.state.abandoned_topic_ids) if self.state is not None else frozenset()
+
+    @cached_property
+    def loss_reports(self) -> Mapping[int, LossReport]:
+        """The reports of the brokers that have copies of this cluster's lost slices, by broker id."""
+        return {
+            broker_id: lease.losses
+            for broker_id, lease in sorted(self.leases.items())
+            if self.state is not None and lease.losses.slices and lease.losses.state_uid == self.state.uid
+        }
+
+    @cached_property
+    def reported_slices(self) -> Mapping[str, list[LostSlice]]:
+        """The slices in `loss_reports`, by topic name."""
+        return _by_topic_name(lost for report in self.loss_reports.values() for lost in report.slices)
+
+    @cached_property
+    def vanished_by_name(self) -> Mapping[str, list[LostSlice]]:
+        """The slices in `vanished`, by topic name."""
+        return _by_topic_name(self.vanished)
+
     def is_replicated(self, sets: TopicSets) -> bool:
         """Whether the partitions of a visible or hidden topic get elections and reassignments (design section 6.3)."""
         if sets.topic_id in self.purged:
@@ -497,6 +524,13 @@ class World:
         """Return whether a deleted topic belongs to a tenant whose Topics are unknown, so that one may request it."""
         owner = sets.head.owner
         return owner is not None and owner.namespace in self.tenancy.tenants.keys() - self.listed_tenants
+
+
+def _by_topic_name(slices: Iterable[LostSlice]) -> dict[str, list[LostSlice]]:
+    by_name: dict[str, list[LostSlice]] = {}
+    for lost in dict.fromkeys(slices):
+        by_name.setdefault(lost.topic_name, []).append(lost)
+    return by_name
 
 
 def is_paused(meta: ObjectMeta) -> bool:

@@ -1,16 +1,24 @@
-"""Metadata reports partitions as unavailable, not as deleted, while their PartitionSets are lost."""
+"""Lost PartitionSets: what clients see, what the status reports, and how the partitions return or are given up."""
 
 import asyncio
+import re
 
 import pytest
 from tests.harness.in_process import run, until
 from tests.harness.older_store import site_with_topic
 from tests.harness.trio import TOPIC, ask
 
-from strandline_broker.api import lost_partitions
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
-from strandline_cluster.model import CLUSTER_STATE, PARTITION_SET, SLICE_SIZE
+from strandline_cluster.internal_topics import CONSUMER_OFFSETS
+from strandline_cluster.model import (
+    ANNOTATION_ACCEPT,
+    CLUSTER,
+    CLUSTER_STATE,
+    PARTITION_SET,
+    SLICE_SIZE,
+    new_object,
+)
 from strandline_cluster.model import TOPIC as TOPIC_KIND
 
 
@@ -48,15 +56,178 @@ def test_clients_retry_until_a_lost_topic_returns(tmp_path, auto_create):
     run(scenario())
 
 
-def test_a_lost_topic_that_does_not_return_becomes_unknown(tmp_path, monkeypatch):
-    monkeypatch.setattr(lost_partitions, "AWAITED_FOR_S", 3.0)
+def status_of(site, kind=CLUSTER, name="test"):
+    return site.server.get(kind, name).get("status", {})
+
+
+def is_ready(site):
+    return any(
+        (entry["type"], entry["status"]) == ("Ready", "True") for entry in status_of(site)["conditions"]
+    )
+
+
+async def accept(site, action):
+    """Wait until the status offers `write-back` or `give-up`, and accept it."""
+    pattern = rf"{ANNOTATION_ACCEPT}=({action}-\w+)"
+    await until(lambda: re.search(pattern, site.condition("PartitionsLost")))
+    await site.annotate(ANNOTATION_ACCEPT, re.search(pattern, site.condition("PartitionsLost"))[1])
+
+
+async def write_back(site):
+    era = site.recovery.era
+    await accept(site, "write-back")
+    await site.recovered(era)
+    await until(lambda: is_ready(site))
+    assert not site.recovery.is_held
+    assert status_of(site)["offline"] == 0
+
+
+async def delete_topic_object(site, policy, name=TOPIC):
+    uid = site.server.get(TOPIC_KIND, name)["metadata"]["uid"]
+    operation = {"op": "add", "path": "/spec/deletionPolicy", "value": policy}
+    site.server.patch_if(TOPIC_KIND, name, uid, [], [operation], None)
+    site.server.delete_if(TOPIC_KIND, name, uid, ())
+    await until(lambda: all(obj["metadata"]["uid"] != uid for obj in site.server.list_objects(TOPIC_KIND)[0]))
+
+
+def apply_bare_topic(site, name=TOPIC):
+    site.server.create(TOPIC_KIND, new_object(TOPIC_KIND, name, {"clusterRef": {"name": "test"}}))
+
+
+def stored_ids(site, name=TOPIC):
+    specs = (obj["spec"] for obj in site.server.list_objects(PARTITION_SET)[0])
+    return [spec["topicId"] for spec in specs if spec["topicName"] == name]
+
+
+async def create_topics_error(site):
+    topic = {"name": TOPIC, "num_partitions": 1, "replication_factor": 3, "assignments": [], "configs": []}
+    request = {"topics": [topic], "timeout": 5000, "validate_only": False}
+    return (await ask(site.three, ApiKey.CREATE_TOPICS, 5, request)).topics[0].error_code
+
+
+@pytest.mark.parametrize("name", [TOPIC, CONSUMER_OFFSETS])
+def test_lost_partitions_are_offline_until_their_write_back_is_accepted(tmp_path, name):
+    async def scenario():
+        async with site_with_topic(tmp_path) as site:
+            await until(lambda: status_of(site)["partitions"] == 1)
+            count = site.three.brokers[0].view.topics[name].partition_count
+            await lose_slice(site, name, 0)
+            await asyncio.sleep(20)
+            assert not is_ready(site)
+            assert name in site.condition("PartitionsLost")
+            assert (status_of(site)["offline"], status_of(site)["partitions"]) == (count, 1)
+            assert not site.alarms
+            await write_back(site)
+            await site.assert_serves(b"old")
+
+            await lose_slice(site, name, 0)
+            await asyncio.sleep(5)
+            assert not stored_ids(site, name), "an acceptance is used only once"
+
+    run(scenario())
+
+
+def test_a_retained_topic_is_not_replaced_after_all_processes_have_restarted(tmp_path):
+    async def scenario():
+        async with site_with_topic(tmp_path) as site:
+            await delete_topic_object(site, "Retain")
+            await lose_slice(site, TOPIC, 0)
+            await site.crash_all()
+            apply_bare_topic(site)
+            site.launch(0, 1, 2)
+            await site.new_controller()
+            await asyncio.sleep(10)
+            assert not stored_ids(site)
+            assert status_of(site, TOPIC_KIND, TOPIC)["offline"] == 1
+            assert (await describe(site, auto_create=True)).error_code == ErrorCode.LEADER_NOT_AVAILABLE
+            assert await create_topics_error(site) == ErrorCode.TOPIC_ALREADY_EXISTS
+            await write_back(site)
+            await site.assert_serves(b"old")
+            assert site.server.get(TOPIC_KIND, TOPIC)["spec"]["config"]["min.insync.replicas"] == "2"
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("lost_index", [0, 1])
+def test_a_topic_adopts_nothing_while_a_slice_is_lost(tmp_path, lost_index):
+    async def scenario():
+        async with site_with_topic(tmp_path) as site:
+            await site.made.create_topic("wide", SLICE_SIZE + 3, replicas=1)
+            await delete_topic_object(site, "Retain", "wide")
+            await lose_slice(site, "wide", lost_index)
+            apply_bare_topic(site, "wide")
+            await asyncio.sleep(17)
+            assert len(stored_ids(site, "wide")) == 1
+            assert status_of(site)["offline"] == (3 if lost_index else SLICE_SIZE + 3)
+            assert "give-up" not in site.condition("PartitionsLost")
+            await write_back(site)
+            assert site.server.get(TOPIC_KIND, "wide")["spec"]["partitions"] == SLICE_SIZE + 3
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("outdated", [0, 1, 2])
+def test_the_newest_copy_is_written_back_and_waits_for_all_brokers(tmp_path, outdated):
+    """The broker that was down has the newest view, but its copy still lists it in the ISR."""
 
     async def scenario():
         async with site_with_topic(tmp_path) as site:
+            three = site.three
+            await three.crash(outdated)
+            await three.in_sync(2)
+            assert await three.write(b"new") == [0]
+            part = next(iter(three.brokers.values())).view.topics[TOPIC].slices[0]
+            site.server.delete_if(PARTITION_SET, part.name, part.uid, ())
+            await accept(site, "write-back")
+            await asyncio.sleep(17)
+            assert f"waits for broker {outdated}" in site.condition("PartitionsLost")
+            assert not site.alarms
+            site.launch(outdated)
+            await until(lambda: site.recovery.era)
+            (state,) = site.server.get(PARTITION_SET, part.name)["spec"]["partitions"]
+            assert state["partitionEpoch"] >= part.partitions[0].partition_epoch + 1000
+            await site.recovered()
+            await site.assert_serves(b"old", b"new")
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("is_retained", [False, True])
+def test_a_lost_topic_that_is_given_up_frees_its_name(tmp_path, is_retained):
+    async def scenario():
+        async with site_with_topic(tmp_path) as site:
+            await until(lambda: status_of(site, TOPIC_KIND, TOPIC).get("topicId"))
+            before = stored_ids(site)
+            if is_retained:
+                await delete_topic_object(site, "Retain")
             await lose_slice(site, TOPIC, 0)
-            assert (await describe(site)).error_code == ErrorCode.LEADER_NOT_AVAILABLE
-            await asyncio.sleep(3)
+            await (accept(site, "give-up") if is_retained else delete_topic_object(site, "Delete"))
+            await asyncio.sleep(5)
+            assert is_ready(site)
             assert (await describe(site)).error_code == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+            assert not site.state.purged_topic_ids
+            assert await create_topics_error(site) == ErrorCode.NONE
+            assert stored_ids(site) not in ([], before)
+
+    run(scenario())
+
+
+def test_a_deletion_that_a_broker_has_missed_is_no_loss(tmp_path):
+    async def scenario():
+        async with site_with_topic(tmp_path) as site:
+            reported = []
+            site.server.wakers[lambda _: reported.append(site.condition("PartitionsLost"))] = None
+            await site.three.crash(2)
+            uid = site.server.get(TOPIC_KIND, TOPIC)["metadata"]["uid"]
+            operation = {"op": "add", "path": "/spec/deletionGracePeriod", "value": "1s"}
+            site.server.patch_if(TOPIC_KIND, TOPIC, uid, [], [operation], None)
+            await delete_topic_object(site, "Delete")
+            await until(lambda: not stored_ids(site))
+            site.launch(2)
+            await asyncio.sleep(10)
+            assert reported
+            assert not any(reported)
+            assert not site.three.brokers[2].view.is_lost(TOPIC)
 
     run(scenario())
 

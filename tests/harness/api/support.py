@@ -20,7 +20,6 @@ from strandline_broker.api.authorization import Access
 from strandline_broker.api.client_quotas import ClientQuotas
 from strandline_broker.api.context import LogDir, Request
 from strandline_broker.api.dispatch import FrameHandler, build_registry, cold_handler
-from strandline_broker.api.lost_partitions import LostTopics
 from strandline_broker.audit import Actor, AuditLog
 from strandline_broker.config.broker import BrokerConfig
 from strandline_broker.errors import ErrorCode, KafkaError
@@ -138,7 +137,6 @@ class FakeBroker:
     def __init__(self, store: ClusterStore, view: ClusterView, config: BrokerConfig) -> None:
         self.store = store
         self.view = view
-        self.lost_topics = LostTopics(view)
         self.config = config
         self.cluster_id = "5L6g3nShT-eMCtK--X86sw"
         self.clock = ManualClock()

@@ -113,7 +113,7 @@ def _lost_partition(number: int) -> dict[str, Any]:
 
 
 def _why_unknown(broker: BrokerApi, name: str) -> ErrorCode:
-    if broker.lost_topics.is_awaited(name):
+    if broker.view.is_lost(name):
         return ErrorCode.LEADER_NOT_AVAILABLE
     if topics.is_valid(name):
         return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION

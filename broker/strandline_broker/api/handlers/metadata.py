@@ -497,7 +497,7 @@ class _ResponseBuilder:
             return self.topic(cache, name)
         if not is_valid(name):
             error = ErrorCode.INVALID_TOPIC_EXCEPTION
-        elif self.broker.lost_topics.is_awaited(name):
+        elif self.broker.view.is_lost(name):
             error = ErrorCode.LEADER_NOT_AVAILABLE
         elif self.request.allow_auto_topic_creation and is_enabled(self.broker):
             error = self._create(name, auto_creation)
