@@ -7,6 +7,7 @@ from typing import Any
 
 from tests.simulation.combined.bucket_damage import BucketDamage
 from tests.simulation.combined.declared_configs import DeclaredConfigs
+from tests.simulation.combined.lost_sets import LostSets
 from tests.simulation.combined.mode import COMBINED_SEEDS, draw_combined, fixed_schedule
 from tests.simulation.combined.mutants import delete_topic
 from tests.simulation.combined.points import Points
@@ -33,7 +34,7 @@ def original_schedule(number: int) -> Schedule:
     later |= {"share-tenant-topic", "claim-access", "overload", "contend"}
     schedule = draw_combined(
         COMBINED_SEEDS + number,
-        without=(BucketDamage, DeclaredConfigs, Points, Seals, Status, UploadPauses, Volumes),
+        without=(BucketDamage, DeclaredConfigs, LostSets, Points, Seals, Status, UploadPauses, Volumes),
     )
     return dataclasses.replace(schedule, steps=tuple(one for one in schedule.steps if one.kind not in later))
 

@@ -4,6 +4,7 @@ Each alarm needs a rollback of the thing that it is about:
 
     alarm                                        rollback
     a frozen view, a recovery, a newer bucket    the store; no view freezes and no conflict begins after the recovery
+    a frozen view without evidence, a recovery   or an accepted write-back of lost PartitionSets
     an old volume                                that broker's volume
     a lost log                                   that broker's log, unless the log was set aside
     an old leader                                another broker's log of that partition, or the store
@@ -21,7 +22,8 @@ from tests.simulation.store_server import StoreServer
 from strandline_broker.log.manager import LogManager
 from strandline_broker.replica.old_logs import OldLogs
 from strandline_broker.server import volume
-from strandline_cluster.model import NO_LEADER, PARTITION_SET
+from strandline_cluster.model import NO_LEADER, PARTITION_SET, Evidence, FrozenView, Recovery
+from strandline_cluster.model.lease import ANNOTATION_FROZEN_VIEW
 
 if TYPE_CHECKING:
     from tests.simulation.journal import Journal, TopicPartition
@@ -65,6 +67,13 @@ def _annotations(obj: Object | None) -> dict[str, str]:
     return {} if obj is None else obj["metadata"].get("annotations") or {}
 
 
+def _is_without_evidence(annotation: str, value: str) -> bool:
+    """Return whether an annotation fits a recovery in which no broker takes the store for an older one."""
+    if annotation == ANNOTATION_FROZEN_VIEW:
+        return FrozenView.parse(value).evidence is Evidence.NONE
+    return annotation == _RECOVERY and not Recovery.parse(value).donors
+
+
 class Alarms:
     """The checks of one run. Each one takes the arguments of the function that it observes."""
 
@@ -83,6 +92,8 @@ class Alarms:
             return
         annotations = _annotations(new)
         for name in filter(annotations.get, _ALARM_ANNOTATIONS):
+            if self._causes.is_write_back_accepted and _is_without_evidence(name, annotations[name]):
+                continue
             is_left_over = name == _RECOVERY or bool(_annotations(old).get(name))
             if not (is_left_over and "store" in self._journal.rolled_back):
                 text = f"{kind} {new['metadata']['name']} has {name}: {annotations[name]}"

@@ -50,6 +50,8 @@ class Causes:
     """The broker and the partition of each directory that was removed or restored from a backup."""
     is_store_recovering: bool = False
     """Whether the cluster store was restored from a backup since the cluster was last healthy."""
+    is_write_back_accepted: bool = False
+    """Whether an administrator has asked for lost PartitionSets, which makes all brokers freeze once."""
 
     def note_disk_fault(self, broker_id: int, errno: int | None = None) -> None:
         """Record that a disk fails with `errno`, or without one that it is slow."""

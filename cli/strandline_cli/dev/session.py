@@ -17,7 +17,7 @@ import sys
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -244,29 +244,7 @@ class DevSession:
             try:
                 old = await self.store.get(CLUSTER, name)
             except NotFound:
-                tiering = self._options.tiering
-                count = len(self._options.ports)
-                spec = {
-                    "replicas": count,
-                    "kafkaAdmin": "All",
-                    "deletionPolicy": "Retain",
-                    "tiering": tiering,
-                    **given,
-                }
-                world = await read_world(self.store, name)
-                # Without the defaults of a deleted Cluster, Kafka's retention would apply to its topics.
-                if config := inherited_defaults(world) | defaults:
-                    spec["config"] = config
-                if (await self.store.list(ACCESS_RULES))[0]:
-                    spec["authorization"] = {"type": "simple"}
-                    self.note(
-                        f"Cluster {name} was deleted but has ACLs, so authorization is on: apply the Cluster again"
-                    )
-                elif world.state is not None:
-                    self.note(
-                        f"warning: Cluster {name} was missing, and is created without spec.authorization; "
-                        "if it had a manifest, apply that again"
-                    )
+                spec = await self._new_cluster_spec(given, defaults)
                 with contextlib.suppress(AlreadyExists):
                     await self.store.create(CLUSTER, new_object(CLUSTER, name, spec))
                     return
@@ -285,6 +263,35 @@ class DevSession:
                     operations=[{"op": "replace", "path": "/spec", "value": spec}],
                 )
                 return
+
+    async def _new_cluster_spec(self, given: Mapping[str, Any], defaults: dict[str, str]) -> dict[str, Any]:
+        """Return the spec of a Cluster that does not exist. A deleted one keeps its settings, as far as they are known."""
+        name = self._options.cluster
+        saved: dict[str, Any] = {}
+        world = await read_world(self.store, name)
+        if world.state is not None:
+            # Imported lazily, because the broker's modules are slow to import.
+            from strandline_cli.dev.saved_cluster import saved_cluster_spec
+
+            saved = saved_cluster_spec(self._options.data_dir, name)
+        spec: dict[str, Any] = {"kafkaAdmin": "All", "deletionPolicy": "Retain", **saved}
+        spec |= {"replicas": len(self._options.ports), "tiering": self._options.tiering, **given}
+        # Without the defaults of a deleted Cluster, Kafka's retention would apply to its topics.
+        if config := inherited_defaults(world) | (saved.get("config") or {}) | defaults:
+            spec["config"] = config
+        if not saved.get("authorization") and (await self.store.list(ACCESS_RULES))[0]:
+            spec["authorization"] = {"type": "simple"}
+            self.note(
+                f"Cluster {name} was deleted but has ACLs, so authorization is on: apply the Cluster again"
+            )
+        elif saved:
+            self.note(f"Cluster {name} was missing, and is created again from the brokers' copy")
+        elif world.state is not None:
+            self.note(
+                f"warning: Cluster {name} was missing, and is created without spec.authorization; "
+                "if it had a manifest, apply that again"
+            )
+        return spec
 
     async def _apply_manifests(self) -> list[str]:
         """Apply the manifests and keep following them. Return the names of their Topics."""

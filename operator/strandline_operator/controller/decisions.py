@@ -167,7 +167,7 @@ def decide(world: World, previous: DecisionCache | None = None) -> Decision:
     # The replication factors of internal topics also depend on the Cluster's status, which is not a shared input.
     if internal.factors != cache.internal_factors:
         cache.internal_factors, names = internal.factors, names | INTERNAL_TOPICS
-    scaling = decide_scaling(world)
+    scaling = decide_scaling(world, has_lost_partitions=bool(cache.losses))
     decision.actions += scaling.actions
     decision.statuses += scaling.statuses
     decision.unplanned = scaling.unplanned

@@ -169,10 +169,8 @@ class Controller:
         self.fallbacks = 0
         """How often a full decision has replaced an incremental one that differed. Each time is a bug."""
         rng = rng or random.SystemRandom()
-        self._has_listed_restore = False
-        self._was_recovering = False
-        # The lost topics that a list has confirmed, by name.
-        self._listed_losses: frozenset[str] = frozenset()
+        self._has_listed_restore = self._was_recovering = False
+        self._listed_losses: frozenset[str] = frozenset()  # topic names that a list has confirmed
         self._queue = WorkQueue(monotonic, rng, priority_of=_priority_of, first_retry_s=MIN_RETRY_S)
         self._plans = WorkQueue(monotonic, rng)
         self._confine = confine
@@ -360,7 +358,7 @@ class Controller:
             old.leaving if isinstance(old, ClusterState) else {}
         ):
             self._present = None
-        if isinstance(new, ClusterState) and (old is None or old.uid != new.uid):
+        if isinstance(new, ClusterState) and not (isinstance(old, ClusterState) and old.uid == new.uid):
             self.view.forget_lost(PARTITION_SET)  # They belonged to an earlier cluster of this name.
         if isinstance(old, ClusterState) and isinstance(new, ClusterState):
             for namespace in tenancy.recorded_tenants(old).keys() - tenancy.recorded_tenants(new).keys():

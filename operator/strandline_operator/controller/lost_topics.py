@@ -237,8 +237,9 @@ def _has_copies(world: World) -> bool:
 
 
 def expected_writers(world: World) -> set[int]:
-    """Return the brokers that may have the newest copy of a lost slice. A retired broker has had no replica of it."""
-    registered = {broker_id for broker_id, lease in world.leases.items() if not lease.retired}
+    """Return the brokers that may have the newest copy of a lost slice."""
+    leaving = world.state.leaving if world.state is not None else {}
+    registered = world.leases.keys() - {broker_id for broker_id, entry in leaving.items() if entry.removing}
     return registered.union(range(world.cluster.replicas if world.cluster is not None else 0))
 
 
@@ -315,6 +316,8 @@ def cluster_problems(world: World, losses: Mapping[str, Loss]) -> list[Problem]:
         f"{subject} no longer in the store, although no topic was deleted; brokers keep their records",
         _write_back_advice(world),
     ]
+    if world.state is not None and world.state.leaving:
+        sentences.append("No broker is removed until then")
     if abandonable := _abandonable(confirmed):
         names = first_names([loss.topic_name for loss in abandonable], _MAX_NAMED)
         sentences.append(

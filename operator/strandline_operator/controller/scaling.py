@@ -91,8 +91,11 @@ _NO_REBALANCES = Problem(
 )
 
 
-def decide_scaling(world: World) -> Scaling:
-    """Decide which brokers leave, which Rebalance is planned or runs, and which moves start now."""
+def decide_scaling(world: World, *, has_lost_partitions: bool = False) -> Scaling:
+    """Decide which brokers leave, which Rebalance is planned or runs, and which moves start now.
+
+    While partitions are lost, no broker is removed, because one that looks empty may have their records.
+    """
     cluster, state = world.cluster, world.state
     if cluster is None or state is None or cluster.meta.deletion_timestamp is not None:
         return Scaling()
@@ -100,7 +103,7 @@ def decide_scaling(world: World) -> Scaling:
         return Scaling()  # Running moves continue, and an empty broker is not removed.
     decision = Scaling()
     assigned = _Assignments(world)
-    decision.actions += _decide_leaving(world, state, assigned)
+    decision.actions += _decide_leaving(world, state, assigned, may_remove_any=not has_lost_partitions)
     decision.actions += _drop_deleted_replicas(world)
     if world.rebalances is None:
         if world.emptied and world.emptied & assigned.by_goals:
@@ -151,7 +154,9 @@ class _Assignments:
                     yield from (state for state, _ in slice_.groups)
 
 
-def _decide_leaving(world: World, state: ClusterState, assigned: _Assignments) -> Iterator[Action]:
+def _decide_leaving(
+    world: World, state: ClusterState, assigned: _Assignments, *, may_remove_any: bool
+) -> Iterator[Action]:
     """Update `ClusterState` for the Cluster's desired number of brokers."""
     assert world.cluster is not None
     wanted = world.cluster.replicas
@@ -160,7 +165,8 @@ def _decide_leaving(world: World, state: ClusterState, assigned: _Assignments) -
     known = world.leases.keys() | (world.present or set())
     leaving = {broker_id: new_round for broker_id in known if broker_id >= wanted} | state.leaving
     removable: set[int] = set()
-    higher_are_removable = True  # A StatefulSet removes its pods from the highest ordinal down.
+    # A StatefulSet removes its pods from the highest ordinal down.
+    higher_are_removable = may_remove_any
     for broker_id, entry in sorted(leaving.items(), reverse=True):
         if broker_id not in state.leaving:
             higher_are_removable = False

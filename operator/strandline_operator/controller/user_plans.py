@@ -9,7 +9,7 @@ Both carry the User's UID, so a User that is deleted and created again inherits 
     deleted               is removed               are removed
     unknown               stays                    stay              (its namespace or its object cannot be read)
 
-An invalid User that declares Deny rules loses its credential while it has no AccessRules.
+An invalid User loses its credential if its AccessRules disappear, or while it declares Deny rules and has no AccessRules.
 For a tenant's User, `_confine` also revokes the retained state that the tenant may no longer have.
 
 Users are stored one by one, and any write can fail. `next_rules` therefore removes an Allow rule at once, but delays a
@@ -119,12 +119,14 @@ class StoredRules(NamedTuple):
 class Stored:
     """The stored credentials and AccessRules, by key. None means that the read failed.
 
-    `privileged` holds the principals that have Allow rules from Kafka clients.
+    `privileged` holds the principals that have Allow rules from Kafka clients. `users_with_rules` holds the UIDs of the
+    Users whose AccessRules this process has seen and has not removed.
     """
 
     credentials: Mapping[str, UserEntry] | None
     rules: Mapping[str, StoredRules] | None
     privileged: Container[str] = frozenset()
+    users_with_rules: Container[str] = frozenset()
 
     def credential_of(self, key: str, uid: str) -> UserEntry | None:
         """Return the credential that was written for this User. Older operators did not record a UID."""
@@ -319,6 +321,10 @@ def _keep_last_valid(owner: str, user: User, stored: Stored, problem: Problem | 
     lacks_acls = bool(user.acls) and rules is None and stored.rules is not None
     if problem is not None and lacks_acls and (login or user.has_password) and _declares_deny_rules(user):
         message = f"{problem.message}; the User cannot log in, because its Deny rules are not in effect"
+        return Plan(owner, user, problem=replace(problem, message=message))
+    has_lost_rules = rules is None and stored.rules is not None and user.uid in stored.users_with_rules
+    if problem is not None and has_lost_rules and (login or user.has_password):
+        message = f"{problem.message}; the User cannot log in, because its AccessRules were deleted"
         return Plan(owner, user, problem=replace(problem, message=message))
     if problem is not None and (login is not None or rules is not None):
         effect = (

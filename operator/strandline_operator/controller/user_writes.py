@@ -44,6 +44,7 @@ from strandline_cluster.user_credentials import (
 from strandline_operator.controller import group_plans
 from strandline_operator.controller.actions import Notice
 from strandline_operator.controller.conditions import Problem, first_names
+from strandline_operator.controller.lost_access import AccessMemory
 from strandline_operator.controller.user_hold import UserHold
 from strandline_operator.controller.user_passwords import SCRAM_SHA_256
 from strandline_operator.controller.user_plans import (
@@ -132,10 +133,12 @@ class Enforcement:
         cluster: str,
         changed: asyncio.Event | None = None,
         recovery: Recovery | None = None,
+        memory: AccessMemory | None = None,
     ) -> None:
         """Prepare an attempt. The caller sets `changed` when a User changes during the attempt.
 
         `recovery` is the last known one. It applies if the ClusterState cannot be read, so that revocations continue.
+        `memory` has what earlier attempts found.
         """
         self.recovery = recovery
         # During a hold, what its end would change. None if the Users were not compared.
@@ -143,6 +146,11 @@ class Enforcement:
         self._changed = changed or asyncio.Event()
         self._store = store
         self._cluster = cluster
+        self._memory = memory or AccessMemory(cluster)
+        # Whether the ClusterState shows that no restore from a bucket is replacing objects.
+        self._is_running = False
+        # The data of the credentials Secret, as it was read.
+        self._secret: Mapping[str, str] | None = None
         self._credentials: dict[str, UserEntry] | None = None
         self._rules: dict[str, StoredRules] | None = None
         self._revoked_logins: frozenset[str] | None = None
@@ -160,7 +168,7 @@ class Enforcement:
     @property
     def stored(self) -> Stored:
         """The stored state, including the writes so far."""
-        return Stored(self._credentials, self._rules, self._privileged)
+        return Stored(self._credentials, self._rules, self._privileged, self._memory.users_with_rules)
 
     async def run(
         self, declared: Declared, *, revoke_only: bool = False, hold: UserHold | None = None
@@ -205,6 +213,15 @@ class Enforcement:
             if waits_for_login or (plan.rules is not None and not self._is_stored(key, plan.rules)):
                 self.problems.setdefault(key, _WAITING)
 
+    def report_losses(self) -> None:
+        """After `run`, add the Events about lost ACLs and users, and record the AccessRules that Users have now."""
+        self._memory.note_plans(self.plans, self.stored)
+        if self._is_running and self.recovery is not None and not self.recovery.is_frozen:
+            names = frozenset(other.enforced.name for other in self._other_rules)
+            self.notices += self._memory.take_notices(
+                names if self._rules is not None else None, self._secret
+            )
+
     async def _read_recovery(self) -> None:
         try:
             state = await self._store.get(CLUSTER_STATE, cluster_state_name(self._cluster))
@@ -213,7 +230,8 @@ class Enforcement:
         except StoreError as error:
             self._failed("the ClusterState", error)
         else:
-            self.recovery = ClusterState.from_object(state).recovery
+            parsed = ClusterState.from_object(state)
+            self.recovery, self._is_running = parsed.recovery, not parsed.restoring
 
     def _failed(self, what: str, error: StoreError) -> Problem:
         logger.warning(
@@ -226,7 +244,8 @@ class Enforcement:
 
     async def _read_credentials(self) -> Problem | None:
         try:
-            self._credentials = entries_of(await read_credentials(self._store, self._cluster))
+            self._secret = await read_credentials(self._store, self._cluster)
+            self._credentials = entries_of(self._secret)
         except StoreError as error:
             # An installation may deny the operator all Secrets, so this is no reason to retry or to log.
             self._credentials_denied = isinstance(error, Unavailable) and error.denied

@@ -50,6 +50,7 @@ from strandline_operator.controller.conditions import (
     is_rejected_as_outsider,
 )
 from strandline_operator.controller.group_declarations import AWAITS_TENANTS, broker_obstacle
+from strandline_operator.controller.lost_access import AccessMemory
 from strandline_operator.controller.user_hold import UserHold
 from strandline_operator.controller.user_passwords import (
     SCRAM_SHA_256,
@@ -138,6 +139,7 @@ class UserController:
         self._wake = asyncio.Event()
         self.view = ClusterView(store, cluster, kinds=(CLUSTER, USER, ACCESS_RULES), rng=rng)
         self.view.on_change(self._on_change)
+        self._memory = AccessMemory(cluster)
         self._latest = Enforcement(store, cluster)
         # The last known recovery, or None before the ClusterState was first read.
         self._recovery: Recovery | None = None
@@ -191,7 +193,8 @@ class UserController:
     def _on_change(self, change: Change) -> None:
         old, new = change.old, change.new
         if change.kind == ACCESS_RULES:
-            if self._departs_from_plan(change):
+            is_lost = new is None and isinstance(old, AccessRules) and self._memory.note_deleted_rules(old)
+            if is_lost or self._departs_from_plan(change):
                 self._queue.add(Key(USER, "", self._cluster))
             return
         # `outsiders` may reject a User from a stale view. That changes only the status, which a pass must correct.
@@ -330,8 +333,10 @@ class UserController:
         self._knows_all_users = declared.is_complete
         if cluster is not None and cluster.meta.deletion_timestamp is not None:
             cluster = None
-        self._latest = Enforcement(self._store, self._cluster, self._wake, self._recovery)
+        self._latest = Enforcement(self._store, self._cluster, self._wake, self._recovery, self._memory)
         await self._latest.run(declared, revoke_only=cluster is None, hold=self._hold)
+        if cluster is not None:
+            self._latest.report_losses()
         for notice in self._latest.notices:
             self._notify(notice)
         # The view reports no change if its first list of Leases is empty.

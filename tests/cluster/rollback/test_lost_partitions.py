@@ -153,6 +153,7 @@ def test_a_topic_adopts_nothing_while_a_slice_is_lost(tmp_path, lost_index):
     async def scenario():
         async with site_with_topic(tmp_path) as site:
             await site.made.create_topic("wide", SLICE_SIZE + 3, replicas=1)
+            await until(lambda: "wide" in site.three.brokers[0].view.topics)
             await delete_topic_object(site, "Retain", "wide")
             await lose_slice(site, "wide", lost_index)
             apply_bare_topic(site, "wide")

@@ -104,7 +104,7 @@ class Access(Feature):
     def _write_rules(self) -> None:
         cluster = self.world.cluster
         if not cluster.accepts_changes.is_set():
-            return  # `OldStore` calls `grant_read` after the recovery
+            return  # `OldStore` and `LostSets` call `grant_read` after the recovery
         acls = [_read_rule(f"User:u{user}", "Topic", "t") for user in self._users]
         acls += (_read_rule(principal, "Topic", "t") for principal in self._readers)
         if self.world.principals:

@@ -22,6 +22,7 @@ from tests.simulation.combined.feature import Feature
 from tests.simulation.combined.flush import Flush
 from tests.simulation.combined.groups import GROUP_SETTINGS, Groups
 from tests.simulation.combined.losses import Losses
+from tests.simulation.combined.lost_sets import LostSets
 from tests.simulation.combined.mode import fixed_schedule
 from tests.simulation.combined.moves import Moves
 from tests.simulation.combined.mutants import delete_topic
@@ -33,7 +34,7 @@ from tests.simulation.combined.records import Records
 from tests.simulation.combined.renames import Renames
 from tests.simulation.combined.restore import Restore
 from tests.simulation.combined.retention_grace import RetentionGrace
-from tests.simulation.combined.rollback_mutants import restore_store
+from tests.simulation.combined.rollback_mutants import ROLLBACK_MUTANTS, restore_store
 from tests.simulation.combined.seals import Seals
 from tests.simulation.combined.share_mutants import SHARE_MUTANTS, start_workers
 from tests.simulation.combined.shares import GROUP, Shares
@@ -146,6 +147,7 @@ EXAMPLES = {
     "losses": Example((Losses, Renames), _LOSSES),
     "damage": Example((BucketDamage, Volumes, Status), _DAMAGE),
     "rollbacks": Example((OldVolumes, OldStore), _ROLLBACKS),
+    "lost sets": Example((LostSets,), ROLLBACK_MUTANTS["lost-partitions-not-counted"].schedule),
     "load": Example((Balancing, Contention, ColdPages), _LOAD),
     "letters": Example((DeadLetters,), SHARE_MUTANTS["archived-without-letter"].schedule),
 }

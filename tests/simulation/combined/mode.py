@@ -25,6 +25,7 @@ from tests.simulation.combined.feature import DURATION_S, Action, Draft, Feature
 from tests.simulation.combined.flush import Flush
 from tests.simulation.combined.groups import Groups
 from tests.simulation.combined.losses import Losses
+from tests.simulation.combined.lost_sets import LostSets
 from tests.simulation.combined.moves import Moves
 from tests.simulation.combined.old_store import OldStore
 from tests.simulation.combined.old_volumes import OldVolumes
@@ -94,6 +95,7 @@ FEATURES: tuple[type[Feature], ...] = (
     Contention,
     OldVolumes,
     OldStore,
+    LostSets,
     Records,
 )
 COMBINED_COUNTS = tuple(name for feature in FEATURES for name in feature.counts)

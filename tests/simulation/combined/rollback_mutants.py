@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.simulation import alarms
-from tests.simulation.combined import old_store
+from tests.simulation.combined import lost_sets, old_store
 from tests.simulation.combined.mutants import CombinedMutant
 from tests.simulation.combined.tiering import QUIET_TOPIC
 from tests.simulation.mutant import step
@@ -11,7 +11,7 @@ from tests.simulation.schedule import BROKERS, Step
 
 from strandline_broker.recovery import evidence
 from strandline_broker.recovery.guard import StoreGuard
-from strandline_operator.controller import hold
+from strandline_operator.controller import hold, lost_topics
 
 
 def restore_store(at: float, method: str, *, again_in: str = "") -> Step:
@@ -33,6 +33,13 @@ ROLLBACK_MUTANTS = {
         lambda: [(hold, "is_accepted", lambda *_: True)],
         (restore_store(3.0, "etcd"),),
         rule=old_store.RULE,
+        topics=(QUIET_TOPIC,),
+    ),
+    "lost-partitions-not-counted": CombinedMutant(
+        "the Cluster does not count lost partitions as offline",
+        lambda: [(lost_topics, "add_to_totals", lambda *_: None)],
+        (step(3.0, "lose-partition-sets", topics=[QUIET_TOPIC.name], restart_controller=True),),
+        rule=lost_sets.RULE,
         topics=(QUIET_TOPIC,),
     ),
     "election-taken-for-rollback": CombinedMutant(

@@ -10,8 +10,17 @@ import pytest
 from tests.harness.operator.user_bench import ORDERS, play
 
 from strandline_broker.authentication.sasl import RELOAD_INTERVAL_S, UserDirectory
-from strandline_cluster.model import ACCESS_RULES, CLUSTER_STATE, SECRET, USER
+from strandline_cluster.acl import AclRule, Operation, Permission, ResourceType
+from strandline_cluster.model import (
+    ACCESS_RULES,
+    CLUSTER_STATE,
+    CREATED_BY_KAFKA_ADMIN,
+    SECRET,
+    USER,
+    AccessRules,
+)
 from strandline_cluster.store import NotFound
+from strandline_cluster.user_credentials import UserEntry, change_credentials, client_key
 from strandline_cluster.view import ClusterView
 from strandline_operator.controller.user_writes import in_background
 
@@ -70,7 +79,7 @@ def test_deleted_credentials_disconnect_only_a_user_that_no_longer_exists(is_rev
     play(scenario)
 
 
-def test_an_invalid_user_reports_that_its_access_rules_are_gone():
+def test_an_invalid_user_cannot_log_in_once_its_access_rules_are_deleted():
     async def scenario(bench):
         await bench.declare("bob")
         user = await bench.declare("alice", authorization={"type": "simple", "acls": [ORDERS]})
@@ -81,7 +90,47 @@ def test_an_invalid_user_reports_that_its_access_rules_are_gone():
         (obj,), _ = await bench.store.list(ACCESS_RULES)
         await bench.store.delete_if(ACCESS_RULES, obj["metadata"]["name"], uid=obj["metadata"]["uid"])
         await asyncio.sleep(1)
-        assert (await bench.said("alice")).endswith("the User has no ACLs")
+        assert (await bench.said("alice")).endswith("its AccessRules were deleted")
+        assert not await bench.knows("alice", bench.secret("alice")["password"])
+
+    play(scenario)
+
+
+def test_lost_acls_and_users_of_kafka_clients_are_reported_once_and_stay_deleted():
+    async def scenario(bench):
+        rule = AclRule(ResourceType.TOPIC, "orders", "User:bob", Operation.READ, Permission.ALLOW)
+        rules = await bench.store.create(
+            ACCESS_RULES, AccessRules("demo", CREATED_BY_KAFKA_ADMIN, (rule,)).to_object()
+        )
+        users = {client_key(name): UserEntry(name, {}) for name in ("bob", "carol")}
+        await change_credentials(bench.store, "demo", lambda _: users)
+        await asyncio.sleep(61)
+        await change_credentials(bench.store, "demo", lambda _: {client_key("carol"): None})
+        await asyncio.sleep(61)
+        assert not bench.notices
+        for kind, obj in ((ACCESS_RULES, rules), (SECRET, await bench.store.get(SECRET, CREDENTIALS))):
+            await bench.store.delete_if(kind, obj["metadata"]["name"], uid=obj["metadata"]["uid"])
+        await asyncio.sleep(130)
+        about_rules, about_users = (notice.message for notice in bench.notices)
+        assert "1 ACL and 0 quotas" in about_rules
+        assert "cannot log in: bob." in about_users
+        assert not (await bench.store.list(ACCESS_RULES))[0]
+
+    play(scenario)
+
+
+def test_an_invalid_edit_that_adds_the_first_acls_keeps_the_password():
+    async def scenario(bench):
+        await bench.declare("bob")
+        user = await bench.declare("alice")
+        await asyncio.sleep(1)
+        edits = [
+            {"op": "add", "path": "/spec/username", "value": "bob"},
+            {"op": "add", "path": "/spec/authorization", "value": {"type": "simple", "acls": [ORDERS]}},
+        ]
+        await bench.store.patch_if(USER, "alice", uid=user["metadata"]["uid"], tests=[], operations=edits)
+        await bench.until_said("alice", "the User has no ACLs")
+        assert await bench.knows("alice", bench.secret("alice")["password"])
 
     play(scenario)
 
