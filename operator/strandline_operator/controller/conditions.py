@@ -207,14 +207,16 @@ def flipped(old: Mapping[str, Any], new: Mapping[str, Any]) -> bool:
     """Return whether a status change is urgent, because a condition, the generation or the phase of a flush changed."""
     if old.get("observedGeneration") != new.get("observedGeneration"):
         return True
-    if _held_message(old) != _held_message(new):
-        return True  # An administrator must not accept an outdated list of differences.
+    if _acceptance_messages(old) != _acceptance_messages(new):
+        return True  # An administrator must not accept an outdated list of differences or of lost topics.
     return _essence(old) != _essence(new) or _flush_essence(old) != _flush_essence(new)
 
 
-def _held_message(status: Mapping[str, Any]) -> str:
-    held = (entry for entry in status.get("conditions") or () if entry.get("type") == Reason.RECOVERY_HELD)
-    return next((str(entry.get("message")) for entry in held), "")
+def _acceptance_messages(status: Mapping[str, Any]) -> list[str]:
+    types = (Reason.RECOVERY_HELD, Reason.PARTITIONS_LOST)
+    return [
+        str(entry.get("message")) for entry in status.get("conditions") or () if entry.get("type") in types
+    ]
 
 
 def _flush_essence(status: Mapping[str, Any]) -> tuple[Any, ...]:

@@ -331,9 +331,7 @@ def _write_back_advice(world: World) -> str:
     if world.format_version < FORMAT_8:
         return "Restore the PartitionSet objects from a backup, or upgrade all brokers, which can then write them back"
     if not _has_copies(world):
-        return (
-            "No broker has reported a copy yet. If that lasts, restore the PartitionSet objects from a backup"
-        )
+        return "Wait a few seconds for the brokers to offer their copies. If none does, restore the objects from a backup"
     incident = write_back_incident(world)
     advice = f"To let the brokers write their copies back, annotate the Cluster with {ANNOTATION_ACCEPT}={incident}"
     if absent := _absent_brokers(world):

@@ -16,6 +16,7 @@ from tests.simulation.combined.cold_pages import ColdPages
 from tests.simulation.combined.compaction import COMPACTED, Compaction, compacted_config
 from tests.simulation.combined.contention import Contention
 from tests.simulation.combined.dead_letters import DeadLetters
+from tests.simulation.combined.declared_configs import DeclaredConfigs
 from tests.simulation.combined.default_replicas import DefaultReplicas
 from tests.simulation.combined.deletion import Deletion
 from tests.simulation.combined.feature import Feature
@@ -135,6 +136,8 @@ _ROLLBACKS = fixed_schedule(
     restore_store(12.0, "recreate", again_in="Writing"),
 )
 _TYPO = fixed_schedule(step(2.0, "mistype-retention", lasts=3.0), topics=(QUIET_TOPIC,))
+_LETTERS = SHARE_MUTANTS["archived-without-letter"].schedule
+_DECLARED = dataclasses.replace(_LETTERS, steps=(step(0.1, "declare-group-configs"), *_LETTERS.steps))
 
 EXAMPLES = {
     "typo": Example((RetentionGrace,), _TYPO),
@@ -149,5 +152,6 @@ EXAMPLES = {
     "rollbacks": Example((OldVolumes, OldStore), _ROLLBACKS),
     "lost sets": Example((LostSets,), ROLLBACK_MUTANTS["lost-partitions-not-counted"].schedule),
     "load": Example((Balancing, Contention, ColdPages), _LOAD),
-    "letters": Example((DeadLetters,), SHARE_MUTANTS["archived-without-letter"].schedule),
+    "letters": Example((DeadLetters,), _LETTERS),
+    "declared configs": Example((DeclaredConfigs,), _DECLARED),
 }
