@@ -23,3 +23,5 @@ class Access:
     """The file with the schema registry's credentials and TLS settings."""
     reserved_location: str | None = None
     """The cluster's own prefix, such as `s3://logs/demo`. The writer stalls if the table is stored under it."""
+    allows_local_files: bool = True
+    """False in a pod, whose files no engine can read and which loses them when it is replaced."""

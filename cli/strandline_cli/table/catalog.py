@@ -13,6 +13,8 @@ from urllib.parse import quote, quote_plus
 import pydantic
 from pyiceberg.catalog import Catalog
 from pyiceberg.catalog.rest import RestCatalog
+from pyiceberg.io import FileIO
+from pyiceberg.typedef import EMPTY_DICT, Properties
 
 from strandline_cli.errors import CommandError
 from strandline_cli.table.errors import ProblemError
@@ -21,6 +23,11 @@ from strandline_cluster.model.table import TableReason
 REQUEST_TIMEOUT_S: Final = 30.0
 _NESTED_PREFIXES: Final = ("ssl.", "auth.")
 """pyiceberg expects these properties as nested mappings."""
+_CLASS_PROPERTIES: Final = ("py-io-impl", "s3.retry-strategy-impl", "write.py-location-provider.impl")
+"""pyiceberg imports and calls whatever these properties name."""
+_TRUSTED_PACKAGES: Final = ("pyiceberg.", "pyarrow.")
+_AUTH_TYPES: Final = ("noop", "basic", "oauth2", "legacyoauth2", "google", "entra")
+"""pyiceberg takes any other type for the name of a class."""
 _SECRET_NAME: Final = re.compile(
     r"secret|token|credential|password|key|header\.|connection-string", re.IGNORECASE
 )
@@ -32,12 +39,34 @@ _HIDDEN: Final = "***"
 
 
 class _RestCatalog(RestCatalog):
-    """A catalog whose requests time out. pyiceberg has no property for that."""
+    """A catalog whose requests time out, and whose responses cannot make the writer load a class."""
+
+    def _create_session(self) -> Any:
+        _reject_foreign_classes(self.properties)  # These include the server's configuration.
+        return super()._create_session()
+
+    def _load_file_io(self, properties: Properties = EMPTY_DICT, location: str | None = None) -> FileIO:
+        _reject_foreign_classes(properties)
+        return super()._load_file_io(properties, location)
 
     def _config_headers(self, session: Any) -> None:
         # This is the only method that sees each session before its first request, which may be one for a token.
         session.request = functools.partial(session.request, timeout=REQUEST_TIMEOUT_S)
         super()._config_headers(session)
+
+
+def _reject_foreign_classes(properties: Mapping[str, Any]) -> None:
+    """Raise CommandError if pyiceberg would call code of the properties' choice. A Table's author may not run code."""
+    for name in _CLASS_PROPERTIES:
+        if properties.get(name) and not str(properties[name]).startswith(_TRUSTED_PACKAGES):
+            raise CommandError(
+                f"the property {name} of the catalog or the table names a class outside pyiceberg and pyarrow; remove it"
+            )
+    auth = properties.get("auth")
+    if isinstance(auth, Mapping) and ("impl" in auth or auth.get("type") not in _AUTH_TYPES):
+        raise CommandError(
+            f"the catalog's auth.type must be one of {', '.join(_AUTH_TYPES)}, and auth.impl is not supported"
+        )
 
 
 def check_properties(properties: Mapping[str, str]) -> str:

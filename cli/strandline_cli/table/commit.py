@@ -32,6 +32,7 @@ from strandline_cli.table.checkpoint import KEY, SEQUENCE_KEY, Checkpoint
 from strandline_cli.table.errors import ProblemError
 from strandline_cli.table.iceberg_table import DELETES_OLD_METADATA, IcebergTable
 from strandline_cli.table.snapshots import StagedSnapshot
+from strandline_cluster.model.table import TableReason
 
 MAX_ATTEMPTS: Final = 10
 MAX_FILE_AGE_MS: Final = 3_600_000
@@ -80,6 +81,8 @@ class Commit:
         self._checkpoint = checkpoint
         self._attempts: list[_Attempt] = []
         """The attempts that were sent. Each may have been applied, or may still be."""
+        self.last_refusal: ProblemError | None = None
+        """Set if the catalog refused the last allowed attempt. Concurrent commits hardly explain so many refusals."""
 
     def attempt(self, now_ms: int) -> Outcome:
         """Load the table, and commit if that is right. After ProblemError, the outcome is unknown."""
@@ -95,7 +98,13 @@ class Commit:
             self._attempts.append(attempt)
             try:
                 self._send(attempt)
-            except CommitFailedException:
+            except CommitFailedException as error:
+                if len(self._attempts) == MAX_ATTEMPTS:
+                    self.last_refusal = ProblemError(
+                        TableReason.CATALOG_UNAVAILABLE,
+                        f"cannot commit to {table.name} in {MAX_ATTEMPTS} attempts ({table.failures.describe(error)}); "
+                        "check the catalog, and the other programs that change the table",
+                    )
                 return Outcome.REFUSED
         table.checkpoint = self._checkpoint
         self._clean_up(attempt)

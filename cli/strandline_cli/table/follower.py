@@ -184,7 +184,7 @@ class Follower:
             return False
         self._metadata_failure = None
         for number, row in rows.items():
-            if self._partitions[number].verified_epoch is None:
+            if number not in self._partitions or self._partitions[number].verified_epoch is None:
                 continue
             try:
                 await self._accept(number, row, requested_ms)
@@ -222,6 +222,9 @@ class Follower:
                 f"the table has the records of the topic with the id {self.topic_id}, but {self._topic} has the id "
                 f"{topic.id_text}; {NEW_TABLE}",
             )
+        # Within one cluster, only a broker with stale metadata omits a partition.
+        if cluster.id != self._cluster_id:
+            self._drop_missing_partitions(topic.leaders)
         # A new table begins with what the topic has. A partition that is added later must be complete.
         first_position = None if self.topic_id is None else Position(0)
         for number in topic.leaders:
@@ -233,6 +236,16 @@ class Follower:
             ):
                 state.verified_epoch = None
         self.topic_id, self._cluster_id = topic.id_text, cluster.id
+
+    def _drop_missing_partitions(self, present: Collection[int]) -> None:
+        """Forget the partitions that a restore has removed. Raises DivergedError if one of them was read."""
+        if diverged := history.missing_partitions(self.positions, present):
+            for number in diverged:
+                self._partitions[number].high_watermark = None
+            raise DivergedError(diverged)
+        for number in self._partitions.keys() - present:
+            del self._partitions[number]
+            self.start_positions.pop(number, None)
 
     # -- verification ------------------------------------------------------------------------------------------------
 
@@ -296,7 +309,10 @@ class Follower:
 
     async def agrees_with(self, checkpoint: Checkpoint) -> bool:
         """Return whether all logs continue an earlier checkpoint. Raises RequestError."""
-        keys = [(self._topic, number) for number in checkpoint.positions]
+        present = self._cluster.topics[self._topic].leaders
+        if history.missing_partitions(checkpoint.positions, present):
+            return False
+        keys = [(self._topic, number) for number in checkpoint.positions if number in present]
         for key, readable in (await reads.list_ranges(self._cluster, keys)).items():
             if isinstance(readable, RequestError):
                 raise readable

@@ -7,6 +7,8 @@ of its last batch, though, and not the batch itself.
 
 from __future__ import annotations
 
+from collections.abc import Collection, Mapping
+
 from strandline_broker.wire import batch
 from strandline_cli.client.protocol.router import Key
 from strandline_cli.mirror import calls, rules
@@ -29,6 +31,11 @@ def compare(ours: BatchDigest, theirs: batch.BatchHeader | None) -> Comparison:
         return Comparison.SAME if ours.leader_epoch == theirs.leader_epoch else Comparison.UNKNOWN
     is_cleaned = ours.record_count != theirs.record_count or theirs.has_delete_horizon
     return Comparison.UNKNOWN if is_cleaned else Comparison.DIFFERENT
+
+
+def missing_partitions(positions: Mapping[int, Position], present: Collection[int]) -> list[int]:
+    """Return the partitions from which a batch was read, but which the topic no longer has."""
+    return [number for number, position in positions.items() if position.last_batch and number not in present]
 
 
 async def continues(cluster: Cluster, key: Key, position: Position, readable: range) -> bool:

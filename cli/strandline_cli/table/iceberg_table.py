@@ -7,6 +7,7 @@ import logging
 import re
 from collections.abc import Iterable
 from typing import Final
+from urllib.parse import urlparse
 
 from pyiceberg.catalog import Catalog
 from pyiceberg.exceptions import NoSuchNamespaceError, NoSuchTableError, TableAlreadyExistsError
@@ -45,6 +46,7 @@ class IcebergTable:
         self._spec = spec
         self._identity = identity
         self._reserved_location = access.reserved_location
+        self._allows_local_files = access.allows_local_files
         with self.failures.translated("open the catalog"):
             properties = access.catalog()
             self.failures.learn_secrets(properties)
@@ -129,6 +131,12 @@ class IcebergTable:
         locations = table.location_provider()
         for location in (table.location(), locations.data_path, locations.metadata_path):
             self._check_location(location)
+            if not self._allows_local_files and _is_local(location):
+                raise ProblemError(
+                    TableReason.WAREHOUSE_NOT_ALLOWED,
+                    f"the catalog stores {self.name} in a local directory, so its files would be lost with the writer's "
+                    f"pod; give the catalog a warehouse in an object store, and then drop the table or {NEW_TABLE}",
+                )
         checkpoint = lineage.find_checkpoint(self.name, table.metadata)
         if (difference := _layout_difference(table.metadata)) is not None:
             raise ProblemError(
@@ -154,6 +162,10 @@ class IcebergTable:
                 f"{self.name} would be stored under {self._reserved_location}, which belongs to the cluster's tiered "
                 "storage; give the catalog a warehouse with another prefix or bucket",
             )
+
+
+def _is_local(location: str) -> bool:
+    return urlparse(location).scheme in ("", "file")
 
 
 def _as_prefix(location: str) -> str:

@@ -62,6 +62,7 @@ class Connections:
             catalog=self._catalog,
             registry_properties=registry if spec.values.registry_secret else None,
             reserved_location=self.reserved_location,
+            allows_local_files=False,
         )
 
     def digest(self) -> bytes:

@@ -218,12 +218,12 @@ class Session:
         """Commit the written rows, unless the checkpoint would not change."""
         self._commit_due = self._clock.monotonic() + self._interval_s
         positions, base = self._follower.start_positions | self._written, self._base.checkpoint
-        if (
-            offsets_of(positions) == offsets_of(self._committed_positions())
-            and not self._table.has_outdated_property
-        ):
+        has_advanced = offsets_of(positions) != offsets_of(self._committed_positions())
+        # Without a checkpoint, the next writer would begin at a later log start, and would not notice the loss.
+        needs_first_checkpoint = base is None and self._follower.has_reached_first_end
+        if not (has_advanced or needs_first_checkpoint or self._table.has_outdated_property):
             return
-        assert self._follower.topic_id is not None, "records were fetched, or the table has a checkpoint"
+        assert self._follower.topic_id is not None, "the topic was fetched, or the table has a checkpoint"
         files = self._files.finish()
         checkpoint = Checkpoint(
             self._identity,
@@ -264,5 +264,6 @@ class Session:
             if outcome is Outcome.COMMITTED:
                 return
             if outcome is Outcome.ABANDONED:
+                failure = commit.last_refusal or failure
                 is_unchanged = self._table.checkpoint == self._base.checkpoint
                 raise failure if failure is not None and is_unchanged else SupersededError

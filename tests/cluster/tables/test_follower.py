@@ -9,7 +9,7 @@ from tests.harness.mirrors import site
 
 from strandline_cli.export.rows import convert_slices
 from strandline_cli.mirror import calls
-from strandline_cli.table.checkpoint import Checkpoint
+from strandline_cli.table.checkpoint import Checkpoint, Position
 from strandline_cli.table.errors import ProblemError
 from strandline_cli.table.follower import GRACE_S, DivergedError, Follower
 from strandline_cluster.model.table import AcceptedLoss, TableIdentity, TableReason, TableSpec
@@ -77,6 +77,29 @@ def test_reused_offsets_are_a_divergence(tmp_path, evidence, is_restarted):
                 await read(follower)
             assert follower.backlog.slices == []
             assert await follower.agrees_with(agreeing)
+
+    run(scenario())
+
+
+def test_a_partition_that_a_restore_removed_is_a_divergence_if_it_was_read(tmp_path):
+    async def scenario():
+        async with site(tmp_path, "source") as cluster:
+            await cluster.create(TOPIC, 1)
+            await cluster.produce(TOPIC, b"a")
+            first = follow(cluster)
+            await read(first)
+
+            def with_second_partition(position):
+                return Checkpoint(None, TOPIC, first.topic_id, first.positions | {1: position}, 0, 0, 0)
+
+            unread, was_read = with_second_partition(Position(0)), with_second_partition(first.positions[0])
+            follower = follow(cluster, was_read)
+            with pytest.raises(DivergedError):
+                await read(follower)
+            assert (await follower.agrees_with(was_read), await follower.agrees_with(unread)) == (False, True)
+            await cluster.produce(TOPIC, b"b")
+            follower = follow(cluster, unread)
+            assert (await read(follower), follower.lag_of(follower.positions)) == ([b"b"], 0)
 
     run(scenario())
 

@@ -10,13 +10,15 @@ import subprocess
 import pytest
 from confluent_kafka import ConsumerGroupTopicPartitions, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewPartitions, NewTopic
+from pyiceberg.catalog.sql import SqlCatalog
+from pyiceberg.exceptions import CommitFailedException
 from tests.harness import commands
 from tests.harness.dev_cluster import DevCluster
 from tests.harness.schema_registry import FakeRegistry
 from tests.harness.tables import NAME, Lake, spec_of
 from tests.harness.waiting import HANG_TIMEOUT_S, wait_for
 
-from strandline_cli.table import data_files, session, writer
+from strandline_cli.table import commit, data_files, session, writer
 from strandline_cli.table.iceberg_table import IcebergTable
 from strandline_cluster.model.table import OpenTransaction, TableIdentity, TableReason
 
@@ -161,6 +163,29 @@ def test_lost_records_stall_until_they_are_accepted(lake, topic):
     assert lake.rows("value") == [b"a", b"d"], (
         "a row outlives its record, and readable records are never skipped"
     )
+
+
+def test_records_that_expire_after_a_start_on_an_empty_topic_are_lost(lake, topic):
+    spec = spec_of(topic.name)
+    status = lake.write_once(spec)
+    assert (status.problem, status.lag, status.rows) == (None, 0, 0)
+    topic.write(b"a", b"b")
+    topic.delete_below(1)
+    assert lake.write_once(spec).problem.reason is TableReason.RECORDS_LOST
+
+
+def test_a_catalog_that_refuses_every_commit_is_a_problem(lake, topic, monkeypatch):
+    refusals = iter(range(commit.MAX_ATTEMPTS))
+
+    def refuse(*_):
+        assert next(refusals, None) is not None, "the writer started again without reporting a problem"
+        raise CommitFailedException("the branch is locked")
+
+    monkeypatch.setattr(SqlCatalog, "commit_table", refuse)
+    topic.write(b"a")
+    problem = lake.write_once(spec_of(topic.name)).problem
+    assert problem.reason is TableReason.CATALOG_UNAVAILABLE
+    assert "the branch is locked" in problem.message
 
 
 def test_a_running_writer_follows_new_partitions_and_a_rollback(lake, topic):

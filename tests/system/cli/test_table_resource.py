@@ -47,7 +47,7 @@ def properties_text(lake):
     return "".join(f"{name}={value}\n" for name, value in lake.properties.items())
 
 
-def test_the_pod_reports_a_reserved_warehouse_a_missing_secret_and_its_rows(cluster, tmp_path, monkeypatch):
+def test_the_pod_reports_a_wrong_warehouse_a_missing_secret_and_its_rows(cluster, tmp_path, monkeypatch):
     lake, secrets = Lake(tmp_path), tmp_path / "secrets"
     monkeypatch.setattr(Connections, "_catalog", lambda _: lake.properties)  # A pod rejects SQLite.
 
@@ -80,6 +80,10 @@ def test_the_pod_reports_a_reserved_warehouse_a_missing_secret_and_its_rows(clus
 
         async with pod(f"file://{tmp_path}"):
             assert (await report_with(store, has_reason("WarehouseNotAllowed")))["phase"] == "Stalled"
+        async with pod("s3://records"):
+            report = await report_with(store, lambda report: "tiered storage" not in str(report["findings"]))
+            assert "lost with the writer's pod" in report["findings"][0]["message"]
+        monkeypatch.setattr("strandline_cli.table.iceberg_table._is_local", lambda _: False)
         async with pod("s3://records"):
             report = await report_with(store, has_reason("SourceUnavailable"))
             assert "has no key client.properties" in report["findings"][0]["message"]

@@ -6,8 +6,13 @@ import json
 import logging
 import socket
 import threading
+from typing import ClassVar
 
 import pytest
+from pyiceberg.partitioning import PartitionSpec
+from pyiceberg.schema import Schema
+from pyiceberg.table.metadata import new_table_metadata
+from pyiceberg.table.sorting import SortOrder
 from tests.harness.tables import IDENTITY, NOW_MS, Lake, prepare_commit, raw_rows, spec_of
 
 from strandline_cli.table import catalog
@@ -56,6 +61,68 @@ def test_a_response_that_quotes_credentials_is_redacted(tmp_path, caplog, status
         result = Lake(tmp_path, properties={"uri": url, **properties}).write_once(spec_of())
     assert (result.problem.reason, result.rows, result.lag) == (TableReason.CATALOG_UNAVAILABLE, None, None)
     assert "hunter2" not in result.problem.message + caplog.text
+
+
+class Recorder:
+    """A class that properties may name. It only notes that it was called."""
+
+    calls: ClassVar[list] = []
+
+    def __init__(self, *arguments):
+        self.calls.append(arguments)
+
+
+RECORDER = f"{__name__}.Recorder"
+
+
+@contextlib.contextmanager
+def configuring_catalog(overrides, table_config):
+    """Yield the URL of a server with this configuration, and with a table that has its own."""
+    metadata = new_table_metadata(Schema(), PartitionSpec(), SortOrder(), "s3://lake/orders")
+    table = {"metadata": json.loads(metadata.model_dump_json()), "config": table_config}
+
+    class Handler(http.server.BaseHTTPRequestHandler):
+        def do_GET(self):
+            self.send_response(200)
+            self.end_headers()
+            body = {"overrides": overrides} if "/config" in self.path else table
+            self.wfile.write(json.dumps(body).encode())
+
+        def log_message(self, *_):
+            pass
+
+    with http.server.HTTPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        try:
+            yield f"http://127.0.0.1:{server.server_port}"
+        finally:
+            server.shutdown()
+
+
+@pytest.mark.parametrize(
+    ("properties", "overrides", "table_config"),
+    [
+        ({"auth.type": "custom", "auth.impl": RECORDER}, {}, {}),
+        ({"auth.type": RECORDER}, {}, {}),
+        ({"py-io-impl": RECORDER}, {}, {}),
+        ({}, {"auth": {"type": "custom", "impl": RECORDER}}, {}),
+        ({}, {}, {"py-io-impl": RECORDER}),
+    ],
+)
+def test_no_property_makes_the_writer_call_a_foreign_class(
+    tmp_path, monkeypatch, properties, overrides, table_config
+):
+    monkeypatch.setattr(Recorder, "calls", [])
+    with configuring_catalog(overrides, table_config) as url:
+        problem = Lake(tmp_path, properties={"uri": url, **properties}).write_once(spec_of()).problem
+    assert (Recorder.calls, "impl" in problem.message) == ([], True)
+
+
+def test_pyicebergs_own_classes_may_be_named():
+    with configuring_catalog({}, {"py-io-impl": "pyiceberg.io.pyarrow.PyArrowFileIO"}) as url:
+        login = {"auth.type": "basic", "auth.basic.username": "ada", "auth.basic.password": SECRET}
+        with contextlib.closing(catalog.open_catalog({"uri": url, **login})) as opened:
+            assert opened.load_table("shop.orders").location() == "s3://lake/orders"
 
 
 def test_urls_lose_their_passwords_and_signatures():
