@@ -401,6 +401,24 @@ class Reason(StrEnum):
         Effect.WAITING,
         Listing.STATUS_PROBLEMS,
     )
+    ERRORS_RETURNED = (
+        "ErrorsReturned",
+        "Check the other problems and the broker's log.",
+        Effect.WARNING,
+        Listing.STATUS_PROBLEMS,
+    )
+    CONNECTIONS_FAILING = (
+        "ConnectionsFailing",
+        "Read the broker's log, which has the address and the reason of each failed connection.",
+        Effect.WARNING,
+        Listing.STATUS_PROBLEMS,
+    )
+    AUTHENTICATION_UNAVAILABLE = (
+        "AuthenticationUnavailable",
+        "Let the broker read the token issuer's keys and the cluster's users; it retries by itself.",
+        Effect.WAITING,
+        Listing.STATUS_PROBLEMS,
+    )
     DISK_STALLED = (
         "DiskStalled",
         "Check the volume and its node; the broker resumes by itself when the disk responds.",
@@ -471,6 +489,12 @@ class Reason(StrEnum):
         "CertificateExpired",
         "Renew the certificate, because new connections fail; brokers reload it without a restart.",
         Effect.WAITING,
+        Listing.STATUS_PROBLEMS,
+    )
+    CERTIFICATE_NAME_MISMATCH = (
+        "CertificateNameMismatch",
+        "Add the host to the certificate, or advertise a host that it has; clients that check the name fail.",
+        Effect.WARNING,
         Listing.STATUS_PROBLEMS,
     )
     BUCKET_IS_NEWER = (

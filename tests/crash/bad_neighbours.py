@@ -278,10 +278,10 @@ def never_read_records(me: Neighbour) -> None:
 
 @cache
 def _packed_batches() -> tuple[bytes, ...]:
-    """Return compressed batches: one just below the decompressed size limit, one above it, and one with many records."""
+    """Return compressed batches: a large one, one above the decompressed size limit, and one with many records."""
     return (
         build_batch([Record(value=bytes(30 << 20))], compression=Compression.GZIP),
-        build_batch([Record(value=bytes(40 << 20))], compression=Compression.GZIP),
+        build_batch([Record(value=bytes(257 << 20))], compression=Compression.GZIP),
         build_batch([Record()] * 50_000, compression=Compression.GZIP),
     )
 

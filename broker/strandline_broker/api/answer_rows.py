@@ -14,7 +14,6 @@ from typing import Any, TypeVar
 from strandline_broker.api.context import Request
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.limits import LimitReached
-from strandline_broker.wire.cold import encode_row
 from strandline_broker.wire.primitives import EncodedRow
 
 MAX_ANSWER_BYTES = 64 << 20
@@ -74,7 +73,7 @@ def _encode(
         if full is None:
             described = describe(item)
             fields = (yield from described) if isinstance(described, Generator) else described
-            row = encode_row(request.api_key, request.version, path, fields)
+            row = request.encode_row(path, fields)
             size += len(row)
             if size <= MAX_ANSWER_BYTES:
                 yield row
@@ -85,4 +84,4 @@ def _encode(
                 f"The response to this {request.api_key.display_name} request would exceed {MAX_ANSWER_BYTES} bytes; "
                 "request fewer resources at a time.",
             )
-        yield encode_row(request.api_key, request.version, path, error_row(item, full))
+        yield request.encode_row(path, error_row(item, full))

@@ -23,6 +23,7 @@ from strandline_broker.limits import LimitReached
 from strandline_broker.log import mirrored
 from strandline_broker.log.inspection import in_thread
 from strandline_broker.net.connection import HOLD, Pending
+from strandline_broker.net.metrics import CloseReason
 from strandline_broker.replica.partition import Recovery
 from strandline_broker.wire.append_mirrored import (
     QUERY,
@@ -136,7 +137,7 @@ class AppendMirroredHandler:
             except Exception:
                 # Close the connection on an internal error, so that the client retries instead of waiting forever.
                 logger.exception("AppendMirrored failed")
-                connection.close("AppendMirrored failed")
+                connection.close("AppendMirrored failed", CloseReason.HANDLER_ERROR)
 
         task = asyncio.get_running_loop().create_task(run())
         self._tasks[task] = size

@@ -17,6 +17,7 @@ from strandline_broker.log.lookup import OffsetAt
 from strandline_broker.replica.skips import Skips
 from strandline_broker.seams.clock import Clock
 from strandline_broker.share.failures import FailedRecords
+from strandline_broker.wire import cold
 from strandline_broker.wire.apis import Registry
 from strandline_cluster.store import ClusterStore
 from strandline_cluster.view import ClusterView
@@ -24,6 +25,7 @@ from strandline_cluster.view import ClusterView
 if TYPE_CHECKING:
     from strandline_broker.api.authorization import Access
     from strandline_broker.api.client_quotas import ClientQuotas
+    from strandline_broker.api.error_causes import ErrorCounts
     from strandline_broker.audit import AuditLog
     from strandline_broker.coordinator.share import ShareCoordinator
     from strandline_broker.coordinator.transactions import TransactionCoordinator
@@ -33,6 +35,7 @@ if TYPE_CHECKING:
     from strandline_broker.replica.partition import Marker
     from strandline_broker.share.state import ShareStateStore
     from strandline_broker.wire.apis import ApiKey
+    from strandline_broker.wire.primitives import EncodedRow
 
 _MILLISECOND = timedelta(milliseconds=1)
 
@@ -43,7 +46,16 @@ class Request:
     `body` is the kio entity for the request's version, so it lacks the fields of other versions.
     """
 
-    __slots__ = ("api_key", "body", "client_id", "connection", "correlation_id", "on_end", "version")
+    __slots__ = (
+        "api_key",
+        "body",
+        "client_id",
+        "connection",
+        "correlation_id",
+        "errors",
+        "on_end",
+        "version",
+    )
 
     def __init__(
         self,
@@ -53,6 +65,7 @@ class Request:
         client_id: str | None,
         connection: Connection,
         body: Any,
+        errors: ErrorCounts | None = None,
     ) -> None:
         self.api_key = api_key
         self.version = version
@@ -60,8 +73,22 @@ class Request:
         self.client_id = client_id
         self.connection = connection
         self.body = body
+        self.errors = errors
+        """Counts the errors of the response, unless another broker sent the request."""
         self.on_end: Callable[[Request, Mapping[str, Any]], None] | None = None
         """Receives the response of an audited request."""
+
+    def encode_response(self, body: Mapping[str, Any]) -> bytes:
+        """Return the response frame, and count its errors. Raises as `cold.encode_response` does."""
+        return cold.encode_response(self.api_key, self.version, self.correlation_id, body, self._count_error)
+
+    def encode_row(self, path: str, row: Mapping[str, Any]) -> EncodedRow:
+        """Encode one row of the response in advance, and count its errors. See `cold.encode_row`."""
+        return cold.encode_row(self.api_key, self.version, path, row, self._count_error)
+
+    def _count_error(self, code: int) -> None:
+        if self.errors is not None and not self.connection.listener.internal:
+            self.errors[self.api_key, ErrorCode(code)] += 1
 
     def end(self, response: Mapping[str, Any]) -> None:
         """Pass the response to `on_end`, at most once. An empty response means that the result is unknown."""

@@ -17,6 +17,7 @@ import asyncio
 import importlib
 import inspect
 import logging
+from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
@@ -53,12 +54,14 @@ from strandline_broker.api.held_requests import REQUESTED_PARTITIONS
 from strandline_broker.errors import ResponseTooLarge
 from strandline_broker.limits import note_reached
 from strandline_broker.net.connection import HOLD, Pending
+from strandline_broker.net.metrics import CloseReason
 from strandline_broker.wire import append_mirrored, cold
 from strandline_broker.wire.apis import RESTORE_POINT_KEY, ApiKey, Registry, decode_request_header
 from strandline_cluster.quotas import Limit
 
 if TYPE_CHECKING:
     from strandline_broker.api.context import BrokerApi
+    from strandline_broker.api.error_causes import ErrorCounts
     from strandline_broker.api.handlers.fetch import FetchHandler
     from strandline_broker.api.handlers.produce import ProduceHandler
     from strandline_broker.api.held_requests import HeldRequests, PartitionName
@@ -296,6 +299,8 @@ class Dispatcher:
         self.mirrored: FrameHandler | None = None
         """Handles AppendMirrored."""
         self._record_changes = partial(record_changes, broker, CommitSeries())
+        self.errors: ErrorCounts = Counter()
+        """The errors in the responses of cold handlers."""
         self._max_waiting = max_waiting
         # Running handler tasks with their request sizes. The event loop keeps only weak references to tasks.
         self._waiting: dict[asyncio.Task[None], int] = {}
@@ -433,7 +438,9 @@ class Dispatcher:
             connection, header.correlation_id, self._awaited(key, connection, body), _COLD_TIMEOUT_S
         ):
             return HOLD
-        request = Request(key, version, header.correlation_id, header.client_id, connection, body)
+        request = Request(
+            key, version, header.correlation_id, header.client_id, connection, body, self.errors
+        )
         if is_audited(request):
             request.on_end = self._record_changes
         try:
@@ -446,7 +453,7 @@ class Dispatcher:
         if not inspect.isawaitable(result):
             request.end(result)
             try:
-                return cold.encode_response(key, version, header.correlation_id, result)
+                return request.encode_response(result)
             except ResponseTooLarge as error:
                 _close_for_oversized_response(request, error)
                 return None
@@ -489,14 +496,14 @@ class Dispatcher:
         try:
             body = await result
             request.end(body)
-            response = cold.encode_response(request.api_key, request.version, request.correlation_id, body)
+            response = request.encode_response(body)
         except ResponseTooLarge as error:
             _close_for_oversized_response(request, error)
             return
         except Exception:
             # Close the connection on an internal error, so that the client retries instead of waiting forever.
             logger.exception("%s v%d failed", request.api_key.name, request.version)
-            request.connection.close(f"{request.api_key.name} failed")
+            request.connection.close(f"{request.api_key.name} failed", CloseReason.HANDLER_ERROR)
             return
         finally:
             request.end({})  # takes effect only if the handler failed or was cancelled

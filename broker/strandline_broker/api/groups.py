@@ -23,7 +23,7 @@ from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.group.records import MAX_STRING_BYTES
 from strandline_broker.group.requests import MAX_MESSAGE_LENGTH
 from strandline_broker.net.connection import Pending
-from strandline_broker.wire import cold
+from strandline_broker.net.metrics import CloseReason
 from strandline_cluster.mirroring import MIRROR_SOURCE, PROMOTIONS_GROUP, checkpoint_group
 
 if TYPE_CHECKING:
@@ -63,14 +63,12 @@ class PendingGroupRequest(Pending):
         try:
             complete = body if finish is None else finish(body)
             request.end(complete)
-            response = cold.encode_response(
-                request.api_key, request.version, request.correlation_id, complete
-            )
+            response = request.encode_response(complete)
         except Exception:
             # Close only this connection, so that its client retries and the coordinator can serve the others.
             logger.exception("%s v%d: cannot encode the response", request.api_key.name, request.version)
             request.end({})
-            request.connection.close(f"{request.api_key.name} failed")
+            request.connection.close(f"{request.api_key.name} failed", CloseReason.HANDLER_ERROR)
             return
         self.complete(response)
 

@@ -1,8 +1,8 @@
 """Reports the partitions on which Produce or Fetch requests keep failing or hanging, whatever the cause (design 4.1).
 
-Handlers record each failure in a `Failures` table. `OutcomeWatch` empties the tables every few seconds and joins their
-entries into *streaks*. A streak that lasts `REPORT_AFTER_S` is a problem. Requests that succeed record nothing, so the
-end of a streak is inferred:
+Handlers record each failure that `api.error_causes` assigns to the cluster in a `Failures` table. `OutcomeWatch` empties
+the tables every few seconds and joins their entries into *streaks*. A streak that lasts `REPORT_AFTER_S` is a problem.
+Requests that succeed record nothing, so the end of a streak is inferred:
 
     request   a streak is per          it ends when
     Produce   partition                the high watermark advances, or nothing fails for `PRODUCE_QUIET_S`
@@ -18,8 +18,10 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, NamedTuple
 from uuid import UUID
 
+from strandline_broker.api.error_causes import Blame, cause_of
 from strandline_broker.errors import ErrorCode
 from strandline_broker.problems import Kind, PartitionId
+from strandline_broker.wire.apis import ApiKey
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -41,18 +43,15 @@ MAX_TRACKED: Final = 20_000
 PRODUCE: Final = -1
 """Takes the place of the offset in the key of a Produce failure."""
 
-_BROKER_ERRORS: Final = frozenset(
-    (
-        ErrorCode.KAFKA_STORAGE_ERROR,
-        ErrorCode.LEADER_NOT_AVAILABLE,
-        ErrorCode.NOT_ENOUGH_REPLICAS,
-        ErrorCode.NOT_LEADER_OR_FOLLOWER,
-        ErrorCode.OFFSET_NOT_AVAILABLE,
-        ErrorCode.REQUEST_TIMED_OUT,
-        ErrorCode.UNKNOWN_SERVER_ERROR,
-    )
+_LACK_OF_REPLICAS: Final = frozenset(
+    (ErrorCode.NOT_ENOUGH_REPLICAS, ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND)
 )
-"""The errors that a client cannot cause by what it sends, provided that it sends to the leader."""
+
+
+class _Failure(NamedTuple):
+    cause: str
+    next_step: str = ""
+    """Empty for the usual advice of `RequestsFailing`."""
 
 
 class _Target(NamedTuple):
@@ -65,14 +64,24 @@ class Failures:
 
     def __init__(self) -> None:
         # None means that the target was served after all.
-        self._causes: dict[_Target, str | None] = {}
+        self._causes: dict[_Target, _Failure | None] = {}
 
     def produce_failed(self, partition: Partition, code: ErrorCode, message: str = "") -> None:
-        """Record a batch that was not acknowledged, unless the client is at fault."""
+        """Record a batch that was not acknowledged, if the cluster is at fault."""
+        self._append_failed(partition, "Produce requests fail", code, message)
+
+    def coordinator_failed(self, partition: Partition, code: ErrorCode, message: str) -> None:
+        """Record that an internal partition has rejected its coordinator's records, if the cluster is at fault."""
+        self._append_failed(
+            partition, "requests to its coordinator fail, because its writes fail", code, message
+        )
+
+    def _append_failed(self, partition: Partition, effect: str, code: ErrorCode, message: str) -> None:
+        entry = cause_of(ApiKey.PRODUCE, code)
         # PartitionsUnderMinIsr already names this cause.
-        is_under_min_isr = code is ErrorCode.NOT_ENOUGH_REPLICAS and partition.isr_size < partition.min_isr
-        if code in _BROKER_ERRORS and not is_under_min_isr:
-            self._record(partition, PRODUCE, f"Produce requests fail with {_describe(code, message)}")
+        is_under_min_isr = code in _LACK_OF_REPLICAS and partition.isr_size < partition.min_isr
+        if entry.at_leader is Blame.CLUSTER and not is_under_min_isr:
+            self._record(partition, PRODUCE, f"{effect} with {_describe(code, message)}", entry.next_step)
 
     def produce_waits(self, partition: Partition) -> None:
         """Record a batch that waits for its acknowledgement."""
@@ -85,9 +94,12 @@ class Failures:
             self._record(partition, PRODUCE, cause)
 
     def fetch_failed(self, partition: Partition, offset: int, code: ErrorCode, message: str) -> None:
-        """Record a fetch that returned an error, unless the client is at fault."""
-        if offset >= 0 and (code in _BROKER_ERRORS or code is ErrorCode.CORRUPT_MESSAGE):
-            self._record(partition, offset, f"Fetch requests fail with {_describe(code, message)}")
+        """Record a fetch that returned an error, if the cluster is at fault."""
+        entry = cause_of(ApiKey.FETCH, code)
+        if offset >= 0 and entry.at_leader is Blame.CLUSTER:
+            self._record(
+                partition, offset, f"Fetch requests fail with {_describe(code, message)}", entry.next_step
+            )
 
     def fetch_waits(self, partition: Partition, offset: int) -> None:
         """Record a fetch whose records have not arrived from the bucket."""
@@ -98,11 +110,11 @@ class Failures:
         if len(self._causes) < MAX_TRACKED:
             self._causes[_Target(partition, offset)] = None
 
-    def _record(self, partition: Partition, offset: int, cause: str) -> None:
+    def _record(self, partition: Partition, offset: int, cause: str, next_step: str = "") -> None:
         if len(self._causes) < MAX_TRACKED:
-            self._causes.setdefault(_Target(partition, offset), cause)
+            self._causes.setdefault(_Target(partition, offset), _Failure(cause, next_step))
 
-    def take(self) -> dict[_Target, str | None]:
+    def take(self) -> dict[_Target, _Failure | None]:
         """Return the entries and empty the table."""
         causes, self._causes = self._causes, {}
         return causes
@@ -116,7 +128,7 @@ def _describe(code: ErrorCode, message: str) -> str:
 class _Streak:
     """Failures of one target. `high_watermark` is the partition's value at the first failure."""
 
-    cause: str
+    failure: _Failure
     high_watermark: int
     first_at: float
     last_at: float
@@ -140,19 +152,21 @@ class OutcomeWatch:
             target: streak for target, streak in self._streaks.items() if self._lasts(target, streak, now)
         }
         for table in tables:
-            for target, cause in table.take().items():
-                self._extend(target, cause, now)
-        failing: dict[PartitionId, str] = {}
+            for target, failure in table.take().items():
+                self._extend(target, failure, now)
+        failing: dict[PartitionId, _Failure] = {}
         for target, streak in self._streaks.items():
             if (
                 streak.last_at - streak.first_at >= REPORT_AFTER_S
                 and streak.failed_checks >= MIN_FAILED_CHECKS
             ):
-                failing.setdefault(_id_of(target.partition), streak.cause)
+                failing.setdefault(_id_of(target.partition), streak.failure)
         for partition in self._reported - failing.keys():
             self._problems.clear(Kind.REQUESTS_FAILING, partition)
-        for partition, cause in failing.items():
-            self._problems.report(Kind.REQUESTS_FAILING, cause, partition)
+        for partition, failure in failing.items():
+            self._problems.report(
+                Kind.REQUESTS_FAILING, failure.cause, partition, next_step=failure.next_step
+            )
         self._reported = set(failing)
 
     def _lasts(self, target: _Target, streak: _Streak, now: float) -> bool:
@@ -163,15 +177,15 @@ class OutcomeWatch:
         has_progressed = target.partition.high_watermark != streak.high_watermark
         return not has_progressed and now - streak.last_at < PRODUCE_QUIET_S
 
-    def _extend(self, target: _Target, cause: str | None, now: float) -> None:
-        if cause is None:
+    def _extend(self, target: _Target, failure: _Failure | None, now: float) -> None:
+        if failure is None:
             self._streaks.pop(target, None)
             return
         streak = self._streaks.get(target)
         if streak is None:
             if len(self._streaks) >= MAX_TRACKED or not self._is_led(_id_of(target.partition)):
                 return
-            streak = self._streaks[target] = _Streak(cause, target.partition.high_watermark, now, now)
+            streak = self._streaks[target] = _Streak(failure, target.partition.high_watermark, now, now)
         streak.last_at = now
         streak.failed_checks += 1
 

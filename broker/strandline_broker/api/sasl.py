@@ -289,6 +289,11 @@ class SaslGate:
         # Record the failure now, because the client may disconnect during the delay.
         operation = "SASL" if self._session.name is None else "SASL reauthentication"
         self._connection.record_failed_authentication(operation, reason, self._session.rejected_name)
+        # The reason may quote the client, but the session accepts only the listener's own mechanisms.
+        detail = self._session.mechanism
+        if kind is CloseReason.AUTHENTICATION_FAILED and not detail:
+            detail = "no enabled mechanism was requested"
+        self._connection.note_failure(kind, detail)
 
         def end() -> None:
             pending.complete(response)

@@ -16,7 +16,7 @@ import logging
 import os
 import random
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from strandline_broker.api.sasl import SaslAuthenticator, SaslSettings
 from strandline_broker.config.listeners import SASL_PLAINTEXT, ResolvedListener
@@ -57,6 +57,14 @@ _RETRY_S: Final = 2.0
 _STARTUP_TIMEOUT_S: Final = 2.0
 
 
+class Outage(NamedTuple):
+    """A reason why no client can authenticate with some mechanism. `key` identifies it while it lasts."""
+
+    key: str
+    cause: str
+    next_step: str
+
+
 class SaslService:
     """Authentication for the SASL listeners of one broker."""
 
@@ -71,6 +79,11 @@ class SaslService:
         threads: Threads,
     ) -> None:
         self._users = users
+        self._has_passwords = any(
+            mechanism != OAUTHBEARER
+            for listener in config.resolve_listeners()
+            for mechanism in listener.sasl_mechanisms
+        )
         self.issuer = issuer
         """The token issuer, if any listener enables OAUTHBEARER."""
         # Password guessing also costs the broker CPU time, so limit the threads that it can occupy.
@@ -141,6 +154,23 @@ class SaslService:
                     )
         return lambda connection: self._authenticator.guard(connection, mechanisms)
 
+    def outages(self) -> list[Outage]:
+        """Return what this broker lacks to authenticate clients. A cluster that has no users yet lacks nothing."""
+        outages = []
+        if self.issuer is not None and self.issuer.verifier is None:
+            cause = f"every token is rejected, because the issuer's keys cannot be loaded: {self.issuer.first_error}"
+            next_step = (
+                "Check the issuer's URL and CA, and that brokers may connect to it; they retry by themselves."
+            )
+            outages.append(Outage("issuer", cause, next_step))
+        if self._has_passwords and self._users.is_unknown:
+            cause = "every password is rejected, because the cluster's users cannot be read"
+            next_step = (
+                "Check the broker's access to the Secret with the users; the broker's log has the error."
+            )
+            outages.append(Outage("users", cause, next_step))
+        return outages
+
     async def check_users(self) -> None:
         """Reload the users file if it changed."""
         await self._users.check_file()
@@ -196,8 +226,14 @@ class UserDirectory:
         self._data: Mapping[str, str] | None = None
         # Whether the last read found the Secret deleted or emptied.
         self._was_missing = False
+        self._has_read_store = False
         self._of_cluster = Users({}, fallback_secret)
         self.current = self._joined()
+
+    @property
+    def is_unknown(self) -> bool:
+        """Whether the store has never been read, and neither the backup nor the file has a user."""
+        return not self._has_read_store and not len(self.current)
 
     async def begin(self) -> None:
         """Load the cluster's users from the store, or else from the backup."""
@@ -240,6 +276,7 @@ class UserDirectory:
 
     async def _read_cluster(self) -> None:
         data = await read_credentials(self._store, self._view.cluster_name)
+        self._has_read_store = True
         has_vanished = bool(self._data) and not data and not self._was_missing
         self._was_missing = not data
         if has_vanished:

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import re
 import ssl
 from collections.abc import Callable, Mapping
 from pathlib import Path
@@ -38,6 +39,8 @@ _TIMEOUT_S: Final = 5.0
 _MAX_RESPONSE_BYTES: Final = 1 << 20
 # The API server rejects `application/json` for its key set.
 _ACCEPT: Final = {"Accept": "application/jwk-set+json, application/json;q=0.9, */*;q=0.1"}
+# The parts of a URL that may hold a secret.
+_USER_OR_QUERY: Final = re.compile(r"(?<=://)[^/\s]*@|\?\S*")
 
 
 class TokenIssuerError(Exception):
@@ -80,6 +83,8 @@ class TokenIssuer:
         self._on_unknown_key = False
         self._cached: dict[str, Any] = {}
         self.verifier: Verifier | None = None
+        self.first_error = ""
+        """Why the first fetch failed. Later errors may differ only in an address, which is not worth a status write."""
 
     async def open(self) -> None:
         """Load the cached keys, and then refresh them from the issuer."""
@@ -107,6 +112,7 @@ class TokenIssuer:
             found = await self._fetch()
             self._use(found)
         except (TokenIssuerError, ValueError) as error:
+            self.first_error = self.first_error or _USER_OR_QUERY.sub("", str(error))
             until = (
                 "OAUTHBEARER uses the cached keys"
                 if self.verifier

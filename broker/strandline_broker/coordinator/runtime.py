@@ -202,11 +202,13 @@ class CoordinatorRuntime(Generic[M]):
             logger.warning(
                 "%r: cannot append %d coordinator records: %s", partition, len(effects.records), error
             )
+            partition.note_coordinator_error(error)
             return slot.machine.append_failed(effects.token, error.code, now_ms)
         self._commit(append)
         if append.error is not ErrorCode.NONE and not slot.broken:
             # The write failed, as on a full disk. The shard must roll back before another input builds on the records.
             slot.appends.pop()
+            partition.note_coordinator_error(KafkaError(append.error))
             return slot.machine.append_failed(effects.token, append.error, now_ms)
         return None
 
@@ -448,13 +450,13 @@ def batch_of(effects: Effects, config: LogConfig, now_ms: int) -> bytearray:
     """Return the records of one input as one batch, so that a crash leaves all of them or none.
 
     The batch is compressed if the log would reject it otherwise. The records of a large group repeat the same names, so
-    they shrink to a small fraction. Records beyond `max_decompressed_bytes` stay uncompressed, and the log rejects them.
+    they shrink to a small fraction. Records beyond `max_coordinator_batch_bytes` stay uncompressed, and are rejected.
     """
     size_bytes = HEADER_SIZE + sum(
         _MAX_RECORD_OVERHEAD_BYTES + len(key) + len(value or b"") for key, value in effects.records
     )
     limit_bytes = min(config.max_message_bytes, config.segment_bytes)
-    is_compressed = limit_bytes < size_bytes <= config.max_decompressed_bytes
+    is_compressed = limit_bytes < size_bytes <= config.max_coordinator_batch_bytes
     producer_id, epoch = effects.producer or (NO_PRODUCER_ID, NO_PRODUCER_EPOCH)
     return bytearray(
         build_batch(

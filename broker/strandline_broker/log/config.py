@@ -17,7 +17,7 @@ UNLIMITED_RECORD_BYTES = (1 << 31) - 9
 _DAY_MS = 24 * 60 * 60 * 1000
 UNPACKED_BYTES_MIN = 32 << 20
 UNPACKED_PER_MESSAGE_BYTE = 16
-"""An inspected batch may decompress to this multiple of `max.message.bytes`, or to the minimum above if that is larger."""
+"""A coordinator's batch may decompress to this multiple of `max.message.bytes`, and always to the minimum above."""
 BATCH_RECORDS_MIN = 250_000
 _BYTES_PER_RECORD = 5
 """A batch may hold one record per this many bytes of `max.message.bytes`, but at least `BATCH_RECORDS_MIN`.
@@ -70,7 +70,7 @@ class LogConfig:
     log_append_time: bool = field(init=False)
     """Whether the broker's clock sets the record timestamps."""
     restricts_records: bool = field(init=False)
-    """Whether a setting restricts keys, old timestamps or record sizes, so that no batch may be stored unread."""
+    """Whether a setting restricts keys, old timestamps or record sizes."""
     max_batch_records: int = field(init=False)
     """Maximum records in a batch. It is limited because finding one record requires scanning the batch."""
     roll_ms: int = field(init=False)
@@ -100,7 +100,12 @@ class LogConfig:
 
     @property
     def max_decompressed_bytes(self) -> int:
-        """Maximum decompressed size of a batch that the broker inspects."""
+        """Maximum decompressed size of a batch. A larger one is rejected, because it cannot be validated."""
+        return max(self.max_message_bytes, MAX_DECOMPRESSED_BYTES)
+
+    @property
+    def max_coordinator_batch_bytes(self) -> int:
+        """Maximum decompressed size of a coordinator's batch. It is lower, because the event loop compresses it."""
         wanted = max(UNPACKED_BYTES_MIN, self.max_message_bytes * UNPACKED_PER_MESSAGE_BYTE)
         return max(self.max_message_bytes, min(wanted, MAX_DECOMPRESSED_BYTES))
 

@@ -142,8 +142,7 @@ def validate_records(batches: Sequence[MirroredBatch], config: LogConfig) -> Seq
                 header.last_offset_delta, config.max_batch_records, pause if header.record_count > 1 else None
             )
         except TooLargeError as error:
-            text = f"{error}; max.message.bytes is {config.max_message_bytes}"
-            raise LimitReached("unpacked_batch", ErrorCode.MESSAGE_TOO_LARGE, text) from error
+            raise LimitReached("unpacked_batch", ErrorCode.MESSAGE_TOO_LARGE, str(error)) from error
         except DecodeError as error:
             raise invalid_record(f"malformed records at offset {header.base_offset}: {error}") from error
         scanned_bytes += header.record_count * scanner.max_record_bytes

@@ -5,7 +5,7 @@ largest timestamp, which retention and lookups use and which some clients omit.
 
 A small batch may decompress to a large size. `validate_client_batch` therefore reads only small batches, and raises
 `DeepValidationRequiredError` for the others. The caller then runs `validate_records` in a thread and retries. A batch
-beyond `LogConfig.max_decompressed_bytes` is accepted on its header and counted, unless the topic needs its records read.
+beyond `LogConfig.max_decompressed_bytes` is rejected, so no batch is stored unread.
 
 Source: Kafka `LogValidator`, `UnifiedLog.analyzeAndValidateRecords`, `ProduceRequest.validateRecords`.
 """
@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 from crc32c import crc32c
 
 from strandline_broker.errors import DecodeError, ErrorCode, KafkaError, TooLargeError
-from strandline_broker.limits import LimitReached, note_reached
+from strandline_broker.limits import LimitReached
 from strandline_broker.log.config import LONG_MAX
 from strandline_broker.log.damage import MAX_BATCH_BYTES
 from strandline_broker.log.inspection import (
@@ -217,24 +217,14 @@ def validate_records(batch: memoryview, config: LogConfig, now_ms: int) -> memor
     try:
         return _check_and_correct(batch, header, config, now_ms, pause) or batch
     except TooLargeError as error:
-        text = f"{error}; max.message.bytes is {config.max_message_bytes}: lower the producer's batch size"
         record_limit = config.max_decompressed_message_bytes
         if (
             header.compression
             and header.record_count * (record_limit + _MAX_SIZE_FIELD_BYTES) < config.max_decompressed_bytes
         ):
             raise _record_too_large(config) from error
-        if _needs_records(header, config, now_ms):
-            raise LimitReached("unpacked_batch", ErrorCode.MESSAGE_TOO_LARGE, text) from error
-        note_reached("unvalidated_batch", f"a batch is stored without validation of its records: {text}")
-        return batch
-
-
-def _needs_records(header: BatchHeader, config: LogConfig, now_ms: int) -> bool:
-    """Return whether a batch cannot be accepted on its header alone."""
-    converts = config.codec not in (None, header.compression)
-    is_in_future = _timestamp_problem(header.max_timestamp, config, now_ms) is not None
-    return config.restricts_records or converts or is_in_future or header.is_log_append_time
+        text = f"{error}: lower the producer's batch size"
+        raise LimitReached("unpacked_batch", ErrorCode.MESSAGE_TOO_LARGE, text) from error
 
 
 def _check_and_correct(

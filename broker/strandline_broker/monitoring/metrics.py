@@ -33,7 +33,7 @@ from prometheus_client.registry import Collector
 from strandline_broker import limits
 from strandline_broker.api.handlers.produce import invalid_batches
 from strandline_broker.log.cleaner import CleanerMetrics
-from strandline_broker.monitoring.problem_report import count_problems
+from strandline_broker.monitoring.problem_report import count_errors, count_problems
 from strandline_broker.monitoring.reports import TopicTier
 from strandline_broker.net.metrics import DURATION_BOUNDS_S, Durations
 from strandline_broker.problems import Tier
@@ -221,6 +221,22 @@ _SERVICE: Final[tuple[_Row[Broker], ...]] = (
         "listener",
     ),
     _Row(
+        "strandline_request_errors",
+        _COUNTER,
+        "Errors in responses to clients, one for each partition or resource. The cause is `client` or `cluster`.",
+        lambda broker: count_errors(broker.error_counts()),
+        ("api", "error", "cause"),
+    ),
+    _Row(
+        "strandline_net_connection_failures",
+        _COUNTER,
+        "Connections of clients that were closed or rejected for a reason that may be the cluster's.",
+        lambda broker: {
+            (key.listener, key.reason.value): count for key, count in broker.server.outcomes.failures.items()
+        },
+        ("listener", "reason"),
+    ),
+    _Row(
         "strandline_net_connections_closed",
         _COUNTER,
         "Connections that were closed or rejected.",
@@ -335,7 +351,7 @@ _SERVICE: Final[tuple[_Row[Broker], ...]] = (
     _Row(
         "strandline_limits_reached",
         _COUNTER,
-        "Requests, or parts of requests, rejected because of a limit. An `unvalidated_batch` is stored unread instead.",
+        "Requests, or parts of requests, rejected because of a limit.",
         lambda _: limits.reached,
         "limit",
     ),

@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, Final
 
+from strandline_broker.api.error_causes import Blame, ErrorCounts, cause_of
 from strandline_broker.problems import Kind, Problem, Problems, Tier
 from strandline_cluster.reasons import ADVICE, ADVICE_AFTER_VOLUME_LOSS, Reason
 
@@ -20,6 +21,9 @@ if TYPE_CHECKING:
 
 LOSS_SHOWN_MS: Final = 24 * 3_600_000
 """How long a loss on the volume counts as a problem. A loss in the bucket lasts until a user resolves it."""
+_JOINED_KINDS: Final = (Kind.ERRORS_RETURNED, Kind.CONNECTIONS_FAILING, Kind.AUTHENTICATION_UNAVAILABLE)
+"""A group of these kinds shows several causes, so that the one that a stranger provokes does not hide another."""
+_MAX_JOINED: Final = 5
 
 
 def _visible(problems: Problems, view: ClusterCache) -> Iterator[tuple[Problem, UUID | None, str]]:
@@ -38,6 +42,15 @@ def count_problems(problems: Problems, view: ClusterCache) -> dict[tuple[str, st
     return counts
 
 
+def count_errors(counts: ErrorCounts) -> dict[tuple[str, str, str], int]:
+    """Label the counts of error responses with the API, the error and its cause."""
+    labelled = {}
+    for (api, code), count in counts.items():
+        cause = "client" if cause_of(api, code).elsewhere is Blame.CLIENT else "cluster"
+        labelled[api.display_name, code.name, cause] = count
+    return labelled
+
+
 def problem_report(broker_id: int, problems: Problems, view: ClusterCache, now_ms: int) -> dict[str, Any]:
     """Return the open problems, and the recent repairs and losses. A group has the cause of its oldest problem."""
     groups: dict[tuple[str, UUID | None], dict[str, Any]] = {}
@@ -52,6 +65,13 @@ def problem_report(broker_id: int, problems: Problems, view: ClusterCache, now_m
         next_step = problem.next_step or ADVICE[problem.kind]
         row = {"cause": problem.cause, "nextStep": next_step, "sinceMs": problem.since_ms}
         add(problem.kind.value, topic_id, problem.partition[1] if problem.partition else None, row)
+    for kind in _JOINED_KINDS:
+        oldest = [problem for problem in problems if problem.kind is kind][:_MAX_JOINED]
+        if (group := groups.get((kind.value, None))) is not None:
+            group["cause"] = "; ".join(problem.cause for problem in oldest)
+            group["nextStep"] = " ".join(
+                dict.fromkeys(problem.next_step or ADVICE[kind] for problem in oldest)
+            )
     incidents = []
     for incident in problems.incidents:
         topic_id, index = incident.partition

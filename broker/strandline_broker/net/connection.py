@@ -71,6 +71,7 @@ from strandline_broker.net.buffers import (
     SendQueue,
     response_size,
 )
+from strandline_broker.net.close_causes import CLOSE_CAUSES, ListenerOutcomes, Stage
 from strandline_broker.net.limits import LOGIN_FRAME_BYTES, Limits, UnauthenticatedConnections
 from strandline_broker.net.metrics import CloseReason, Durations, NetMetrics
 from strandline_broker.net.turns import ClientKey, Share, Turns
@@ -95,6 +96,8 @@ _LINGER_S = 0.5
 # After this time, the kernel may have evicted the records of a response that is still unsent.
 _RELOAD_AFTER_S = 1.0
 _LINGERING = frozenset((CloseReason.SHUTDOWN, CloseReason.AUTHENTICATION_FAILED))
+# A connection that never sends a request ends for one of these reasons.
+_WAITING_FOR_LOGIN = frozenset((CloseReason.AUTHENTICATION_TIMEOUT, CloseReason.LOGIN_LIMIT))
 
 _unpack_length = struct.Struct(">i").unpack_from
 _ids = itertools.count(1)
@@ -235,6 +238,7 @@ class Connection:
         "_closing_reason",
         "_collected",
         "_drain_deadline",
+        "_failure",
         "_hub",
         "_inbox",
         "_last_active",
@@ -257,6 +261,7 @@ class Connection:
         "id",
         "listener",
         "max_frame_bytes",
+        "opened_at",
         "peer",
         "permissions",
         "principal",
@@ -285,7 +290,9 @@ class Connection:
         self._lingering = False
         self._closing_reason: tuple[CloseReason, str] = (CloseReason.HANDLER, "")
         self._drain_deadline = 0.0
-        self._last_active = hub.now()
+        # The reason and the detail from `note_failure`.
+        self._failure: tuple[CloseReason, str] | None = None
+        self._last_active = self.opened_at = hub.now()
         self.id = next(_ids)
         self.listener = listener
         self.peer: Address = stream.peer
@@ -322,6 +329,15 @@ class Connection:
         """See `AuditLog.record_failed_authentication`."""
         if self._hub.audit is not None:
             self._hub.audit.record_failed_authentication(self.actor, operation, reason, user)
+
+    def note_failure(self, kind: CloseReason, detail: str) -> None:
+        """Count this connection as failed for `kind`, even if the client closes it first. `detail` is for the status."""
+        self._failure = (kind, detail)
+
+    @property
+    def is_served(self) -> bool:
+        """Whether the client has passed TLS and SASL, as far as the listener has them, and has sent a request."""
+        return self.requests > 0 and self._pool is not self._hub.login_pool
 
     def start(self) -> None:
         """Start reading from the socket."""
@@ -1000,6 +1016,16 @@ class Connection:
         self._hub.log.log(logging.ERROR, "internal_error", f"serving {self} failed", error=error)
         self._tear_down(CloseReason.INTERNAL_ERROR, f"{type(error).__name__}: {error}")
 
+    def _record_outcome(self, kind: CloseReason) -> None:
+        outcomes, name = self._hub.outcomes, self.listener.name
+        if self._failure is not None:
+            outcomes.record_failure(name, *self._failure)
+        elif CLOSE_CAUSES[kind].stage is Stage.NONE:
+            if self.is_served:
+                outcomes.record_served(name, self.opened_at)
+        elif self.requests or kind not in _WAITING_FOR_LOGIN:
+            outcomes.record_failure(name, kind)
+
     def _tear_down(self, kind: CloseReason, reason: str) -> None:
         if self._closed:
             return
@@ -1022,6 +1048,8 @@ class Connection:
         hub.frame_started.pop(self, None)
         hub.unauthenticated[self.listener.internal].forget(self)
         hub.metrics.closed[kind] += 1
+        if not self.listener.internal:
+            self._record_outcome(kind)
         hub.log.log(_LOG_LEVELS.get(kind, logging.WARNING), kind, f"closed {self}: {reason}")
         hub.removed(self)
         try:
@@ -1052,6 +1080,7 @@ class Hub:
         "max_unsent",
         "metrics",
         "now",
+        "outcomes",
         "pool",
         "receive_buffer",
         "reload",
@@ -1081,6 +1110,7 @@ class Hub:
         self.max_frame_bytes = limits.max_frame_bytes
         self.burst_range = range(limits.max_requests_per_burst)
         self.metrics = metrics
+        self.outcomes = ListenerOutcomes()
         self.audit = audit
         self.reload = reload
         self.removed = removed

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import logging
+import math
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
@@ -81,6 +82,7 @@ class Server:
         self._loop = asyncio.get_running_loop()
         self._hub = Hub(self._loop, handler, self.limits, self.metrics, self._removed, audit, reload)
         self.turns = self._hub.turns
+        self.outcomes = self._hub.outcomes
         self._open: dict[str, _Open] = {}
         # Streams that are not connections yet: in their TLS handshake, or delayed by the connection rate limit.
         self._handshakes: dict[TlsStream, tuple[Listener, asyncio.TimerHandle]] = {}
@@ -115,6 +117,14 @@ class Server:
     def connections(self) -> frozenset[Connection]:
         """The established connections (without those in a TLS handshake)."""
         return frozenset(self._hub.connections)
+
+    def newest_client_at(self, name: str) -> float:
+        """Return the loop time at which the newest connection began that a listener has served, or minus infinity."""
+        newest = self.outcomes.admitted_at.get(name, -math.inf)
+        for connection in reversed(self._hub.connections):
+            if connection.listener.name == name and connection.is_served:
+                return max(newest, connection.opened_at)
+        return newest
 
     async def open(self, config: ListenerConfig) -> Address:
         """Open a listener and return its bound address. Raises OSError (address or certificate files)."""
@@ -225,13 +235,23 @@ class Server:
             connection.close(str(error), CloseReason.INTERNAL_ERROR)
 
     def _reject(
-        self, listener: Listener, stream: Stream, kind: CloseReason, text: str, *, counted: bool = True
+        self,
+        listener: Listener,
+        stream: Stream,
+        kind: CloseReason,
+        text: str,
+        *,
+        counted: bool = True,
+        detail: str = "",
     ) -> None:
-        """Close a stream that never became a connection."""
+        """Close a stream that never became a connection. `text` is for the log, and `detail` for the status."""
         stream.close()
         if counted:
             self._uncount(listener, stream.peer)
         self.metrics.closed[kind] += 1
+        is_silent = isinstance(stream, TlsStream) and not stream.has_received  # as in a port scan
+        if not listener.internal and not is_silent:
+            self.outcomes.record_failure(listener.name, kind, detail)
         level = logging.DEBUG if kind is CloseReason.SHUTDOWN else logging.WARNING
         host, port = stream.peer
         self._hub.log.log(level, kind, f"rejected {host}:{port} on listener {listener.name}: {text}")
@@ -284,7 +304,7 @@ class Server:
                     principal = principal_of(stream.peer_certificate_bytes, stream.peer_certificate)
                 except (ValueError, OSError) as malformed:
                     text = f"cannot read the subject of the client certificate: {malformed}"
-                    self._fail_handshake(listener, stream, text, is_authentication=True)
+                    self._fail_handshake(listener, stream, text, "unreadable subject", is_authentication=True)
                     return
                 self.metrics.tls_handshakes += 1
                 self._serve(entry, Connection(self._hub, stream, listener, principal))
@@ -295,7 +315,10 @@ class Server:
                     self._reject(listener, stream, CloseReason.PLAIN_ON_TLS, tls.handshake_failed(error))
             else:
                 text = tls.handshake_failed(error)
-                self._fail_handshake(listener, stream, text, is_authentication=is_certificate_failure(error))
+                detail = getattr(error, "reason", None) or ""  # one of OpenSSL's constants
+                self._fail_handshake(
+                    listener, stream, text, detail, is_authentication=is_certificate_failure(error)
+                )
 
         def start_deadlines() -> None:
             if stream in self._handshakes:
@@ -310,12 +333,12 @@ class Server:
             done(error)
 
     def _fail_handshake(
-        self, listener: Listener, stream: Stream, text: str, *, is_authentication: bool
+        self, listener: Listener, stream: Stream, text: str, detail: str, *, is_authentication: bool
     ) -> None:
         if is_authentication and self._hub.audit is not None:
             actor = Actor("User:ANONYMOUS", stream.peer, listener.name, None)
             self._hub.audit.record_failed_authentication(actor, "TLS", text)
-        self._reject(listener, stream, CloseReason.TLS_FAILED, text)
+        self._reject(listener, stream, CloseReason.TLS_FAILED, text, detail=detail)
 
     def loaded_certificates(self) -> dict[str, LoadedFiles]:
         """Return the certificates that are in use, by listener name."""

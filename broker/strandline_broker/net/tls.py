@@ -172,6 +172,7 @@ class TlsStream:
         "_started",
         "_watching",
         "_writer",
+        "has_received",
         "peer",
     )
 
@@ -206,6 +207,8 @@ class TlsStream:
         self._watching = False
         self._closed = False
         self.peer: Address = raw.peer
+        self.has_received = False
+        """On the server side, whether the client has sent a byte."""
 
     @property
     def unsent(self) -> int:
@@ -311,6 +314,7 @@ class TlsStream:
         if not self._started and self._server_side:
             # Only peek, because a plaintext connection may continue on the raw stream.
             first = self._raw.peek()
+            self.has_received = bool(first)
             if first and not is_tls(first[0]):
                 raise NotTlsError(
                     "a client without TLS on a TLS listener: check security.protocol of the client"

@@ -136,6 +136,7 @@ class Partition:
     """
 
     __slots__ = (
+        "_coordinator_errors",
         "_deletions",
         "_end_at_role_start",
         "_fsync",
@@ -234,6 +235,8 @@ class Partition:
         self._until_committed = self.pending_appends.until_committed
         # See `NEW_LEADER_MS` and `REPAIR_WAIT_MS`; -1 until each period starts.
         self._gap_grace_since_ms = self._repair_wait_since_ms = -1
+        # See `note_coordinator_error`.
+        self._coordinator_errors: dict[ErrorCode, str] = {}
         # The waiter dicts are used as ordered sets.
         self.fetch_waiters: dict[FetchWaiter, None] = {}
         """Fetches that wait for the high watermark to advance."""
@@ -642,6 +645,15 @@ class Partition:
         """Record that a batch was rejected, for whatever reason. A retriable rejection restarts `NEW_LEADER_MS`."""
         if code in _RETRIED_IN_ORDER:
             self._gap_grace_since_ms = -1
+
+    def note_coordinator_error(self, error: KafkaError) -> None:
+        """Record that records of this internal partition's coordinator were not appended."""
+        self._coordinator_errors.setdefault(error.code, error.message)
+
+    def take_coordinator_errors(self) -> dict[ErrorCode, str]:
+        """Return the first message of each error that was recorded since the last call."""
+        errors, self._coordinator_errors = self._coordinator_errors, {}
+        return errors
 
     def commit(self) -> bool:
         """Write the staged batches with one system call. Return whether the log now needs a sync.

@@ -107,6 +107,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection, Sequence
 
     from strandline_broker.api.context import LogDir, TransactionGate
+    from strandline_broker.api.error_causes import ErrorCounts
     from strandline_broker.api.handlers.fetch_replica import ReplicaFetchHandler
     from strandline_broker.api.share_delivery.service import ShareDelivery
     from strandline_broker.cluster.lease_keeper import LeaseThread
@@ -531,7 +532,11 @@ class Broker:
             certificate_watch.Use.TOKEN_ISSUER_CA: config.sasl_oauthbearer_ca_file,
         }
         self.certificates = certificate_watch.CertificateWatch(
-            self.server.loaded_certificates, ca_paths, self.problems, self.clock.now_ms
+            self.server.loaded_certificates,
+            ca_paths,
+            self.problems,
+            self.clock.now_ms,
+            self._advertised_hosts,
         )
         if self.tiering is not None:
             self._guard_bucket(self.tiering)
@@ -686,6 +691,14 @@ class Broker:
         await self.coordinators.orphans.check()
         await self.replicas.promotions.retry()
 
+    def _advertised_hosts(self) -> dict[str, str]:
+        return self._endpoints.advertised_hosts()
+
+    def error_counts(self) -> ErrorCounts:
+        """Return how often clients have received each error from each API."""
+        counts = self.handlers.produce.errors + self.handlers.fetch.errors + self._dispatcher.errors
+        return counts if self.share_delivery is None else counts + self.share_delivery.errors
+
     def _watch_problems(self) -> None:
         produce, fetch = self.handlers.produce, self.handlers.fetch
         ProblemWatch(
@@ -695,6 +708,9 @@ class Broker:
             replicas=self.replicas,
             produce=produce,
             fetch=fetch,
+            errors=self.error_counts,
+            server=self.server,
+            outages=self._endpoints.authentication_outages,
             is_writable=lambda: self.storage.health.writable,
             clock=self.clock,
         ).start(self.tasks)

@@ -1,5 +1,7 @@
 """Reports certificates that expire soon or have expired, as problems and as a metric.
 
+A certificate that lacks its listener's advertised host is a warning, because some clients do not check the name.
+
 It covers the chain and the client CAs that each listener has loaded, and the CA files for the bucket and the token issuer.
 The certificates between brokers never expire. An expiry fails no probe, because that would close the other listeners too.
 """
@@ -15,6 +17,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from strandline_broker.problems import Kind, Problems
+from strandline_broker.security.host_names import covers
 from strandline_cluster.validation.quantity import format_time
 
 if TYPE_CHECKING:
@@ -56,7 +59,10 @@ class _Certificate(NamedTuple):
 
 
 class CertificateWatch:
-    """`listeners` returns the loaded files by listener name. `ca_paths` has the other CA files, if they are set."""
+    """`listeners` returns the loaded files by listener name. `ca_paths` has the other CA files, if they are set.
+
+    `hosts` returns the advertised host of each listener.
+    """
 
     def __init__(
         self,
@@ -64,7 +70,9 @@ class CertificateWatch:
         ca_paths: Mapping[Use, str | None],
         problems: Problems,
         now_ms: Callable[[], int],
+        hosts: Callable[[], Mapping[str, str]] = dict,
     ) -> None:
+        self._hosts = hosts
         self._listeners = listeners
         self._ca_paths = {use: Path(path) for use, path in ca_paths.items() if path}
         self._problems = problems
@@ -78,12 +86,21 @@ class CertificateWatch:
             chain = await asyncio.to_thread(_parse, files.chain, Use.SERVER)
             # Beyond the first issuer, clients may know another path to a root.
             self._report(Use.SERVER, listener, chain, essential=min(chain[:2], default=None))
+            await self._check_name(listener, files.chain)
             if files.client_cas:
                 cas = await asyncio.to_thread(_parse, files.client_cas, Use.CLIENT_CA)
                 self._report(Use.CLIENT_CA, listener, cas, essential=max(cas, default=None))
         for use, path in self._ca_paths.items():
             pem = await asyncio.to_thread(path.read_bytes)
             self._report(use, "", await asyncio.to_thread(_parse, pem, use), essential=None)
+
+    async def _check_name(self, listener: str, chain: bytes) -> None:
+        host = self._hosts().get(listener)
+        if host and await asyncio.to_thread(covers, chain, host) is False:
+            cause = f"the certificate of listener {listener} is not valid for the advertised host {host}"
+            self._problems.report(Kind.CERTIFICATE_NAME_MISMATCH, cause, key=listener)
+        else:
+            self._problems.clear(Kind.CERTIFICATE_NAME_MISMATCH, key=listener)
 
     def _report(
         self, use: Use, listener: str, certificates: Sequence[_Certificate], *, essential: _Certificate | None

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     import random
 
     from strandline_broker.authentication.inter_broker import InterBroker
-    from strandline_broker.authentication.sasl import SaslService
+    from strandline_broker.authentication.sasl import Outage, SaslService
     from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.config.listeners import ResolvedListener
     from strandline_broker.net.connection import Connection
@@ -120,6 +120,14 @@ class Endpoints:
         placement = self._placement.current
         listeners = placement.advertise(self._config.resolve_listeners(), self._server.address)
         return Advertised(listeners, placement.rack or self._config.rack)
+
+    def advertised_hosts(self) -> dict[str, str]:
+        """Return the host that each listener advertises now."""
+        return {name: endpoint.host for name, endpoint in self.advertised().listeners.items()}
+
+    def authentication_outages(self) -> list[Outage]:
+        """See `SaslService.outages`."""
+        return self._sasl.outages() if self._sasl is not None else []
 
     def follow(self, tasks: Tasks, announce: Callable[[Advertised], Awaitable[None]]) -> None:
         """Call `announce` whenever the placement file changes, until `tasks` is cancelled."""

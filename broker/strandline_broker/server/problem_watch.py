@@ -2,17 +2,23 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import TYPE_CHECKING, Final
 
 from strandline_broker.api.outcomes import CHECK_INTERVAL_S, REPORT_AFTER_S, Failures, OutcomeWatch
 from strandline_broker.problems import Kind
+from strandline_broker.server.listener_watch import ListenerWatch
+from strandline_broker.server.response_watch import ResponseWatch
 from strandline_cluster.internal_topics import INTERNAL_TOPICS
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from strandline_broker.api.error_causes import ErrorCounts
     from strandline_broker.api.handlers.fetch import FetchHandler
     from strandline_broker.api.handlers.produce import ProduceHandler
+    from strandline_broker.authentication.sasl import Outage
+    from strandline_broker.net.server import Server
     from strandline_broker.problems import PartitionId, Problems
     from strandline_broker.replica.manager import ReplicaManager
     from strandline_broker.seams.clock import Clock
@@ -37,6 +43,9 @@ class ProblemWatch:
         replicas: ReplicaManager,
         produce: ProduceHandler,
         fetch: FetchHandler,
+        errors: Callable[[], ErrorCounts],
+        server: Server,
+        outages: Callable[[], list[Outage]],
         is_writable: Callable[[], bool],
         clock: Clock,
     ) -> None:
@@ -51,6 +60,10 @@ class ProblemWatch:
         self._writable_at = clock.monotonic()
         self._stranded: list[PartitionId] = []
         self._outcomes = OutcomeWatch(problems, self._is_led, clock)
+        self._errors = errors
+        self._responses = ResponseWatch(problems)
+        self._outages = outages
+        self._listeners = ListenerWatch(problems, server.outcomes, server.newest_client_at)
 
     def start(self, tasks: Tasks) -> None:
         """Schedule the work on `tasks`."""
@@ -62,18 +75,25 @@ class ProblemWatch:
 
     async def _check(self) -> None:
         self._produce.record_waiting()
-        self._outcomes.check(self._produce.failures, self._fetch.failures, self._waiting_coordinators())
+        self._outcomes.check(self._produce.failures, self._fetch.failures, self._coordinator_failures())
+        now = asyncio.get_running_loop().time()
+        brokers = frozenset((broker_id, lease.incarnation) for broker_id, lease in self._view.leases.items())
+        self._responses.check(self._errors(), brokers, now)
+        self._listeners.check_connections(now)
+        self._listeners.check_authentication(self._outages(), now)
         self._report_stranded()
         self._problems.prune(self._is_hosted, self._is_led)
 
-    def _waiting_coordinators(self) -> Failures:
-        """Return the internal partitions that this broker leads and that have uncommitted records."""
+    def _coordinator_failures(self) -> Failures:
+        """Return the internal partitions whose coordinator's records are rejected or not committed."""
         failures = Failures()
         for name in sorted(INTERNAL_TOPICS):
             topic = self._replicas.by_key.get(name)
             if topic is None:
                 continue
             for partition in topic.partitions.values():
+                for code, message in partition.take_coordinator_errors().items():
+                    failures.coordinator_failed(partition, code, message)
                 if partition.is_leader and partition.high_watermark < partition.log.end_offset:
                     failures.coordinator_waits(partition)
         return failures

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import functools
 import struct
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from strandline_broker.errors import DecodeError, EncodeError
@@ -21,6 +21,7 @@ from strandline_broker.wire.primitives import (
     INT32,
     Buffer,
     EncodedRow,
+    ErrorNotingBuffer,
     encode_nullable_string,
     skip_tagged_fields,
 )
@@ -66,14 +67,28 @@ def decode_request(api_key: int, version: int, frame: memoryview, body_offset: i
     return read_message(_request(api_key, version), Cursor(frame, body_offset))
 
 
-def encode_response(api_key: int, version: int, correlation_id: int, body: Mapping[str, Any]) -> bytes:
+def _new_buffer(size: int, on_error: Callable[[int], None] | None) -> bytearray:
+    if on_error is None:
+        return bytearray(size)
+    out = ErrorNotingBuffer(size)
+    out.on_error = on_error
+    return out
+
+
+def encode_response(
+    api_key: int,
+    version: int,
+    correlation_id: int,
+    body: Mapping[str, Any],
+    on_error: Callable[[int], None] | None = None,
+) -> bytes:
     """Encode a whole response frame, length prefix and header included.
 
     `body` may use the field names of any version. Fields that this version lacks are dropped, and missing fields get the
     schema's default. Raises EncodeError with the field's path for a field that no version has, an illegal null or a value
-    out of range.
+    out of range. `on_error` receives every error code in the response, at any depth.
     """
-    out = bytearray(4)
+    out = _new_buffer(4, on_error)
     out += INT32.pack(correlation_id)
     if response_header_version(api_key, version) >= 1:
         out.append(0)
@@ -82,9 +97,15 @@ def encode_response(api_key: int, version: int, correlation_id: int, body: Mappi
     return bytes(out)
 
 
-def encode_row(api_key: int, version: int, path: str, row: Mapping[str, Any]) -> EncodedRow:
+def encode_row(
+    api_key: int,
+    version: int,
+    path: str,
+    row: Mapping[str, Any],
+    on_error: Callable[[int], None] | None = None,
+) -> EncodedRow:
     """Pre-encode one element of the response array at `path`, for use in place of `row`. Raises EncodeError."""
-    out = bytearray()
+    out = _new_buffer(0, on_error)
     _row_struct(api_key, version, path).write(out, row)
     return EncodedRow(out)
 

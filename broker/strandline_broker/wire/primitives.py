@@ -267,6 +267,14 @@ def with_correlation_id(frame: bytes, correlation_id: int) -> bytes:
     return frame[:4] + INT32.pack(correlation_id) + frame[8:]
 
 
+class ErrorNotingBuffer(bytearray):
+    """An output buffer that passes each error code that is written to it, other than NONE, to `on_error`."""
+
+    __slots__ = ("on_error",)
+
+    on_error: Callable[[int], None]
+
+
 class EncodedRow(bytes):
     """A pre-encoded element of a response array. See `cold.encode_row`."""
 

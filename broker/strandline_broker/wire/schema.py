@@ -40,6 +40,7 @@ from strandline_broker.wire.primitives import (
     NO_UUID,
     Buffer,
     EncodedRow,
+    ErrorNotingBuffer,
     encode_compact_string,
     encode_string,
     encode_uvarint,
@@ -309,6 +310,15 @@ def _from_time(value: Any) -> Any:
     return (value - EPOCH) // MILLISECOND if isinstance(value, datetime.datetime) else value
 
 
+_pack_error_code = struct.Struct(">h").pack
+
+
+def _write_error_code(out: bytearray, value: Any) -> None:
+    out += _pack_error_code(int(value))
+    if value and isinstance(out, ErrorNotingBuffer):
+        out.on_error(value)
+
+
 def _write_uuid(out: bytearray, value: Any) -> None:
     data = NO_UUID if value is None else value.bytes if isinstance(value, uuid.UUID) else value
     if not isinstance(data, bytes) or len(data) != 16:
@@ -353,7 +363,7 @@ _FIXED_WRITERS: Final[dict[str, Writer]] = {
     "float64": _pack(">d"),
     "bool": _pack(">?"),
     "uuid": _write_uuid,
-    "error_code": _pack(">h", int),
+    "error_code": _write_error_code,
     "timedelta_i32": _pack(">i", _from_duration),
     "timedelta_i64": _pack(">q", _from_duration),
     "datetime_i64": _pack(">q", _from_time),

@@ -129,6 +129,24 @@ groups:
           summary: "Partitions of {{ $labels.topic }} cannot accept or serve records: {{ $labels.reason }}"
           description: "status.problems of the Cluster has the cause and the next step."
           runbook_url: https://github.com/strandline/strandline/blob/main/docs/reference/problems.md#requestsfailing
+      - alert: StrandlineAuthenticationUnavailable
+        expr: sum by (namespace) (strandline_problems{reason="AuthenticationUnavailable"}) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Brokers in {{ $labels.namespace }} lack the keys or users to authenticate clients"
+          description: "status.problems of the Cluster has the cause and the next step."
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/reference/problems.md#authenticationunavailable
+      - alert: StrandlineClientsFailing
+        expr: sum by (namespace, reason) (strandline_problems{reason=~"ErrorsReturned|ConnectionsFailing|CertificateNameMismatch"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Clients of a cluster in {{ $labels.namespace }} keep failing: {{ $labels.reason }}"
+          description: "status.problems of the Cluster has the cause and the next step."
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/reference/problems.md#which-failures-count
       - alert: StrandlineDiskStalled
         expr: sum by (namespace, instance) (strandline_problems{reason="DiskStalled"}) > 0
         for: 1m

@@ -6,6 +6,7 @@ are derived from these entries:
     reason                                     condition
     PartitionUnavailable, RequestsFailing      Ready is False
     CertificateExpired                         Ready is False
+    AuthenticationUnavailable                  Ready is False
     UploadsFailing, ObjectDamaged, Superseded  TieringProtected is False
     BucketOperationFailing                     TieringReachable is False
     BrokersNotReporting                        Ready is Unknown

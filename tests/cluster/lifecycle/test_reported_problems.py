@@ -94,7 +94,13 @@ def test_each_kind_shows_in_a_condition_a_metric_the_command_line_and_the_page(t
                 demo.broker.problems.report(kind, "the cause", demo.partition)
                 await asyncio.sleep(11)
                 is_ready = str(
-                    kind not in (Kind.PARTITION_UNAVAILABLE, Kind.REQUESTS_FAILING, Kind.CERTIFICATE_EXPIRED)
+                    kind
+                    not in (
+                        Kind.PARTITION_UNAVAILABLE,
+                        Kind.REQUESTS_FAILING,
+                        Kind.AUTHENTICATION_UNAVAILABLE,
+                        Kind.CERTIFICATE_EXPIRED,
+                    )
                 )
                 assert await demo.condition(TOPIC) == await demo.condition(CLUSTER) == (is_ready, kind)
                 unprotected = kind in (
@@ -176,6 +182,85 @@ def test_offset_commits_that_hang_make_the_cluster_unready(tmp_path, monkeypatch
     run(scenario())
 
 
+@pytest.mark.parametrize("code", [ErrorCode.KAFKA_STORAGE_ERROR, ErrorCode.MESSAGE_TOO_LARGE])
+def test_rejected_appends_of_a_coordinator_count_unless_one_group_can_cause_them(tmp_path, monkeypatch, code):
+    async def scenario():
+        async with site(tmp_path) as demo:
+            await leads(demo.broker, CONSUMER_OFFSETS)
+            request = (ApiKey.OFFSET_COMMIT, 8, commit_body({0: 1}))
+            with monkeypatch.context() as broken:
+                broken.setattr(Log, "stage", Mock(side_effect=KafkaError(code, "the cause")))
+                await demo.keep_asking(40, *request)
+                if code is ErrorCode.KAFKA_STORAGE_ERROR:
+                    assert await demo.condition(CLUSTER) == ("False", "RequestsFailing")
+                    (line,) = await demo.lines()
+                    assert f"{CONSUMER_OFFSETS}-" in line
+                    assert "KAFKA_STORAGE_ERROR (the cause). Check DiskPressure" in line
+                else:
+                    assert (await demo.condition(CLUSTER))[0] == "True"
+            await demo.keep_asking(20, *request)
+            assert await demo.condition(CLUSTER) == ("True", "Ready")
+
+    run(scenario())
+
+
+_LIST_OFFSETS = {
+    "replica_id": -1,
+    "topics": [{"name": "t", "partitions": [{"partition_index": 0, "timestamp": -1}]}],
+}
+
+
+@pytest.mark.parametrize(
+    ("error", "ready", "text"),
+    [
+        (
+            KafkaError(ErrorCode.KAFKA_STORAGE_ERROR),
+            ("False", "RequestsFailing"),
+            "ListOffsets requests fail with KAFKA_STO",
+        ),
+        (
+            KafkaError(ErrorCode.LEADER_NOT_AVAILABLE),
+            ("True", "ErrorsReturned"),
+            "ListOffsets requests fail with LEADER_NOT",
+        ),
+        (KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER), ("True", "Ready"), ""),
+    ],
+)
+def test_the_errors_of_other_apis_reach_the_status_and_the_metrics(tmp_path, monkeypatch, error, ready, text):
+    async def scenario():
+        async with site(tmp_path) as demo:
+            with monkeypatch.context() as broken:
+                broken.setattr(type(demo.broker), "partition", Mock(side_effect=error))
+                await demo.keep_asking(40, ApiKey.LIST_OFFSETS, 7, _LIST_OFFSETS)
+                assert await demo.condition(CLUSTER) == ready
+                assert text in "".join(await demo.lines())
+            await demo.keep_asking(20, ApiKey.LIST_OFFSETS, 7, _LIST_OFFSETS)
+            assert await demo.condition(CLUSTER) == ("True", "Ready")
+            labels = f'api="ListOffsets",cause="{"cluster" if text else "client"}",error="{error.code.name}"'
+            assert f"strandline_request_errors_total{{{labels}}} 40.0" in demo.metrics()
+
+    run(scenario())
+
+
+def test_a_crashing_handler_is_a_warning(tmp_path, monkeypatch):
+    async def scenario():
+        async with site(tmp_path) as demo:
+            with monkeypatch.context() as broken:
+                broken.setattr(type(demo.broker), "partition", Mock(side_effect=RuntimeError))
+                for _ in range(20):
+                    client = await demo.made.connect(demo.broker)
+                    client.send(ApiKey.LIST_OFFSETS, 7, _LIST_OFFSETS)
+                    assert await client.closed()
+                    await demo.keep_asking(2, ApiKey.METADATA, 12, {"topics": []})
+            assert await demo.condition(CLUSTER) == ("True", "ConnectionsFailing")
+            assert "closes connections, because a request handler fails" in (await demo.lines())[0]
+            assert 'failures_total{listener="PLAINTEXT",reason="handler_error"} 20.0' in demo.metrics()
+            await asyncio.sleep(30)
+            assert await demo.condition(CLUSTER) == ("True", "Ready")
+
+    run(scenario())
+
+
 def test_errors_of_a_client_are_not_reported(tmp_path):
     async def scenario():
         async with site(tmp_path) as demo:
@@ -185,6 +270,9 @@ def test_errors_of_a_client_are_not_reported(tmp_path):
                 demo.keep_asking(30, ApiKey.FETCH, FETCH_V, fetch("t", {0: 99, 7: 0})),
             )
             assert not list(demo.broker.problems)
+            counts = demo.broker.error_counts()
+            assert counts[ApiKey.PRODUCE, ErrorCode.CORRUPT_MESSAGE] > 0
+            assert counts[ApiKey.FETCH, ErrorCode.OFFSET_OUT_OF_RANGE] > 0
 
     run(scenario())
 

@@ -31,7 +31,7 @@ class Connection:
     def __init__(self) -> None:
         self.closed = ""
 
-    def close(self, reason: str) -> None:
+    def close(self, reason: str, kind: object = None) -> None:
         self.closed = reason
 
     def resume(self) -> None:

@@ -8,6 +8,7 @@ from typing import Any
 from unittest.mock import AsyncMock
 
 from strandline_broker.log.cleaner import CleanerMetrics
+from strandline_broker.net.close_causes import ListenerOutcomes
 from strandline_broker.net.metrics import NetMetrics
 from strandline_broker.problems import Problems
 from strandline_broker.replica.disk_pressure import DiskPressure
@@ -70,7 +71,8 @@ def fake_broker(*partitions: Any) -> Any:
         clock=ManualClock(),
         view=view,
         replicas=Replicas(partitions),
-        server=SimpleNamespace(metrics=NetMetrics()),
+        server=SimpleNamespace(metrics=NetMetrics(), outcomes=ListenerOutcomes()),
+        error_counts=dict,
         handlers=SimpleNamespace(fetch=SimpleNamespace(parked_count=4), sessions=[1, 2]),
         groups=SimpleNamespace(active_slots=list, losses=AsyncMock(report=AsyncMock(return_value={}))),
         share_losses=dict,

@@ -226,6 +226,13 @@ COMBINED_MUTANTS: dict[str, CombinedMutant] = {
         )
         for how in ("offsets-stuck", "transactions-stuck", "share-state-stuck")
     },
+    "rejected-coordinator-ignored": CombinedMutant(
+        "a broker does not report a coordinator whose records are rejected at once",
+        lambda: [(Failures, "coordinator_failed", lambda *args: None)],
+        (step(1.0, "long-outage", how="offsets-rejected"),),
+        rule=status.RULE,
+        topics=(QUIET_TOPIC,),
+    ),
     "unreachable-coordinator-ignored": CombinedMutant(
         "a broker does not report that it cannot connect to a coordinator",
         lambda: [(LinkWatch, "_extend", lambda *args: None)],

@@ -25,7 +25,7 @@ from tests.simulation.fetch_errors import check_fetch_error
 from tests.simulation.frames import ChannelClosed
 from tests.simulation.mutant import Patch, patched
 
-from strandline_broker.errors import ErrorCode
+from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.replica.partition import Partition
 from strandline_broker.wire.batch import Record, build_batch
 from strandline_cluster.internal_topics import (
@@ -58,6 +58,12 @@ _STUCK_TOPICS = {
 _CUT_COORDINATORS = {"transactions-cut": TRANSACTION_STATE, "share-state-cut": SHARE_GROUP_STATE}
 """The outages in which the leader of the canaries' topic cannot reach one coordinator. Every ISR keeps its minimum."""
 OUTAGES = (*_STUCK_TOPICS, *_CUT_COORDINATORS, "disks-full", "brokers-down", "bucket-down")
+_REJECTING_TOPICS = {
+    "offsets-rejected": CONSUMER_OFFSETS,
+    "transactions-rejected": TRANSACTION_STATE,
+    "share-state-rejected": SHARE_GROUP_STATE,
+}
+"""The variants of the stuck coordinators in which every append fails at once, so that no record waits for its commit."""
 _WARM_UP_S = 30.0
 _OUTAGE_S = FAILING_S + 8
 _PROBE_INTERVAL_S = 2.0
@@ -65,11 +71,24 @@ _STALE_METADATA_S = 1.5 * _PROBE_INTERVAL_S
 """A probe uses the metadata of the previous one, so the first probe after a recovery fails although the status is true."""
 _SHORTENED_LIST = re.compile(r"-\d+ and \d+ more")
 """The end of a list of failing partitions that is too long for a message."""
+_ERROR_OF_AN_API = re.compile(r"brokers? [^:]*: \w+ requests fail with")
+"""The start of a problem that names only an API. It does not tell which partition or link fails, so it excuses nothing."""
 _BROKER_CAUSES = ("DiskStalled", "BrokersNotReporting")
 
 
 def _ready_of(status: dict[str, Any]) -> dict[str, str]:
     return next(entry for entry in status["conditions"] if entry["type"] == "Ready")
+
+
+def _reject_appends(topic: str) -> Patch:
+    stage = Partition.stage
+
+    def rejecting(partition: Partition, *arguments: Any) -> None:
+        if partition.topic == topic:
+            raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, "injected")
+        stage(partition, *arguments)
+
+    return Partition, "stage", rejecting
 
 
 class Status(Feature):
@@ -94,8 +113,12 @@ class Status(Feature):
     @staticmethod
     def draw(rng: random.Random, draft: Draft) -> None:
         """End a quarter of the schedules with a long outage."""
-        if rng.random() > 0.75:
-            draft.add_step(rng, "long-outage", {"how": rng.choice(OUTAGES)})
+        roll = rng.random()
+        if roll > 0.75:
+            how = rng.choice(OUTAGES)
+            if roll > 0.875:
+                how = how.replace("-stuck", "-rejected")
+            draft.add_step(rng, "long-outage", {"how": how})
 
     def patches(self) -> list[Patch]:
         """Run the operator's poller beside each controller."""
@@ -155,6 +178,8 @@ class Status(Feature):
             if topic := _STUCK_TOPICS.get(how):
                 stuck = lambda partition: None if partition.topic == topic else advance(partition)  # noqa: E731
                 undo.enter_context(patched([(Partition, "advance_high_watermark", stuck)]))
+            elif topic := _REJECTING_TOPICS.get(how):
+                undo.enter_context(patched([_reject_appends(topic)]))
             elif topic := _CUT_COORDINATORS.get(how):
                 for link in self._links_to_coordinator(topic):
                     cluster.network.cut(*link)
@@ -340,5 +365,6 @@ class Status(Feature):
         return any(
             entry["reason"] in reasons and re.search(rf"brokers? [^:]*\b{leader}\b", entry["message"])
             for entry in self._cluster_status().get("problems", ())
+            if not _ERROR_OF_AN_API.match(entry["message"])
             for leader in leaders
         )

@@ -26,10 +26,12 @@ response lists the aborted transactions that overlap the records, and the client
 
 from __future__ import annotations
 
+from collections import Counter
 from functools import partial
 from typing import TYPE_CHECKING, cast
 
 from strandline_broker.api.authorization import CLUSTER_ACTION, READ_TOPIC
+from strandline_broker.api.error_causes import ErrorCounts
 from strandline_broker.api.fetch_resets import FetchResets
 from strandline_broker.api.fetch_sessions import NO_RECORDS, NO_REPLICA, Row, encode_rows, error_row
 from strandline_broker.api.fetch_watch import READ_COMMITTED, FetchWatch
@@ -39,6 +41,7 @@ from strandline_broker.log.cold_reads import MAX_LOADS_PER_FETCH, OVERDUE_TICKS,
 from strandline_broker.net.connection import HOLD, Pending
 from strandline_broker.net.deadline import Deadline
 from strandline_broker.replica.remote_reads import MAX_PER_FETCH, RemoteReads
+from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.batch import iter_batches
 from strandline_broker.wire.fetch import decode_fetch, encode_fetch_response
 
@@ -162,6 +165,7 @@ class FetchHandler:
         """If `rack_aware` is set, consumers are redirected to an in-sync follower in their rack (KIP-392)."""
         self.remote_reads = RemoteReads(clock, loop)
         self.failures = Failures()
+        self.errors: ErrorCounts = Counter()
         self._resets = FetchResets(replicas)
         self._replica_handler = replica_handler
         self._held = held
@@ -521,6 +525,7 @@ class FetchHandler:
         self, connection: Connection, target: FetchTarget, error: KafkaError, partition: Partition | None
     ) -> Row:
         """Record a failure and return its row. OFFSET_OUT_OF_RANGE reports the first readable offset, for resets."""
+        self.errors[ApiKey.FETCH, error.code] += 1
         if partition is not None:
             self.failures.fetch_failed(partition, target.fetch_offset, error.code, error.message)
         row = error_row(self._replicas, target, error, partition)

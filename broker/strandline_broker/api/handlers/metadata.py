@@ -46,6 +46,7 @@ from strandline_broker.api.topics import (
 from strandline_broker.audit import Actor, Change
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.net.connection import Pending
+from strandline_broker.net.metrics import CloseReason
 from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.metadata import (
     MetadataBroker,
@@ -328,7 +329,7 @@ class MetadataHandler:
         except Exception:
             # Close the connection, so that the client retries instead of waiting forever.
             logger.exception("Metadata v%d failed", builder.version)
-            builder.connection.close("Metadata failed")
+            builder.connection.close("Metadata failed", CloseReason.HANDLER_ERROR)
 
     def _cache(self, builder: _ResponseBuilder) -> _Cache:
         view = self._broker.view

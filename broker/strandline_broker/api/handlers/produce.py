@@ -47,6 +47,7 @@ from uuid import UUID
 
 from strandline_broker.api.authorization import WRITE_TOPIC, WRITE_TRANSACTIONAL_ID
 from strandline_broker.api.brokers import leader_endpoints
+from strandline_broker.api.error_causes import ErrorCounts
 from strandline_broker.api.outcomes import Failures
 from strandline_broker.api.transactions import retry_while_concurrent
 from strandline_broker.errors import ErrorCode, KafkaError
@@ -60,8 +61,10 @@ from strandline_broker.log.validate import (
 )
 from strandline_broker.machine import TxnPartition
 from strandline_broker.net.connection import HOLD, Pending
+from strandline_broker.net.metrics import CloseReason
 from strandline_broker.net.turns import LONE_TURN_S
 from strandline_broker.replica.disk_pressure import Pressure
+from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.batch import (
     ATTRIBUTES_OFFSET,
     HEADER_SIZE,
@@ -131,6 +134,7 @@ class ProduceOperation(Pending):
     """One produce request, from staging until its response."""
 
     __slots__ = (
+        "_errors",
         "_waiting",
         "acks",
         "correlation_id",
@@ -145,8 +149,11 @@ class ProduceOperation(Pending):
         "waits_below_min_isr",
     )
 
-    def __init__(self, version: int, correlation_id: int, acks: int, deadline: float) -> None:
+    def __init__(
+        self, version: int, correlation_id: int, acks: int, deadline: float, errors: ErrorCounts
+    ) -> None:
         super().__init__()
+        self._errors = errors
         self._waiting: dict[ProduceOperation, None] | None = None
         self.version = version
         self.correlation_id = correlation_id
@@ -177,6 +184,8 @@ class ProduceOperation(Pending):
     def _respond(self) -> None:
         if self._waiting is not None:
             self._waiting.pop(self, None)
+        if self.has_failed:
+            self._count_errors()
         if self.acks == 0:
             self.complete(None)  # acks=0 gets here only after a deferred batch
         else:
@@ -185,6 +194,13 @@ class ProduceOperation(Pending):
                     self.version, self.correlation_id, self.topics, self.throttle_ms, self.node_endpoints
                 )
             )
+
+    def _count_errors(self) -> None:
+        """Count the batches that failed after they were staged. The handler counts those that it rejects."""
+        for _, rows in self.topics:
+            for row in rows:
+                if row.error_code and row.rejection is None:
+                    self._errors[ApiKey.PRODUCE, ErrorCode(row.error_code)] += 1
 
 
 class _DeferredBatch:
@@ -237,6 +253,7 @@ class ProduceHandler:
     ) -> None:
         """Without a `gate`, transactions cannot be verified and transactional producers are rejected."""
         self.failures = Failures()
+        self.errors: ErrorCounts = Counter()
         self._gate = gate
         self._access = access
         self._quotas = quotas
@@ -278,7 +295,9 @@ class ProduceHandler:
             if self._hold_if_deferring(connection, request, header.api_version, topic_errors):
                 return HOLD
             turn_end = inf  # the request is known to be short
-        operation = ProduceOperation(header.api_version, header.correlation_id, acks, now + timeout_s)
+        operation = ProduceOperation(
+            header.api_version, header.correlation_id, acks, now + timeout_s, self.errors
+        )
         deferred: list[_DeferredBatch] = []
         pressure = self._pressure
         if pressure.level is not Pressure.FREE or self._quotas.on_produce:
@@ -494,7 +513,7 @@ class ProduceHandler:
         except Exception:
             # Close the connection on an internal error, so that the client retries instead of waiting forever.
             logger.exception("staging batches for %r failed", deferred[0].partition)
-            connection.close("staging a batch failed")
+            connection.close("staging a batch failed", CloseReason.HANDLER_ERROR)
         finally:
             # The held connections resume before this one, so that it cannot starve them.
             self._release_memory(deferred)
@@ -606,6 +625,7 @@ class ProduceHandler:
         if operation.acks == 0:
             # As in Kafka, closing the connection is the only way to report an error with acks=0.
             connection.close("an acks=0 produce request was rejected")
+        self.errors[ApiKey.PRODUCE, error.code] += 1
         row.fail(error.code)
         row.rejection = Rejection(error.message or None, error.record_errors, leader)
         if partition is not None and error.code in _INVALID_BATCH_ERRORS:

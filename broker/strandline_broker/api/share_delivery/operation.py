@@ -22,6 +22,7 @@ from strandline_broker.log.cold_reads import ColdRead
 from strandline_broker.log.scan import CorruptBatch
 from strandline_broker.net.connection import Pending
 from strandline_broker.share.partition import AcknowledgeType, Demand, check_acknowledgements
+from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.share import PartitionResult, ShareResponse
 
 if TYPE_CHECKING:
@@ -97,12 +98,16 @@ class ShareOperation(Pending):
 
     def reject(self, error: KafkaError) -> Response | Pending:
         """Return an error response. At the session limit it is delayed, as in Kafka, because clients retry at once."""
+        self._count_error(error)
         response = ShareResponse({}, error=error)
         if error.code is ErrorCode.SHARE_SESSION_LIMIT_REACHED:
             self._timer = self._loop.call_at(self._deadline, self._respond, response)
         else:
             self._respond(response)
         return self._result()
+
+    def _count_error(self, error: KafkaError) -> None:
+        self._service.errors[ApiKey(self._header.api_key), error.code] += 1
 
     def _result(self) -> Response | Pending:
         if self.response is not None:
@@ -374,7 +379,10 @@ class ShareOperation(Pending):
             if (known := partitions.get(name)) is not None:
                 known.reported = row.error.code if row.error is not None else None
             for error in (row.error, row.acknowledge_error):
-                if error is not None and error.code is ErrorCode.NOT_LEADER_OR_FOLLOWER:
+                if error is None:
+                    continue
+                self._count_error(error)
+                if error.code is ErrorCode.NOT_LEADER_OR_FOLLOWER:
                     row.leader = service.replicas.current_leader(*name)
             if row.leader is not None:
                 leader_ids.add(row.leader[0])

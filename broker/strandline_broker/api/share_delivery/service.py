@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import Counter
 from typing import TYPE_CHECKING, Final
 
 from strandline_broker.api.authorization import READ_GROUP
@@ -20,6 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from strandline_broker.api.context import BrokerApi
+    from strandline_broker.api.error_causes import ErrorCounts
     from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.delivery.producer import BrokerProducer
     from strandline_broker.net.connection import Connection
@@ -44,6 +46,7 @@ class ShareDelivery:
         remote_reads: RemoteReads,
         producer: BrokerProducer,
     ) -> None:
+        self.errors: ErrorCounts = Counter()
         self.access = broker.access
         self.quotas = broker.quotas
         self.replicas = replicas

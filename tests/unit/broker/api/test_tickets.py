@@ -21,7 +21,7 @@ class FakeConnection:
     def __init__(self) -> None:
         self.closed: list[str] = []
 
-    def close(self, reason: str) -> None:
+    def close(self, reason: str, kind: object = None) -> None:
         self.closed.append(reason)
 
 

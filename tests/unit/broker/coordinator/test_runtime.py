@@ -120,7 +120,7 @@ def test_records_that_the_log_rejects_fail_at_once(tmp_path: Path, is_compressib
     async def scenario() -> None:
         bench = Bench(tmp_path)
         bench.lead(1)
-        limit = bench.log.config.max_decompressed_bytes
+        limit = bench.log.config.max_coordinator_batch_bytes
         bench.write(
             FakeTicket(), "t", bytes(limit) if is_compressible else random.Random(0).randbytes(2 << 20)
         )

@@ -36,13 +36,18 @@ def control(*records, **options):
     return build_batch(records, **{"producer_id": 1, "transactional": True, "control": True} | options)
 
 
+@pytest.fixture(autouse=True)
+def _low_decompression_limit(monkeypatch):
+    monkeypatch.setattr("strandline_broker.log.config.MAX_DECOMPRESSED_BYTES", 2 << 20)
+
+
 ONE = data(0, b"x")
 ABORT = Record(key=bytes(4), value=bytes(6))
 REJECTED = {
     "too large": (data(0, bytes(5000)), ErrorCode.MESSAGE_TOO_LARGE),
     "larger than a segment": (data(0, bytes(4500)), ErrorCode.RECORD_LIST_TOO_LARGE),
     "too many records": (changed(ONE, fields.RECORD_COUNT_OFFSET, ">i", 10**6), ErrorCode.MESSAGE_TOO_LARGE),
-    "expands too far": (data(0, bytes(33 << 20), compression=Compression.ZSTD), ErrorCode.MESSAGE_TOO_LARGE),
+    "expands too far": (data(0, bytes(3 << 20), compression=Compression.ZSTD), ErrorCode.MESSAGE_TOO_LARGE),
     "unknown codec": (
         changed(ONE, fields.ATTRIBUTES_OFFSET, ">h", 7),
         ErrorCode.UNSUPPORTED_COMPRESSION_TYPE,

@@ -15,7 +15,7 @@ from tests.harness.log.support import NOW_MS, make_batch, many_records
 
 from strandline_broker import limits
 from strandline_broker.errors import ErrorCode, KafkaError
-from strandline_broker.log.config import BATCH_RECORDS_MIN, UNPACKED_BYTES_MIN, LogConfig
+from strandline_broker.log.config import BATCH_RECORDS_MIN, LogConfig
 from strandline_broker.log.validate import (
     DeepValidationRequiredError,
     validate_client_batch,
@@ -220,9 +220,18 @@ def test_expensive_validation_is_deferred_to_a_thread(config: LogConfig) -> None
     assert tuple(read_header(view)) == header
 
 
+LOW_LIMIT = 4 << 20
+
+
+@pytest.fixture
+def _low_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("strandline_broker.log.config.MAX_DECOMPRESSED_BYTES", LOW_LIMIT)
+
+
 @pytest.mark.parametrize("codec", [Compression.GZIP, Compression.SNAPPY, Compression.LZ4, Compression.ZSTD])
+@pytest.mark.usefixtures("_low_limit")
 def test_a_batch_that_decompresses_to_too_much_is_rejected(codec: Compression) -> None:
-    size = UNPACKED_BYTES_MIN + 1
+    size = LOW_LIMIT + 1
     value = encode_varint(size) + bytes(size)
     body = b"\0\0\0\0" + value + b"\0"
     batch = memoryview(many_records(1, codec, record=encode_varint(len(body)) + body))
@@ -288,6 +297,7 @@ def test_a_producers_log_append_time_flag_is_cleared() -> None:
     assert stored == raw_batch(raw_record(), 1, NOW_MS)
 
 
+@pytest.mark.usefixtures("_low_limit")
 def test_the_decompressed_size_of_a_record_can_be_limited() -> None:
     def compressed(value_bytes: int) -> bytearray:
         return many_records(1, record=raw_record(value=bytes(value_bytes)))
@@ -297,14 +307,26 @@ def test_the_decompressed_size_of_a_record_can_be_limited() -> None:
     validate_client_batch(memoryview(make_batch(1, size=1000)), config, NOW_MS)
     assert refused(compressed(44), config) is ErrorCode.INVALID_RECORD
     with pytest.raises(KafkaError, match=r"INVALID_RECORD.*max\.decompressed"):
-        validate_records(memoryview(compressed(UNPACKED_BYTES_MIN)), config, NOW_MS)
+        validate_records(memoryview(compressed(LOW_LIMIT)), config, NOW_MS)
 
 
-def test_a_default_topic_accepts_and_counts_a_batch_beyond_the_limit() -> None:
-    batch = memoryview(many_records(1, record=raw_record(value=bytes(UNPACKED_BYTES_MIN))))
-    before = limits.reached["unvalidated_batch"]
-    assert validate_records(batch, LogConfig(), NOW_MS) is batch
-    assert limits.reached["unvalidated_batch"] == before + 1
+@pytest.mark.usefixtures("_low_limit")
+def test_a_default_topic_rejects_and_counts_a_batch_beyond_the_limit() -> None:
+    batch = memoryview(many_records(1, record=raw_record(value=bytes(LOW_LIMIT))))
+    before = limits.reached["unpacked_batch"]
+    with pytest.raises(KafkaError, match="MESSAGE_TOO_LARGE"):
+        validate_records(batch, LogConfig(), NOW_MS)
+    assert limits.reached["unpacked_batch"] == before + 1
+    validate_records(batch, LogConfig(max_message_bytes=2 * LOW_LIMIT), NOW_MS)
+
+
+def test_a_default_topic_validates_the_records_of_a_very_large_batch() -> None:
+    valid = memoryview(many_records(1, record=raw_record(value=bytes(33 << 20))))
+    assert validate_records(valid, LogConfig(), NOW_MS) is valid
+    payload = compress(Compression.ZSTD, b"\xff" * (33 << 20))
+    malformed = memoryview(raw_batch(payload, 1, NOW_MS, attributes=Compression.ZSTD))
+    with pytest.raises(KafkaError, match="INVALID_RECORD"):
+        validate_records(malformed, LogConfig(), NOW_MS)
 
 
 def test_many_empty_blocks_are_not_read_on_the_event_loop() -> None:

@@ -4,7 +4,7 @@ import { brokerNames, plural, sum } from "./format.js";
 
 const INTERNAL_TOPICS = new Set(["__consumer_offsets", "__transaction_state", "__share_group_state"]);
 const SEVERE = new Set([
-  ...["StoreIsOlder", "HistoriesDiverged", "CertificateExpired"],
+  ...["StoreIsOlder", "HistoriesDiverged", "CertificateExpired", "AuthenticationUnavailable"],
   ...["PartitionsOffline", "PartitionsLost", "PartitionsUnderMinIsr", "RecordsLost", "ProducersRefused"],
   ...["PartitionUnavailable", "RequestsFailing", "DiskStalled", "Superseded", "BucketIsNewer"],
 ]);

@@ -1,0 +1,43 @@
+"""Decides whether a server certificate is valid for a host, as Kafka's clients do. Pure.
+
+Source: RFC 6125, section 6.4.
+"""
+
+from __future__ import annotations
+
+import functools
+import ipaddress
+
+
+@functools.lru_cache(maxsize=32)
+def covers(chain_pem: bytes, host: str) -> bool | None:
+    """Return whether the first certificate of a chain names `host`, or None if it cannot be parsed."""
+    from cryptography import x509  # The import is slow, and only brokers with TLS need it.
+
+    try:
+        certificate = x509.load_pem_x509_certificates(chain_pem)[0]
+        names = x509.SubjectAlternativeName([])
+        for extension in certificate.extensions:
+            if isinstance(extension.value, x509.SubjectAlternativeName):
+                names = extension.value
+        common_names = certificate.subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)
+    except (ValueError, x509.InvalidVersion, x509.DuplicateExtension, x509.UnsupportedGeneralNameType):
+        return None
+    try:
+        return ipaddress.ip_address(host) in names.get_values_for_type(x509.IPAddress)
+    except ValueError:
+        # Clients use the common name only if the certificate has no DNS name.
+        patterns = names.get_values_for_type(x509.DNSName) or [str(name.value) for name in common_names]
+        return any(_matches(pattern, host) for pattern in patterns)
+
+
+def _matches(pattern: str, host: str) -> bool:
+    """Compare a host with a name whose first label may contain one wildcard."""
+    pattern_label, _, pattern_domain = pattern.lower().rstrip(".").partition(".")
+    label, _, domain = host.lower().rstrip(".").partition(".")
+    if pattern_domain != domain:
+        return False
+    prefix, wildcard, suffix = pattern_label.partition("*")
+    if not wildcard:
+        return pattern_label == label
+    return label.startswith(prefix) and label.removeprefix(prefix).endswith(suffix)
