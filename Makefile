@@ -176,6 +176,10 @@ transactions: $(STAMP) ## 5 minutes of transactions on three brokers, while brok
 dead-letters: $(STAMP) ## 2,000 jobs with crashing workers, leader kills and a restore; each is accepted or has a letter
 	$(BIN)/python -m tests.crash.dead_letter_run
 
+.PHONY: failure-causes
+failure-causes: $(STAMP) ## every cause of failing clients shows in the status and clears, and strangers raise no false alarm
+	$(BIN)/python -m tests.crash.failure_causes_run
+
 .PHONY: restore-gaps
 restore-gaps: $(STAMP) ## 50 times: copy a bucket in random order, cut the copy off, and restore it with gaps
 	$(BIN)/python -m tests.crash.lagging_bucket_run
