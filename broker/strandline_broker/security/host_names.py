@@ -16,19 +16,21 @@ def covers(chain_pem: bytes, host: str) -> bool | None:
 
     try:
         certificate = x509.load_pem_x509_certificates(chain_pem)[0]
-        names = x509.SubjectAlternativeName([])
+        names: list[x509.GeneralName] = []
         for extension in certificate.extensions:
             if isinstance(extension.value, x509.SubjectAlternativeName):
-                names = extension.value
+                names = list(extension.value)
         common_names = certificate.subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)
     except (ValueError, x509.InvalidVersion, x509.DuplicateExtension, x509.UnsupportedGeneralNameType):
         return None
     try:
-        return ipaddress.ip_address(host) in names.get_values_for_type(x509.IPAddress)
+        address = ipaddress.ip_address(host)
     except ValueError:
+        dns_names = [name.value for name in names if isinstance(name, x509.DNSName)]
         # Clients use the common name only if the certificate has no DNS name.
-        patterns = names.get_values_for_type(x509.DNSName) or [str(name.value) for name in common_names]
+        patterns = dns_names or [str(name.value) for name in common_names]
         return any(_matches(pattern, host) for pattern in patterns)
+    return x509.IPAddress(address) in names
 
 
 def _matches(pattern: str, host: str) -> bool:
