@@ -7,6 +7,7 @@ from types import SimpleNamespace
 from typing import Any
 from unittest.mock import AsyncMock
 
+from strandline_broker.coordinator.losses import LossReport
 from strandline_broker.log.cleaner import CleanerMetrics
 from strandline_broker.net.close_causes import ListenerOutcomes
 from strandline_broker.net.metrics import NetMetrics
@@ -74,7 +75,9 @@ def fake_broker(*partitions: Any) -> Any:
         server=SimpleNamespace(metrics=NetMetrics(), outcomes=ListenerOutcomes()),
         error_counts=dict,
         handlers=SimpleNamespace(fetch=SimpleNamespace(parked_count=4), sessions=[1, 2]),
-        groups=SimpleNamespace(active_slots=list, losses=AsyncMock(report=AsyncMock(return_value={}))),
+        groups=SimpleNamespace(
+            active_slots=list, losses=AsyncMock(report=AsyncMock(return_value=LossReport({}, None)))
+        ),
         share_losses=dict,
         share_failures=dict,
         certificates=SimpleNamespace(expiries_s={}),

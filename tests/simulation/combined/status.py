@@ -83,10 +83,10 @@ def _ready_of(status: dict[str, Any]) -> dict[str, str]:
 def _reject_appends(topic: str) -> Patch:
     stage = Partition.stage
 
-    def rejecting(partition: Partition, *arguments: Any) -> None:
+    def rejecting(partition: Partition, *arguments: Any) -> Any:
         if partition.topic == topic:
             raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, "injected")
-        stage(partition, *arguments)
+        return stage(partition, *arguments)
 
     return Partition, "stage", rejecting
 

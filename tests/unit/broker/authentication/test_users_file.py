@@ -154,6 +154,13 @@ def test_without_the_store_a_start_takes_the_users_that_the_pod_has(
         await users.begin()
         assert "alice" in users.current
         assert "bob" not in users.current
+        assert not users.is_unknown
+        without_copy = UserDirectory(None, away, view, b"s" * 32, None, lambda names: None)
+        new_cluster = UserDirectory(None, SqliteStore(":memory:"), view, b"s" * 32, None, lambda names: None)
+        await without_copy.begin()
+        await new_cluster.begin()
+        assert without_copy.is_unknown
+        assert not new_cluster.is_unknown
         following = asyncio.create_task(users.follow_cluster())
         async with asyncio.timeout(10):
             while "keeping the current ones: away" not in caplog.text:
