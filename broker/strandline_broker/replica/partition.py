@@ -235,11 +235,9 @@ class Partition:
         self._until_committed = self.pending_appends.until_committed
         # See `NEW_LEADER_MS` and `REPAIR_WAIT_MS`; -1 until each period starts.
         self._gap_grace_since_ms = self._repair_wait_since_ms = -1
-        # See `note_coordinator_error`.
         self._coordinator_errors: dict[ErrorCode, str] = {}
-        # The waiter dicts are used as ordered sets.
         self.fetch_waiters: dict[FetchWaiter, None] = {}
-        """Fetches that wait for the high watermark to advance."""
+        """Fetches that wait for the high watermark to advance. All waiter dicts are used as ordered sets."""
         self.stable_waiters: dict[FetchWaiter, None] = {}
         """`read_committed` fetches that wait for the last stable offset to advance."""
         # The values when the first of these fetches began to wait, or when they were last notified.
