@@ -42,6 +42,8 @@ class RegistryContents:
         path, _, query = target.partition("?")
         if "format=serialized" in query:
             return 500, {"error_code": 500, "message": "Internal server error"}
+        if path == "/subjects":
+            return 200, list(self.subjects)
         if (match := re.fullmatch(r"/schemas/ids/(\d+)", path)) and 0 < int(match[1]) <= len(self.schemas):
             return 200, self.schemas[int(match[1]) - 1]
         if match := re.fullmatch(r"/subjects/([^/]+)(?:/versions(?:/(\w+))?)?", path):

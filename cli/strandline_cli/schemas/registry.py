@@ -62,6 +62,17 @@ class Registry:
         except SchemaError:
             pass  # The schema need not exist, and the user need not have access to it.
 
+    def is_empty(self) -> bool:
+        """Return whether the URL serves no subject at all. A registry that denies the list does not count as empty."""
+        try:
+            return not self._get_json("/subjects?deleted=true", "subjects", time.monotonic() + TIMEOUT_S)
+        except _RejectedError as error:
+            return error.status == 404
+        except (UnavailableError, ServerError):
+            raise
+        except SchemaError:
+            return False  # The list exceeds the limit for a response.
+
     def by_id(self, schema_id: int, subject: str = "") -> Schema:
         """Return the schema with this id in the context that has it under `subject`, or else in the default context."""
         deadline = time.monotonic() + TIMEOUT_S

@@ -5,14 +5,17 @@ from __future__ import annotations
 import contextlib
 import functools
 import re
+import time
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import quote, quote_plus
 
 import pydantic
+import requests
 from pyiceberg.catalog import Catalog
 from pyiceberg.catalog.rest import RestCatalog
+from pyiceberg.catalog.rest.auth import OAuth2AuthManager, OAuth2TokenProvider
 from pyiceberg.io import FileIO
 from pyiceberg.typedef import EMPTY_DICT, Properties
 
@@ -38,12 +41,39 @@ _MAX_CAUSE_CHARACTERS: Final = 500
 _HIDDEN: Final = "***"
 
 
+class _TokenProvider(OAuth2TokenProvider):
+    """Requests the tokens of `auth.type=oauth2` with a timeout. pyiceberg's request has none, and uses no session."""
+
+    def _refresh_token(self) -> None:
+        form = {"grant_type": "client_credentials"}
+        if self.scope:
+            form["scope"] = self.scope
+        headers = {"Authorization": self._client_secret_header}
+        response = requests.post(self.token_url, data=form, headers=headers, timeout=REQUEST_TIMEOUT_S)
+        response.raise_for_status()
+        grant = response.json()
+        lifetime_s = grant.get("expires_in", self.expires_in)
+        if lifetime_s is None:
+            raise CommandError(
+                "the catalog's token has no expires_in; set the property auth.oauth2.expires_in"
+            )
+        self._token = grant["access_token"]
+        self._expires_at = int(time.monotonic()) + int(lifetime_s) - int(self.refresh_margin)
+
+
 class _RestCatalog(RestCatalog):
     """A catalog whose requests time out, and whose responses cannot make the writer load a class."""
 
+    def __init__(self, name: str, failures: Failures, /, **properties: str) -> None:
+        self._failures = failures
+        super().__init__(name, **properties)
+
     def _create_session(self) -> Any:
         _reject_foreign_classes(self.properties)  # These include the server's configuration.
-        return super()._create_session()
+        session = super()._create_session()
+        if isinstance(self._auth_manager, OAuth2AuthManager):
+            self._auth_manager.token_provider = _TokenProvider(**self.properties["auth"]["oauth2"])
+        return session
 
     def _load_file_io(self, properties: Properties = EMPTY_DICT, location: str | None = None) -> FileIO:
         _reject_foreign_classes(properties)
@@ -52,7 +82,13 @@ class _RestCatalog(RestCatalog):
     def _config_headers(self, session: Any) -> None:
         # This is the only method that sees each session before its first request, which may be one for a token.
         session.request = functools.partial(session.request, timeout=REQUEST_TIMEOUT_S)
+        session.hooks["response"].append(self._learn_authorization)
         super()._config_headers(session)
+
+    def _learn_authorization(self, response: Any, **_: Any) -> None:
+        """Hide the credential that a response may quote. No property has an encoded login or an issued token."""
+        authorization = response.request.headers.get("Authorization", "")
+        self._failures.learn_secrets({"token": authorization.rpartition(" ")[2]})
 
 
 def _reject_foreign_classes(properties: Mapping[str, Any]) -> None:
@@ -90,15 +126,18 @@ def check_properties(properties: Mapping[str, str]) -> str:
     return kind
 
 
-def open_catalog(properties: Mapping[str, str]) -> Catalog:
-    """Connect with exactly these properties. Unlike `load_catalog`, this ignores pyiceberg's configuration files."""
+def open_catalog(properties: Mapping[str, str], failures: Failures | None = None) -> Catalog:
+    """Connect with exactly these properties. Unlike `load_catalog`, this ignores pyiceberg's configuration files.
+
+    `failures` learns the credentials that the catalog's requests carry.
+    """
     kind = check_properties(properties)
     settings = _nested(properties)
     name = settings.pop("name", "default")
     if "s3.endpoint" in settings and "client.region" not in settings:
         settings.setdefault("s3.region", "us-east-1")  # Otherwise pyiceberg asks AWS for the bucket's region.
     if kind == "rest":
-        return _RestCatalog(name, **settings)
+        return _RestCatalog(name, failures or Failures(), **settings)
     from pyiceberg.catalog.sql import SqlCatalog
 
     if "://" not in settings["warehouse"]:

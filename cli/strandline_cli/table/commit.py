@@ -19,7 +19,7 @@ from enum import Enum
 from typing import Final, NamedTuple
 
 from pyiceberg.catalog.rest import RestCatalog
-from pyiceberg.exceptions import CommitFailedException
+from pyiceberg.exceptions import BadRequestError, CommitFailedException, ForbiddenError, UnauthorizedError
 from pyiceberg.manifest import DataFile
 from pyiceberg.schema import Schema
 from pyiceberg.table import update
@@ -37,6 +37,8 @@ from strandline_cluster.model.table import TableReason
 MAX_ATTEMPTS: Final = 10
 MAX_FILE_AGE_MS: Final = 3_600_000
 """Older files are not committed, because an engine may have deleted them as orphans."""
+_REJECTIONS: Final = (CommitFailedException, BadRequestError, UnauthorizedError, ForbiddenError)
+"""The responses by which a catalog states that it has not applied a commit. Any other failure leaves that unknown."""
 
 
 class Outcome(Enum):
@@ -81,6 +83,8 @@ class Commit:
         self._checkpoint = checkpoint
         self._attempts: list[_Attempt] = []
         """The attempts that were sent. Each may have been applied, or may still be."""
+        self._rejected_ids: set[int] = set()
+        """The snapshot ids of the attempts that the catalog has rejected."""
         self.last_refusal: ProblemError | None = None
         """Set if the catalog refused the last allowed attempt. Concurrent commits hardly explain so many refusals."""
 
@@ -187,7 +191,11 @@ class Commit:
             update.RemoveSnapshotsUpdate.model_validate({"snapshot-ids": [old.snapshot_id]})
             for old in attempt.expired
         ]
-        response = self._table.catalog.commit_table(loaded, tuple(requirements), tuple(updates))
+        try:
+            response = self._table.catalog.commit_table(loaded, tuple(requirements), tuple(updates))
+        except _REJECTIONS:
+            self._rejected_ids.add(snapshot.snapshot_id)
+            raise
         loaded.metadata, loaded.metadata_location = response.metadata, response.metadata_location
 
     def _clean_up(self, applied: _Attempt | None) -> None:
@@ -198,10 +206,14 @@ class Commit:
         owners = {
             lineage.sequence_number(snapshot): snapshot.snapshot_id for snapshot in table.metadata.snapshots
         }
+        # A proxy may repeat an applied request and return the second response. So the table must confirm a rejection.
+        is_unchanged = applied is None and table.checkpoint == self._base.checkpoint
         lost = []
         for attempt in self._attempts:
             snapshot = attempt.staged.snapshot
-            if owners.get(lineage.sequence_number(snapshot)) not in (None, snapshot.snapshot_id):
+            is_superseded = owners.get(lineage.sequence_number(snapshot)) not in (None, snapshot.snapshot_id)
+            is_rejected = is_unchanged and snapshot.snapshot_id in self._rejected_ids
+            if is_superseded or is_rejected:
                 lost.append(attempt)
                 table.delete_files(attempt.staged.metadata_files)
         if applied is not None:

@@ -144,7 +144,7 @@ class Follower:
         )
 
     def problem(self) -> TableProblem | None:
-        """Return why the topic or a partition cannot be read. The other partitions continue meanwhile."""
+        """Return why the topic or a partition cannot be read. Once `has_started`, the other partitions continue."""
         failures = {
             f"{self._topic}-{number}": state.failure for number, state in sorted(self._partitions.items())
         }

@@ -51,7 +51,7 @@ class IcebergTable:
             properties = access.catalog()
             self.failures.learn_secrets(properties)
             self._check_location(properties.get("warehouse", ""))
-            self.catalog: Catalog = open_catalog(properties)
+            self.catalog: Catalog = open_catalog(properties, self.failures)
         with contextlib.ExitStack() as on_failure, self.failures.translated(f"load or create {self.name}"):
             on_failure.callback(self.close)
             self.loaded: Table = self._load_or_create()

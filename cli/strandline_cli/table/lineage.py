@@ -47,6 +47,8 @@ def find_checkpoint(name: str, metadata: TableMetadata) -> Checkpoint | None:
                 f"another program has appended rows to {name} in snapshot {snapshot.snapshot_id}; roll the table back "
                 f"to the snapshot before it, or {NEW_TABLE}",
             )
+        if stored is not None and _begins_history(snapshot):
+            raise _checkpoint_lost(name)
     current = metadata.current_snapshot()
     if stored is None:
         if current is None or summary_value(current, "total-records") == "0":
@@ -56,12 +58,30 @@ def find_checkpoint(name: str, metadata: TableMetadata) -> Checkpoint | None:
         )
     stored_number = metadata.properties.get(SEQUENCE_KEY, "")
     if current is None or not stored_number.isdecimal() or sequence_number(current) < int(stored_number):
-        raise ProblemError(
-            TableReason.CHECKPOINT_LOST,
-            f"{name} was replaced, or rolled back to a snapshot whose checkpoint has expired; make a snapshot with "
-            f"{KEY} in its summary the current one, or {NEW_TABLE}",
-        )
+        raise _checkpoint_lost(name)
     return parse(name, stored)
+
+
+def _checkpoint_lost(name: str) -> ProblemError:
+    return ProblemError(
+        TableReason.CHECKPOINT_LOST,
+        f"{name} was replaced, or rolled back to a snapshot whose checkpoint has expired; make a snapshot with "
+        f"{KEY} in its summary the current one, or {NEW_TABLE}",
+    )
+
+
+def _begins_history(snapshot: Snapshot) -> bool:
+    """Return whether a snapshot was built on an empty table, as by REPLACE TABLE, which keeps the properties.
+
+    A missing parent does not prove that, because pyiceberg removes the parent's id when it expires the parent.
+    """
+    if snapshot.parent_snapshot_id is not None:
+        return False
+    if snapshot.summary is None or snapshot.summary.operation is Operation.REPLACE:
+        return False  # This operation rewrites the files of a parent.
+    added_files = summary_value(snapshot, "added-data-files") or "0"
+    deleted_files = summary_value(snapshot, "deleted-data-files") or "0"
+    return deleted_files == "0" and summary_value(snapshot, "total-data-files") == added_files
 
 
 def _appends_rows(snapshot: Snapshot) -> bool:

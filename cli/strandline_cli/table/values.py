@@ -126,9 +126,18 @@ class ValueDecoder:
         for reason in rejected.reasons.unique().to_pylist():
             if reason.startswith(_DENIAL):
                 raise SchemaError(reason)
-        if is_first and not by_schema and _count_ids(column.take(rejected.rows)) > len(rejected.rows) / 2:
+        unknown_id_count = _count_ids(column.take(rejected.rows))
+        if by_schema or not unknown_id_count:
+            return by_schema, rejected
+        if is_first and unknown_id_count > len(rejected.rows) / 2:
             raise SchemaError(
                 f"{registry.url} has neither {self._subject} nor the records' schemas; check the URL"
+            )
+        # The subject's absence proves nothing, because producers may name their subjects after the record types.
+        if not is_first and registry.is_empty():
+            raise SchemaError(
+                f"{registry.url} has no schemas, although the table has decoded values; check the URL and any proxy, or "
+                "restore the registry's schemas with their ids"
             )
         return by_schema, rejected
 

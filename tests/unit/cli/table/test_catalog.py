@@ -1,5 +1,6 @@
 """A failing catalog is a problem in the status, and its credentials appear nowhere."""
 
+import base64
 import contextlib
 import http.server
 import json
@@ -24,7 +25,7 @@ SECRET = "hunter2/+secret"
 
 @contextlib.contextmanager
 def echoing_catalog(status):
-    """Yield the URL of a server that quotes every request in its response."""
+    """Yield the URL of a server that quotes every request in its response, and that issues tokens at /token."""
 
     class Handler(http.server.BaseHTTPRequestHandler):
         def do_GET(self):
@@ -34,7 +35,15 @@ def echoing_catalog(status):
             self.end_headers()
             self.wfile.write(json.dumps(body).encode())
 
-        do_POST = do_GET  # noqa: N815
+        def do_POST(self):
+            if self.path != "/token":
+                self.do_GET()
+                return
+            self.rfile.read(int(self.headers["Content-Length"]))
+            self.send_response(200)
+            self.end_headers()
+            grant = {"access_token": "issued-hunter2", "token_type": "bearer", "expires_in": 600}
+            self.wfile.write(json.dumps(grant).encode())
 
         def log_message(self, *_):
             pass
@@ -61,6 +70,32 @@ def test_a_response_that_quotes_credentials_is_redacted(tmp_path, caplog, status
         result = Lake(tmp_path, properties={"uri": url, **properties}).write_once(spec_of())
     assert (result.problem.reason, result.rows, result.lag) == (TableReason.CATALOG_UNAVAILABLE, None, None)
     assert "hunter2" not in result.problem.message + caplog.text
+
+
+def oauth2_login(url):
+    return {
+        "auth.type": "oauth2",
+        "auth.oauth2.client_id": "ada",
+        "auth.oauth2.client_secret": SECRET,
+        "auth.oauth2.token_url": f"{url}/token",
+    }
+
+
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")
+@pytest.mark.parametrize("login", ["basic", "oauth2", "credential"])
+def test_encoded_logins_and_issued_tokens_are_redacted(tmp_path, login):
+    with echoing_catalog(403) as url:
+        logins = {
+            "basic": {"auth.type": "basic", "auth.basic.username": "ada", "auth.basic.password": SECRET},
+            "oauth2": oauth2_login(url),
+            "credential": {"credential": f"ada:{SECRET}", "oauth2-server-uri": f"{url}/token"},
+        }
+        message = (
+            Lake(tmp_path, properties={"uri": url, **logins[login]}).write_once(spec_of()).problem.message
+        )
+    assert f"Echo: {'Basic' if login == 'basic' else 'Bearer'} ***" in message
+    assert "hunter2" not in message
+    assert base64.b64encode(f"ada:{SECRET}".encode()).decode() not in message
 
 
 class Recorder:
@@ -137,6 +172,18 @@ def test_a_catalog_that_never_responds_times_out(tmp_path, monkeypatch):
     with socket.create_server(("127.0.0.1", 0)) as silent:
         lake = Lake(tmp_path, properties={"uri": f"http://127.0.0.1:{silent.getsockname()[1]}"})
         assert "ReadTimeout" in lake.write_once(spec_of()).problem.message
+
+
+def test_a_token_request_times_out(tmp_path, monkeypatch):
+    monkeypatch.setattr(catalog, "REQUEST_TIMEOUT_S", 0.05)
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        url = f"http://127.0.0.1:{silent.getsockname()[1]}"
+        # Without a timeout, only the reset of the connection ends the request.
+        reset = threading.Timer(5, silent.close)
+        reset.start()
+        problem = Lake(tmp_path, properties={"uri": url, **oauth2_login(url)}).write_once(spec_of()).problem
+        reset.cancel()
+    assert "ReadTimeout" in problem.message
 
 
 def test_no_file_of_the_table_has_a_credential(tmp_path):

@@ -5,8 +5,9 @@ import dataclasses
 
 import pyarrow as pa
 import pytest
+from pyiceberg.exceptions import CommitFailedException, ForbiddenError
 from pyiceberg.table.snapshots import Operation, Summary
-from pyiceberg.table.update import AddSnapshotUpdate, SetSnapshotRefUpdate
+from pyiceberg.table.update import AddSnapshotUpdate, RemoveSnapshotRefUpdate, SetSnapshotRefUpdate
 from pyiceberg.types import StringType
 from tests.harness.tables import IDENTITY, NAME, NOW_MS, Lake, prepare_commit, raw_rows, spec_of
 
@@ -147,6 +148,73 @@ def test_an_abandoned_commit_keeps_the_files_of_a_request_that_may_still_arrive(
     assert commit.attempt(NOW_MS + commit_module.MAX_FILE_AGE_MS) is Outcome.ABANDONED
     requests[0]()
     assert lake.rows("offset") == [0]
+
+
+def fail_with(error):
+    def fail(_send):
+        raise error
+
+    return fail
+
+
+@pytest.mark.parametrize(
+    ("errors", "kept_files"),
+    [
+        ([CommitFailedException, CommitFailedException], 0),
+        ([ForbiddenError, ForbiddenError], 0),
+        ([TimeoutError, CommitFailedException], 1),
+    ],
+)
+def test_files_are_deleted_if_the_catalog_has_rejected_every_attempt(
+    lake, open_table, monkeypatch, errors, kept_files
+):
+    monkeypatch.setattr(commit_module, "MAX_ATTEMPTS", len(errors))
+    table = open_table()
+    commit = prepare(table)
+    for error in errors:
+        around_next_request(table, fail_with(error))
+        with contextlib.suppress(ProblemError):
+            commit.attempt(NOW_MS)
+    assert commit.attempt(NOW_MS) is Outcome.ABANDONED
+    assert (len(lake.files("*.parquet")), len(lake.files("snap-*.avro"))) == (kept_files, kept_files)
+
+
+def test_a_rejection_of_an_applied_commit_deletes_no_rows(lake, open_table):
+    def repeat(send):
+        send()
+        raise CommitFailedException
+
+    table = open_table()
+    commit = prepare(table)
+    around_next_request(table, repeat)
+    assert commit.attempt(NOW_MS) is Outcome.REFUSED
+    rewrite_and_expire(lake)
+    assert commit.attempt(NOW_MS) is Outcome.ABANDONED
+    assert lake.rows("offset") == [0]
+
+
+@pytest.mark.parametrize(("operation", "file_count"), [(Operation.APPEND, 0), (Operation.OVERWRITE, 1)])
+def test_a_replaced_table_that_keeps_the_properties_stalls(lake, open_table, operation, file_count):
+    append(open_table())
+    files = prepare(open_table())._files[:file_count]
+    with lake.table() as table:
+        table.catalog.commit_table(table, (), (RemoveSnapshotRefUpdate(ref_name="main"),))
+        staged = snapshots.stage_append(table.refresh(), table.schema(), files, {}, NOW_MS).snapshot
+        summary = Summary(operation, **staged.summary.additional_properties)
+        snapshot = staged.model_copy(update={"summary": summary})
+        branch = SetSnapshotRefUpdate(ref_name="main", type="branch", snapshot_id=snapshot.snapshot_id)
+        table.catalog.commit_table(table, (), (AddSnapshotUpdate(snapshot=snapshot), branch))
+    assert stall_of(open_table) is TableReason.CHECKPOINT_LOST
+
+
+@pytest.mark.parametrize("erased", ["offset = 0", "offset >= 0"])
+def test_the_checkpoint_survives_an_erasure_and_an_expiry(lake, open_table, erased):
+    append(open_table(), 2)
+    with lake.table() as table:
+        own_ids = [snapshot.snapshot_id for snapshot in table.snapshots()]
+        table.delete(erased)
+        table.maintenance.expire_snapshots().by_ids(own_ids).commit()
+    assert open_table().checkpoint.rows == 2
 
 
 def test_new_field_ids_are_not_committed_after_another_engine_took_them(lake, open_table):

@@ -176,6 +176,24 @@ def test_the_wrong_registry_is_not_a_bad_record():
             decoder.decode(pa.array([b"\0\0\0\0\1\2"]), is_first=False)
 
 
+@pytest.mark.parametrize("fault", ["emptied", "misrouted"])
+def test_a_registry_that_loses_all_schemas_is_not_a_bad_record(fault):
+    with (
+        FakeRegistry() as registry,
+        contextlib.closing(ValueDecoder(registered_spec(registry), None)) as decoder,
+    ):
+        registry.register("shop.Order", "long")
+        unknown_id = pa.array([b"\0\0\0\0\7\2"])
+        (group,) = decoder.decode(unknown_id, is_first=False)
+        assert group.result.errors.to_pylist() == ["the registry has no schema 7"]
+        if fault == "emptied":
+            registry.schemas, registry.subjects = [], {}
+        else:
+            registry.respond = lambda *_: (404, {})
+        with pytest.raises(ProblemError, match="has no schemas"):
+            decoder.decode(pa.array([b"\0\0\0\0\1\2"]), is_first=False)
+
+
 def test_declared_columns_and_keys():
     types = {
         "at": "timestamptz",
