@@ -18,8 +18,16 @@ from strandline_cluster.acl import WILDCARD, AclRule, Operation, ResourceType
 from strandline_cluster.group_config import DEAD_LETTER_TOPIC
 from strandline_cluster.model import AccessRules, Authorization, GroupDeclaration, User
 from strandline_cluster.reasons import Effect, Listing, Reason
+from strandline_operator.controller import group_declarations
 from strandline_operator.controller.conditions import Problem
-from strandline_operator.controller.user_plans import Plan, Stored, StoredRules, key_of, owner_namespace
+from strandline_operator.controller.user_plans import (
+    Declared,
+    Plan,
+    Stored,
+    StoredRules,
+    key_of,
+    owner_namespace,
+)
 
 MAX_GROUPS_PER_TENANT: Final = 100
 MAX_GROUPS_OUTSIDE_TENANTS: Final = 500
@@ -167,10 +175,30 @@ def next_groups(
 
 
 def remaining_restored_groups(
-    restored: AccessRules, applied: Collection[str], stored: Mapping[str, StoredRules]
+    restored: AccessRules, applied: Collection[str], stored: Mapping[str, StoredRules], declared: Declared
 ) -> tuple[GroupDeclaration, ...]:
-    """Return the restored declarations that no User has replaced. `applied` holds the keys of Users that are in effect."""
+    """Return the restored declarations that no User has replaced, and that their owner may still have.
+
+    `applied` holds the keys of Users that are in effect.
+    """
     if key_of(restored.owner) in applied:
         return ()
-    declared = {group.name for rules in stored.values() for group in rules.enforced.groups}
-    return tuple(group for group in restored.groups if group.name not in declared)
+    replaced = {group.name for rules in stored.values() for group in rules.enforced.groups}
+    namespace = owner_namespace(key_of(restored.owner))
+    return tuple(
+        group
+        for group in restored.groups
+        if group.name not in replaced and _may_keep(namespace, group, declared)
+    )
+
+
+def _may_keep(namespace: str, group: GroupDeclaration, declared: Declared) -> bool:
+    """Return whether a namespace may keep a restored declaration."""
+    if (confinement := declared.confinements.get(namespace)) is not None:
+        return not group_declarations.tenant_rejection(confinement.tenant, group)
+    is_trusted = namespace in declared.listed | declared.unlisted
+    if is_trusted or not declared.has_all_namespaces:
+        return True
+    # A removed tenant looks like a tenant whose namespace has not been applied since the restore. The latter still needs
+    # its dead letters, so the declaration stays until its group belongs to another tenant.
+    return not any(group.name.startswith(other.tenant.prefix) for other in declared.confinements.values())

@@ -198,7 +198,7 @@ class Enforcement:
         if unlisted is not None:
             self.problems |= dict.fromkeys(self.plans, unlisted)
             return
-        async with in_background(self._write_all_rules()) as writing:
+        async with in_background(self._write_all_rules(declared)) as writing:
             await asyncio.wait((writing,), timeout=_WRITE_GRACE_S)
             if await is_done_before(writing, self._changed):
                 self.problems |= writing.result()
@@ -353,14 +353,14 @@ class Enforcement:
                 )
         return None
 
-    async def _write_all_rules(self) -> dict[str, Problem]:
+    async def _write_all_rules(self, declared: Declared) -> dict[str, Problem]:
         failed = await self._write_rules(skip=())
         failed |= await self._write_rules(skip=failed)
-        await self._release_restored_groups()
+        await self._release_restored_groups(declared)
         return dict.fromkeys(self._groups_dropped, _GROUPS_DROPPED) | failed
 
-    async def _release_restored_groups(self) -> None:
-        """Remove the restored group configs that Users have replaced, so that they cannot apply again later."""
+    async def _release_restored_groups(self, declared: Declared) -> None:
+        """Remove the restored group configs that Users have replaced, and those that a tenant may no longer have."""
         restored = [other for other in self._other_rules if other.enforced.is_restored]
         if not restored or self.recovery is None or self.recovery.is_held:
             return
@@ -370,7 +370,7 @@ class Enforcement:
             if plan.user and not plan.problem and plan.rules is not None and self._is_stored(key, plan.rules)
         }
         for old in restored:
-            groups = group_plans.remaining_restored_groups(old.enforced, applied, self._rules or {})
+            groups = group_plans.remaining_restored_groups(old.enforced, applied, self._rules or {}, declared)
             try:
                 if not groups:
                     await self._delete(old)

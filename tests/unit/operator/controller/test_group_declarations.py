@@ -352,6 +352,27 @@ def test_restored_configs_stay_until_a_user_replaces_them():
     play(scenario)
 
 
+def test_restored_configs_end_when_their_group_leaves_the_tenant():
+    async def scenario(bench):
+        await add_tenant(bench, "a.")
+        owners = {
+            "a.x.jobs": "apps/mailer",
+            "a.y.jobs": "apps/mailer",
+            "b.jobs": "absent/mailer",
+            "b.own": "admin",
+        }
+        for owner in set(owners.values()):
+            declared = tuple(declaration(name, EARLIEST) for name in owners if owners[name] == owner)
+            restored = AccessRules("demo", f"Restored/{owner}", (), groups=declared)
+            await bench.store.create(ACCESS_RULES, restored.to_object())
+        await add_tenant(bench, "a.x.")
+        assert set(await in_effect(bench)) == {"a.x.jobs", "b.jobs", "b.own"}
+        await add_tenant(bench, "b.")
+        assert set(await in_effect(bench)) == {"b.own"}
+
+    play(scenario)
+
+
 def test_a_hold_keeps_the_recovered_configs_against_a_user_from_an_older_store():
     recovered = AccessRules("demo", "User/mailer", (), groups=(declaration("mailers"),))
     stored = {"user.mailer": StoredRules(recovered.to_object(), recovered)}
