@@ -210,6 +210,9 @@ class Combined:
             if not await recover():
                 break
             for feature in self._features:
+                # An earlier inspection may have taken so long that leaderships return to their preferred replicas.
+                if any(partition.leader is None for partition in self._world.live_partitions()):
+                    await recover()
                 await feature.inspect()
             if not any([await feature.reveal() for feature in self._features]):
                 for feature in self._features:
