@@ -6,10 +6,12 @@ import asyncio
 import bisect
 import random
 from collections.abc import Mapping
+from typing import Final
 
 from pyiceberg.table.metadata import TableMetadata
 from pyiceberg.table.snapshots import Snapshot
 
+from strandline_broker.errors import ErrorCode
 from strandline_broker.seams.clock import Clock
 from strandline_broker.seams.local_network import LocalNetwork
 from strandline_cli.client.protocol.connections import Connections
@@ -23,6 +25,29 @@ from strandline_cli.table.checkpoint import KEY, Checkpoint
 from strandline_cli.table.errors import NEW_TABLE, ProblemError
 from strandline_cli.table.follower import DivergedError, Follower
 from strandline_cluster.model.table import TableReason, TableSpec
+
+_COORDINATOR_MOVED: Final = (ErrorCode.NOT_COORDINATOR, ErrorCode.NETWORK_EXCEPTION)
+
+
+async def commit_group_offsets(cluster: Cluster, spec: TableSpec, offsets: Mapping[int, int]) -> str | None:
+    """Commit the offsets of the table's group. Return a warning if that fails."""
+    committed = {(spec.topic, partition): calls.Committed(offset) for partition, offset in offsets.items()}
+    try:
+        try:
+            await calls.commit_offsets(cluster, spec.group, committed)
+        except RequestError as error:
+            if error.code not in _COORDINATOR_MOVED:
+                raise
+            # The failure has made `cluster` forget the coordinator, so this attempt finds the current one.
+            await calls.commit_offsets(cluster, spec.group, committed)
+    except RequestError as error:
+        is_denied = error.code is ErrorCode.GROUP_AUTHORIZATION_FAILED
+        next_step = "the user needs the permission Read on that group" if is_denied else "the writer retries"
+        return (
+            f"cannot commit the offsets of the group {spec.group} ({error}), so alerts on lag do not cover the "
+            f"table; {next_step}"
+        )
+    return None
 
 
 class Source:
@@ -53,18 +78,7 @@ class Source:
 
     def commit_offsets(self, offsets: Mapping[int, int]) -> str | None:
         """Commit the offsets of the table's group. Return a warning if that fails."""
-        spec = self._spec
-        committed = {
-            (spec.topic, partition): calls.Committed(offset) for partition, offset in offsets.items()
-        }
-        try:
-            self._runner.run(calls.commit_offsets(self._cluster, spec.group, committed))
-        except RequestError as error:
-            return (
-                f"cannot commit the offsets of the group {spec.group} ({error}), so alerts on lag do not cover the "
-                "table; the user needs the permission Read on that group"
-            )
-        return None
+        return self._runner.run(commit_group_offsets(self._cluster, self._spec, offsets))
 
     def explain(self, divergence: DivergedError, metadata: TableMetadata) -> ProblemError:
         """Return the stall for a divergence, with the last snapshot that the topic still continues."""
