@@ -638,6 +638,9 @@ class ReplicaManager:
             names += (
                 topic.topic_name for topic_id, topic in hidden.items() if topic_id in self._view.purged_ids
             )
+            names += (
+                topic.topic_name for topic in map(self._view.topic_by_id, self._view.purged_ids) if topic
+            )
         return dict.fromkeys(names)
 
     def _find_assignment(self, name: str, scope: _Scope) -> _Assignment:
@@ -645,6 +648,10 @@ class ReplicaManager:
         if scope.has_retired:
             return _Assignment((), {})
         visible = self._view.topic_by_name(name)
+        if visible is not None and visible.topic_id in self._view.purged_ids:
+            # The watch of PartitionSets lags behind the ClusterState. A partition that stayed open while `_purge` deletes
+            # its log would look like a log that has failed and lost records.
+            visible = None
         hidden = self._view.hidden_named(name) if scope.serves_hidden else []
         topics = tuple(hidden) if visible is None else (visible, *hidden)
         former = self._assignments.get(name)

@@ -22,7 +22,7 @@ from tests.harness.txn.cluster import (
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
 from strandline_cli.store.summary import condition, problems
-from strandline_cluster.model import CLUSTER
+from strandline_cluster.model import CLUSTER, PARTITION_SET, TOPIC
 from strandline_cluster.placement import ANNOTATION_REPLICA_ASSIGNMENT
 
 
@@ -197,6 +197,28 @@ def test_a_purge_deletes_the_open_logs_of_a_hidden_topic(tmp_path):
             for broker_id, broker in three.brokers.items():
                 assert broker.replicas.hidden_count == 0
                 assert not [name for name in three.made.disk(broker_id).listdir("") if name.startswith("t-")]
+            assert three.made.lost == []
+
+    run(scenario())
+
+
+def test_a_purge_that_overtakes_the_deletion_closes_the_partitions_before_it_deletes_their_logs(tmp_path):
+    async def scenario():
+        async with trio(tmp_path) as three:
+            topic_id = await create(three, "t", grace="1s")
+            await commit(three, "t", FIRST)
+            lagging = three.brokers[0]
+            apply_event = lagging.view._apply_event
+            lagging.view._apply_event = lambda kind, event: kind == PARTITION_SET or apply_event(kind, event)
+            await patch_spec(three.made.store, TOPIC, "t", "deletionPolicy", "Delete")
+            uid = (await three.made.store.get(TOPIC, "t"))["metadata"]["uid"]
+            await three.made.store.delete_if(TOPIC, "t", uid=uid)
+            await until(
+                lambda: not [name for name in three.made.disk(0).listdir("") if name.startswith("t-")]
+            )
+            assert lagging.view.topic_by_id(topic_id) is not None, "the broker has not seen the deletion"
+            assert lagging.replicas.failed() == []
+            await asyncio.sleep(5)
             assert three.made.lost == []
 
     run(scenario())
