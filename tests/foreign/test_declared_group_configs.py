@@ -1,6 +1,6 @@
 """A work queue with dead letters is deployed from manifests alone, and used by Kafka's Java share consumer.
 
-The tests are the consecutive steps of one cluster's life, so they run in the order of this file.
+The checks are the consecutive steps of one cluster's life. They are one test, so that parallel workers cannot divide them.
 """
 
 from __future__ import annotations
@@ -142,7 +142,7 @@ class Site:
         self.cluster.start()
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def site(tmp_path_factory):
     made = Site(tmp_path_factory.mktemp("queue"))
     try:
@@ -232,7 +232,7 @@ def check_queue(site, topic):
     )
 
 
-def test_a_queue_with_dead_letters_needs_only_manifests(site):
+def check_that_a_queue_with_dead_letters_needs_only_manifests(site):
     site.apply(
         cluster_manifest("None", tenants=[{"namespace": "shop"}]),
         user("mailer", DECLARED),
@@ -244,7 +244,7 @@ def test_a_queue_with_dead_letters_needs_only_manifests(site):
     check_queue(site, QUEUE)
 
 
-def test_kafka_configs_shows_the_values_and_cannot_alter_them(site):
+def check_that_kafka_configs_shows_the_values_and_cannot_alter_them(site):
     assert site.described() == DECLARED
     change = ("--entity-name", GROUP, "--alter", "--add-config", "share.auto.offset.reset=latest")
     response = site.kafka_configs(*change, ok=False)
@@ -257,7 +257,7 @@ def test_kafka_configs_shows_the_values_and_cannot_alter_them(site):
     assert "User mailer declares" in altered.output
 
 
-def test_the_first_user_keeps_the_group_also_after_a_restart(site):
+def check_that_the_first_user_keeps_the_group_also_after_a_restart(site):
     latest = {"share.auto.offset.reset": "latest"}
     # Brokers would prefer this name if the operator stored both declarations.
     site.apply(user("another", latest), user("app", latest, namespace="shop"))
@@ -272,7 +272,7 @@ def test_the_first_user_keeps_the_group_also_after_a_restart(site):
     assert site.described() == DECLARED
 
 
-def test_a_restored_cluster_has_the_configs_before_the_users_return(site):
+def check_that_a_restored_cluster_has_the_configs_before_the_users_return(site):
     site.replace_from_bucket()
     assert "mailer" not in site.run("get", "users", "-o", "name")
     assert site.described() == DECLARED
@@ -283,7 +283,7 @@ def test_a_restored_cluster_has_the_configs_before_the_users_return(site):
     check_queue(site, UNREAD_QUEUE)
 
 
-def test_the_values_of_a_client_apply_again_when_the_entry_is_removed(site):
+def check_that_the_values_of_a_client_apply_again_when_the_entry_is_removed(site):
     site.apply(user("mailer", DECLARED))
     site.wait_for_user("mailer", "Ready")
     assert site.described() == DECLARED
@@ -292,8 +292,17 @@ def test_the_values_of_a_client_apply_again_when_the_entry_is_removed(site):
     wait_for(lambda: site.described() == STORED_BY_CLIENT, interval_s=0.5)
 
 
-def test_deleting_a_user_warns_about_its_groups(site):
+def check_that_deleting_a_user_warns_about_its_groups(site):
     site.apply(user("mailer", DECLARED))
     deleted = invoke("delete", "user", "mailer", "--data-dir", site.cluster.data_dir)
     assert deleted.exit_code == 0, deleted.output
     assert "user/mailer declares the configs of mailers" in deleted.stderr
+
+
+def test_a_work_queue_from_manifests(site):
+    check_that_a_queue_with_dead_letters_needs_only_manifests(site)
+    check_that_kafka_configs_shows_the_values_and_cannot_alter_them(site)
+    check_that_the_first_user_keeps_the_group_also_after_a_restart(site)
+    check_that_a_restored_cluster_has_the_configs_before_the_users_return(site)
+    check_that_the_values_of_a_client_apply_again_when_the_entry_is_removed(site)
+    check_that_deleting_a_user_warns_about_its_groups(site)
