@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
-import logging
-import signal
-import sys
 import time
 from functools import partial
+from typing import TYPE_CHECKING
 
 import click
 
 from strandline_cli.commands.tier_bucket import BucketChoice, bucket_options, encryption_options, opened
+
+if TYPE_CHECKING:
+    from strandline_cluster.store import ClusterStore
 
 
 @click.command(hidden=True)
@@ -32,22 +31,11 @@ def bootstrap(
 ) -> None:
     """Perform the restore that a Cluster's spec.bootstrap requests, and then wait for SIGTERM."""
     from strandline_cli.restore.runner import Platform, open_source, run_restore
-    from strandline_cluster.kubernetes_store import open_kubernetes_store
-    from strandline_cluster.store import StoreError
+    from strandline_cli.worker import serve_in_pod
     from strandline_operator.kubernetes.blueprint import SCRAM, client_listeners
 
-    logging.basicConfig(
-        level=logging.WARNING, format="%(asctime)s %(levelname)s %(message)s", stream=sys.stderr
-    )
-    logging.getLogger("strandline_cli").setLevel(logging.INFO)
-
-    async def run() -> None:
-        task = asyncio.current_task()
-        assert task is not None
-        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
-        async with opened(choice) as bucket, contextlib.AsyncExitStack() as stack:
-            store = await open_kubernetes_store(None)
-            stack.push_async_callback(store.close)
+    async def restore(store: ClusterStore) -> None:
+        async with opened(choice) as bucket:
             platform = Platform(
                 store,
                 bucket,
@@ -56,15 +44,9 @@ def bootstrap(
                 ),
                 now_ms=lambda: time.time_ns() // 1_000_000,
                 has_users=lambda cluster: any(
-                    one.authentication == SCRAM for one in client_listeners(cluster.spec)
+                    listener.authentication == SCRAM for listener in client_listeners(cluster.spec)
                 ),
             )
             await run_restore(platform, cluster_name)
-        # The kubelet would restart a process that exits. The operator deletes the pod.
-        await asyncio.Event().wait()
 
-    try:
-        with contextlib.suppress(asyncio.CancelledError):
-            asyncio.run(run())
-    except StoreError as error:
-        raise click.ClickException(str(error)) from error
+    serve_in_pod(restore)
