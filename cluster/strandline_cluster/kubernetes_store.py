@@ -66,6 +66,8 @@ _WATCH_S: Final = (240, 360)
 
 # Reject unknown fields instead of pruning them, so that an outdated CRD cannot silently drop part of a write.
 _STRICT: Final = {"fieldValidation": "Strict"}
+# A status is pruned instead. Its rejection would leave the last status in place, which may say that all is well.
+_PRUNING: Final = {"fieldValidation": "Ignore"}
 
 
 class KubernetesStore:
@@ -206,10 +208,9 @@ class KubernetesStore:
         path = self._path(kind, name, subresource)
         _check_pointers(tests)
         body = objects.patch_body(uid, tests, operations)
+        query = _PRUNING if subresource == "status" else _STRICT
         try:
-            patched = await self._api.request(
-                "PATCH", path, query=_STRICT, body=body, content_type=JSON_PATCH
-            )
+            patched = await self._api.request("PATCH", path, query=query, body=body, content_type=JSON_PATCH)
         except ApiRejection as rejection:
             if rejection.code not in (409, 422):
                 raise _translated(kind, name, rejection) from None

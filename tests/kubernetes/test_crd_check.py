@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import subprocess
+from functools import partial
 from pathlib import Path
 
 import pytest
 from tests.harness.waiting import HANG_TIMEOUT_S
 from tests.kubernetes.api import CRDS, install_definitions, open_api, post
 
-from strandline_cluster.model import API_VERSION, CLUSTER, Cluster, new_object
+from strandline_cluster.kubernetes_store import KubernetesStore
+from strandline_cluster.model import API_VERSION, CLUSTER, USER, Cluster, new_object
+from strandline_cluster.store import Invalid
 from strandline_operator.controller.crd_gaps import CrdGaps
 from strandline_operator.controller.crd_problems import first_start_obstacle
 from strandline_operator.controller.world import World
@@ -57,6 +60,26 @@ def test_the_fields_that_earlier_crds_lack_are_named_and_stop_nothing(
             await install_definitions(api)
             await until_described(check, "")
             await api.close()
+
+    asyncio.run(scenario())
+
+
+def test_a_status_is_stored_without_an_unknown_field_but_a_spec_is_rejected(
+    kubeconfig: str, namespace: str
+) -> None:
+    async def scenario() -> None:
+        store = KubernetesStore(open_api(kubeconfig), namespace)
+        try:
+            spec = {"clusterRef": {"name": "demo"}, "authentication": {"type": "scram-sha-512"}}
+            user = await store.create(USER, new_object(USER, "shop", spec))
+            patch = partial(store.patch_if, USER, "shop", uid=user["metadata"]["uid"], tests=[])
+            status = {"op": "add", "path": "/status", "value": {"username": "shop", "newerField": 1}}
+            stored = await patch(operations=[status], subresource="status")
+            assert stored["status"] == {"username": "shop"}
+            with pytest.raises(Invalid, match="newerField"):
+                await patch(operations=[{"op": "add", "path": "/spec/newerField", "value": 1}])
+        finally:
+            await store.close()
 
     asyncio.run(scenario())
 

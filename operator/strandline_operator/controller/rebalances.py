@@ -111,7 +111,7 @@ class Rebalances:
                 current = self._reconcile(rebalance, current)
             except Exception as error:
                 logger.exception("cannot reconcile Rebalance %s", rebalance.name)
-                self._decision.statuses += _failure_writes(rebalance, error, self._world.now_ms)
+                self._decision.statuses += _failure_writes(rebalance, error, self._world)
         for rebalance in self._all:
             # `kubectl wait` ignores the conditions of an earlier generation.
             if (
@@ -315,7 +315,7 @@ class Rebalances:
             self._end(rebalance, "Cancelled", "cancelled; completed moves are not reverted")
 
     def _report(self, rebalance: Rebalance, **columns: Any) -> None:
-        self._decision.statuses += _status_writes(rebalance, columns, self._world.now_ms)
+        self._decision.statuses += _status_writes(rebalance, columns, self._world)
 
     def _end(self, rebalance: Rebalance, phase: str, message: str, **columns: Any) -> None:
         self._report(
@@ -328,15 +328,18 @@ def _is_automatic(rebalance: Rebalance) -> bool:
 
 
 def _status_writes(
-    rebalance: Rebalance, columns: Mapping[str, Any], now_ms: int, failure: Problem | None = None
+    rebalance: Rebalance, columns: Mapping[str, Any], world: World, failure: Problem | None = None
 ) -> Iterator[StatusWrite]:
     """Yield a write of the changed status fields only, so that the long plan is not sent again."""
     columns = {"observedGeneration": rebalance.meta.generation, **columns}
+    columns = world.crd_gaps.storable_status(REBALANCE, columns)
     changed = {key: value for key, value in columns.items() if rebalance.status.get(key) != value}
     if not changed:
         return
     flips = failure is not None or not changed.keys() <= {"message", "moved"}
-    changed["conditions"] = _rebalance_conditions(rebalance, {**rebalance.status, **columns}, now_ms, failure)
+    changed["conditions"] = _rebalance_conditions(
+        rebalance, {**rebalance.status, **columns}, world.now_ms, failure
+    )
     operations: list[dict[str, Any]] = (
         [{"op": "add", "path": "/status", "value": {}}] if not rebalance.status else []
     )
@@ -348,9 +351,9 @@ def _status_writes(
     yield StatusWrite(patch, flips=flips)
 
 
-def _failure_writes(rebalance: Rebalance, error: Exception, now_ms: int) -> Iterator[StatusWrite]:
+def _failure_writes(rebalance: Rebalance, error: Exception, world: World) -> Iterator[StatusWrite]:
     failure = internal_error(error)
-    return _status_writes(rebalance, {"message": failure.message}, now_ms, failure)
+    return _status_writes(rebalance, {"message": failure.message}, world, failure)
 
 
 def _rebalance_conditions(
@@ -406,10 +409,10 @@ def make_plan(
         result = planner.plan(served, objective, sizes, factors, balancing.measured_loads(world))
     except Exception as error:
         logger.exception("cannot plan Rebalance %s", rebalance.name)
-        return [*_failure_writes(rebalance, error, world.now_ms)], True
+        return [*_failure_writes(rebalance, error, world)], True
     if result.rejections:
         columns: dict[str, Any] = {"phase": "Refused", "message": "; ".join(result.rejections)}
-        return [*_status_writes(rebalance, columns, world.now_ms)], True
+        return [*_status_writes(rebalance, columns, world)], True
     columns = {
         "phase": "Planned",
         "message": result.remark,
@@ -434,7 +437,7 @@ def make_plan(
             {"broker": broker_id, "before": round(100 * before), "after": round(100 * after)}
             for broker_id, (before, after) in result.load.items()
         ]
-    return [*_status_writes(rebalance, columns, world.now_ms)], False
+    return [*_status_writes(rebalance, columns, world)], False
 
 
 def _objective(world: World, rebalance: Rebalance) -> planner.Objective:

@@ -43,6 +43,7 @@ from strandline_cluster.reasons import POSITIVE
 from strandline_cluster.sqlite_store import SqliteStore
 from strandline_cluster.store import StoreError
 from strandline_operator.controller.actions import Action, Create, Delete, Patch
+from strandline_operator.controller.crd_gaps import CrdGaps
 from strandline_operator.controller.decisions import Decision, decide
 from strandline_operator.controller.rebalances import MAX_MOVE_INTERVAL_MS, make_plan
 from strandline_operator.controller.scaling import decide_scaling
@@ -69,6 +70,7 @@ class Trace:
         self.settled = True
         self.full_brokers: frozenset[int] = frozenset()
         self.returning = 0
+        self.crd_gaps = CrdGaps()
         # The round in which each broker retired, and the brokers that have a process (None until that is first observed).
         self.retired: dict[int, int] = {}
         self.present: frozenset[int] | None = None
@@ -349,6 +351,7 @@ class Trace:
             full_brokers=self.full_brokers,
             tiers=dict(self.tiers),
             room=dict(self.room),
+            crd_gaps=self.crd_gaps,
             unopened=parse_partitions(self.unopened),
             storage={
                 broker_id: self.storage[broker_id] for broker_id in self.brokers if broker_id in self.storage

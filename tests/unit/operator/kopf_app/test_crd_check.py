@@ -6,8 +6,9 @@ from dataclasses import replace
 
 from tests.harness import virtual_run
 from tests.harness.operator.kubernetes.builders import cluster_of
+from tests.harness.operator.trace_harness import Trace
 
-from strandline_cluster.model import CLUSTER, CLUSTER_STATE, MIRROR
+from strandline_cluster.model import CLUSTER, CLUSTER_STATE, MIRROR, REBALANCE
 from strandline_cluster.store import Unavailable
 from strandline_cluster.validation.schema import definitions
 from strandline_operator.controller.crd_gaps import CrdGaps
@@ -104,5 +105,21 @@ def test_the_check_follows_the_crds_and_keeps_its_result_while_they_are_unreadab
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
         assert [gaps.fields for gaps in reports] == [{}, {CLUSTER: (("spec", "image"),)}, {}]
+
+    virtual_run.run(scenario())
+
+
+def test_a_rebalance_does_not_write_a_status_field_that_its_crd_lacks():
+    async def scenario():
+        trace = Trace()
+        trace.crd_gaps = CrdGaps(fields={REBALANCE: (("status", "message"),)})
+        for command in ("cluster replicas=2", "broker 0 running", "broker 1 running", "settle quietly"):
+            await trace.run(command)
+        await trace.run("rebalance preview leaving=1")
+        await trace.run("settle quietly")
+        status = (await trace.store.get(REBALANCE, "preview"))["status"]
+        await trace.store.close()
+        assert "phase" in status
+        assert "message" not in status
 
     virtual_run.run(scenario())
