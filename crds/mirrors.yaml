@@ -303,6 +303,12 @@ spec:
                       description: Number of promoted topics.
                       type: integer
                       format: int64
+                    promotedNames:
+                      description: Topics that this Mirror has promoted. Its copier never creates them again, even after you delete them.
+                      type: array
+                      x-kubernetes-list-type: atomic
+                      items:
+                        type: string
                     pendingPromotions:
                       description: Number of topics that spec.promote selects and that are not promoted yet.
                       type: integer

@@ -97,6 +97,11 @@ class Copier:
         """Never create these topics again, because an earlier copier of this mirror has seen them promoted."""
         self.mirror.promoted_names.update(names)
 
+    def promoted_names(self) -> set[str]:
+        """Return the topics that are known to be promoted, including those that were deleted or are no longer selected."""
+        mirror = self.mirror
+        return mirror.promoted_names | {name for name, topic in mirror.topics.items() if topic.promoted}
+
     async def run(self) -> None:
         """Copy until cancelled. Failures of either cluster appear in the status, and are retried."""
         mirror = self.mirror

@@ -9,9 +9,9 @@ from collections.abc import Callable, Collection
 from typing import Protocol
 
 from strandline_cli.mirror.resource import report_of
-from strandline_cli.mirror.resource_report import LagClock, build_report
+from strandline_cli.mirror.resource_report import LagClock, build_report, recorded_promotions
 from strandline_cli.mirror.spec import MirrorSpec
-from strandline_cli.mirror.status import MirrorStatus, TopicState
+from strandline_cli.mirror.status import MirrorStatus
 from strandline_cli.worker import POLL_S, ServedResource
 from strandline_cluster.model import Object
 from strandline_cluster.store import ClusterStore, NotFound
@@ -36,6 +36,10 @@ class RunningCopier(Protocol):
         """Never create these topics again."""
         ...
 
+    def promoted_names(self) -> set[str]:
+        """Return the topics that are known to be promoted, including the remembered ones."""
+        ...
+
     def update(self, spec: MirrorSpec) -> None:
         """Apply a changed spec."""
         ...
@@ -56,11 +60,14 @@ class MirrorPod:
         )
         self._make_copier = make_copier
         self._lag_clock = LagClock()
+        # The topics that earlier copiers of this Mirror have seen promoted. A later copier must not create them again.
+        self._promoted_names: set[str] = set()
 
     async def run(self) -> None:
         """Return when the Mirror is deleted. Raises the copier's exceptions, and SpecError."""
         try:
             mirror = await self._mirror.first_read()
+            self._promoted_names = recorded_promotions(report_of(mirror))
             while True:
                 mirror = await self._copy(mirror)
         except NotFound:
@@ -73,25 +80,26 @@ class MirrorPod:
         """
         spec = MirrorSpec.from_manifest(mirror)
         copier = self._make_copier(spec)
-        topics = report_of(mirror).get("topics", ())
-        copier.remember_promoted([entry["name"] for entry in topics if entry["state"] == TopicState.PROMOTED])
+        copier.remember_promoted(self._promoted_names)
         task = asyncio.create_task(copier.run())
         try:
             while not (await asyncio.wait([task], timeout=POLL_S))[0]:
                 mirror = await self._mirror.read() or mirror
                 wanted = MirrorSpec.from_manifest(mirror)
                 if dataclasses.replace(wanted, promote=spec.promote) != spec:
+                    self._promoted_names = copier.promoted_names()
                     return mirror
                 if wanted != spec:
                     copier.update(spec := wanted)
                 if copier.ready:
-                    status = copier.status()
-                    lag_s = self._lag_clock.measure(status)
-                    await self._mirror.publish(
-                        build_report(status, spec, mirror["metadata"]["generation"], lag_s)
-                    )
+                    await self._publish(copier, spec, mirror["metadata"]["generation"])
             task.result()
             raise RuntimeError("the copier ended unexpectedly")
         finally:
             task.cancel()
             await asyncio.wait([task])
+
+    async def _publish(self, copier: RunningCopier, spec: MirrorSpec, generation: int) -> None:
+        status = copier.status()
+        lag_s = self._lag_clock.measure(status)
+        await self._mirror.publish(build_report(status, spec, generation, lag_s, copier.promoted_names()))

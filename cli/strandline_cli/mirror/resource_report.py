@@ -6,7 +6,7 @@ The report is the status's JSON, cut to a size that an API server can store, wit
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
 import orjson
@@ -23,6 +23,7 @@ MAX_LAG_S: Final = 60
 # etcd stores at most 1.5 MiB per object, and every report is a new version of the Mirror.
 _TOPIC_BYTES: Final = 200_000
 _PARTITION_BYTES: Final = 400_000
+_PROMOTED_NAME_BYTES: Final = 300_000
 # The number of listed partitions in topics that have no problem and were not promoted with `force`.
 _ORDINARY_PARTITIONS: Final = 100
 _MAX_LIST: Final = 20
@@ -79,9 +80,13 @@ class LagClock:
 
 
 def build_report(
-    status: MirrorStatus, spec: MirrorSpec, generation: int, lag_s: int | None
+    status: MirrorStatus,
+    spec: MirrorSpec,
+    generation: int,
+    lag_s: int | None,
+    promoted_names: Collection[str] = (),
 ) -> dict[str, Any]:
-    """Return the value of `status.copier`."""
+    """Return the value of `status.copier`. `recorded_promotions` reads `promoted_names` back."""
     pending = [
         topic
         for topic in status.topics
@@ -105,7 +110,29 @@ def build_report(
         report["lagSeconds"] = lag_s
     if len(topics) < len(status.topics):
         report["omittedTopics"] = len(status.topics) - len(topics)
+    if promoted_names:
+        report["promotedNames"] = _names_that_fit(status, promoted_names)
     return report
+
+
+def recorded_promotions(report: Mapping[str, Any]) -> set[str]:
+    """Return the topics that a report records as promoted."""
+    # An earlier copier or CRD has no `promotedNames`.
+    listed = {entry["name"] for entry in report.get("topics", ()) if entry["state"] == TopicState.PROMOTED}
+    return listed.union(report.get("promotedNames", ()))
+
+
+def _names_that_fit(status: MirrorStatus, promoted_names: Collection[str]) -> list[str]:
+    """Return as many names as fit. Existing topics come last, because their settings show the promotion."""
+    in_target = {topic.name for topic in status.topics if topic.partitions}
+    names = []
+    remaining_bytes = _PROMOTED_NAME_BYTES
+    for name in sorted(promoted_names, key=lambda name: (name in in_target, name)):
+        remaining_bytes -= len(f'"{name}",')
+        if remaining_bytes < 0:
+            break
+        names.append(name)
+    return sorted(names)
 
 
 def _findings(

@@ -13,7 +13,7 @@ from strandline_cli.errors import CommandError
 from strandline_cli.mirror import resource
 from strandline_cli.mirror.pod import MirrorPod
 from strandline_cli.mirror.report import render
-from strandline_cli.mirror.resource_report import LagClock, build_report
+from strandline_cli.mirror.resource_report import LagClock, build_report, recorded_promotions
 from strandline_cli.mirror.spec import MirrorSpec, Selector, selects
 from strandline_cli.mirror.status import (
     MirrorStatus,
@@ -46,7 +46,7 @@ def findings(*topics, lag_s=0, spec=SPEC, problems=()):
 
 def test_the_crd_has_every_field_of_a_report():
     mirror = new_object(MIRROR, "move", {"clusterRef": {"name": "demo"}, "topics": [{"prefix": ""}]})
-    mirror["status"] = {"copier": build_report(FULL_STATUS, SPEC, 1, 0)}
+    mirror["status"] = {"copier": build_report(FULL_STATUS, SPEC, 1, 0, {"shop.orders"})}
     assert [*unknown_fields(mirror, definitions()[MIRROR].schema), *schema_problems(MIRROR, mirror)] == []
 
 
@@ -97,6 +97,22 @@ def test_a_large_mirror_fits_and_its_problems_stay_visible():
     )
 
 
+def test_promotions_are_recorded_for_more_topics_than_a_report_lists():
+    topics = tuple(topic(f"shop.{number:020}", state=TopicState.PROMOTED) for number in range(5000))
+    names = {entry.name for entry in topics}
+    report = build_report(MirrorStatus(NOW_MS, topics), SPEC, 1, 0, names)
+    assert report["omittedTopics"] > 0
+    assert recorded_promotions(report) == names
+
+
+def test_a_deleted_topic_is_recorded_first_if_not_all_promotions_fit():
+    topics = tuple(topic(f"shop.{number:0200}", state=TopicState.PROMOTED) for number in range(5000))
+    names = {"z.deleted", *(entry.name for entry in topics)}
+    report = build_report(MirrorStatus(NOW_MS, topics), SPEC, 1, 0, names)
+    assert "z.deleted" in recorded_promotions(report)
+    assert len(orjson.dumps(report)) < 1_000_000
+
+
 def test_a_changed_secret_is_read_again(tmp_path):
     with pytest.raises(CommandError, match=r"Secret of spec\.source"):
         mounted_endpoint(tmp_path, "source")
@@ -121,6 +137,9 @@ class FakeCopier:
 
     def remember_promoted(self, names):
         self.promoted_before = list(names)
+
+    def promoted_names(self):
+        return {*self.promoted_before, *(["shop.orders"] if self.state == "Promoted" else [])}
 
     def update(self, spec):
         self.spec = spec
@@ -183,6 +202,26 @@ def test_the_copier_outlives_the_api_server_and_restarts_for_a_new_selection():
             await asyncio.sleep(5)
             assert [copier.is_running for copier in copiers] == [False, True]
             assert resource.report_of(await store.get(MIRROR, "move"))["observedGeneration"] == 2
+
+    virtual_run.run(scenario())
+
+
+def test_a_promotion_outlasts_a_report_that_does_not_list_its_topic():
+    async def scenario():
+        async with served() as (store, mirror, copiers):
+            await patch(store, mirror, "/spec/promote", [{"prefix": ""}])
+            await asyncio.sleep(5)
+            # The next copier reports the topic as not promoted, as one does that cannot reach the target.
+            await patch(store, mirror, "/spec/topics", [{"prefix": ""}])
+            await asyncio.sleep(5)
+            assert resource.report_of(await store.get(MIRROR, "move"))["promotedTopics"] == 0
+
+            restarted = FakeCopier(SPEC)
+            pod = MirrorPod(store, "move", mirror["metadata"]["uid"], lambda _spec: restarted)
+            task = asyncio.create_task(pod.run())
+            await asyncio.sleep(1)
+            task.cancel()
+            assert copiers[-1].promoted_before == restarted.promoted_before == ["shop.orders"]
 
     virtual_run.run(scenario())
 
