@@ -1,7 +1,7 @@
 """Produce (key 0), versions 3-13; 0-2 are advertised but rejected (KAFKA-18659).
 
-Differences from Kafka: a batch that decompresses beyond the broker's limit is accepted on its header, unless the topic's
-settings need its records. No client may write to internal topics; Kafka allows the client id `__admin_client`.
+Differences from Kafka: a batch that decompresses beyond the broker's limit gets MESSAGE_TOO_LARGE, because nothing is
+stored unread. No client may write to internal topics; Kafka allows the client id `__admin_client`.
 A request for a partition that this broker is about to lead waits until it does. A topic that follows a mirror's source
 is rejected with POLICY_VIOLATION, and a producer id of 2^62 or more, which only mirrors use, with INVALID_RECORD.
 `max.decompressed.message.bytes` applies only here, so lowering it cannot stop compaction or lookups. If a producer sets
