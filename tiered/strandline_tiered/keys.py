@@ -324,6 +324,11 @@ def points_prefix(cluster_id: UUID) -> str:
     return f"{cluster_id}/points/"
 
 
+def point_key_of_part(key: str) -> str | None:
+    """Return the key of the restore point to which a part belongs, or None for any other key."""
+    return key.rpartition("/")[0] + POINT_SUFFIX if key.endswith(".part") else None
+
+
 def parse_point_key(key: str) -> PointName | None:
     """Return the name of the restore point to which a point or part belongs, or None for any other key."""
     match = _POINT_PATTERN.fullmatch(key)

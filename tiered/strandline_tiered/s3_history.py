@@ -1,5 +1,9 @@
 """The versions in an S3 bucket.
 
+S3 lists versions in the order of their keys. SeaweedFS walks directories instead, so it reaches `points/NAME/0.part`
+before `points/NAME.point`, which is the lower key. If a page ends at such a part, the next page starts after it and skips
+the point. The point is therefore listed by its own key. No other name of ours extends the name of a directory beside it.
+
 Source: S3 API reference, ListObjectVersions, GetBucketVersioning, GetBucketLifecycleConfiguration.
 """
 
@@ -7,10 +11,11 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
-from typing import Any
+from typing import Any, NamedTuple, TypeAlias
 
 from strandline_tiered.bucket_url import BucketUrl, Provider
 from strandline_tiered.history import Version
+from strandline_tiered.keys import point_key_of_part
 from strandline_tiered.object_store import CorruptResponse, ObjectInfo, Rejected
 from strandline_tiered.retrying_store import RetryingStore, RetryPolicy
 from strandline_tiered.s3_client import S3Config
@@ -18,6 +23,16 @@ from strandline_tiered.s3_store import MAX_BATCH, S3Store
 
 _ARCHIVE_CLASSES = ("GLACIER", "DEEP_ARCHIVE")
 """The storage classes whose objects cannot be read or copied until they are retrieved."""
+
+_Entry: TypeAlias = Mapping[str, Any]
+"""A version or a delete marker, as botocore returns it."""
+
+
+class _Page(NamedTuple):
+    """One response of a listing. `entries` is by key, without the bucket's prefix."""
+
+    entries: dict[str, list[_Entry]]
+    is_truncated: bool
 
 
 class S3History:
@@ -71,24 +86,46 @@ class S3History:
 
     async def versions(self, prefix: str, *, after: str = "") -> AsyncIterator[Sequence[Version]]:
         """See `History.versions`."""
+        pending: dict[str, list[_Entry]] = {}
+        last_yielded = after
+        async for page in self._pages(prefix, after):
+            for key, entries in page.entries.items():
+                if key <= after:
+                    continue  # Some servers ignore KeyMarker.
+                if key <= last_yielded:
+                    raise CorruptResponse(
+                        f"list the versions of {prefix}: the server returned {key} out of order, so its "
+                        "listings may skip versions"
+                    )
+                pending.setdefault(key, []).extend(entries)
+            point = point_key_of_part(max(pending)) if pending and page.is_truncated else None
+            if point is not None and point > last_yielded and point.startswith(prefix):
+                # An abandoned attempt leaves parts without a point.
+                pending.update(await self._list_key(point))
+            # The next page may have more versions of the last key.
+            for key in sorted(pending)[: -1 if page.is_truncated else None]:
+                last_yielded = key
+                yield _oldest_first(key, pending.pop(key))
+
+    async def _list_key(self, key: str) -> dict[str, list[_Entry]]:
+        """Return one key with all its entries, or an empty result if it has none."""
+        entries = [entry async for page in self._pages(key, "") for entry in page.entries.get(key, ())]
+        return {key: entries} if entries else {}
+
+    async def _pages(self, prefix: str, after: str) -> AsyncIterator[_Page]:
         markers = {"KeyMarker": self._prefix + after} if after else {}
-        entries: dict[str, list[Mapping[str, Any]]] = {}
         while True:
-            page = await self._call(
+            response = await self._call(
                 "list_object_versions", Prefix=self._prefix + prefix, MaxKeys=self._page_size, **markers
             )
-            for entry in (*page.get("Versions", ()), *page.get("DeleteMarkers", ())):
-                # Some servers ignore KeyMarker.
-                if (key := entry["Key"][len(self._prefix) :]) > after:
-                    entries.setdefault(key, []).append(entry)
-            is_truncated = page.get("IsTruncated")
-            # The next page may have more versions of the last key.
-            for key in sorted(entries)[: -1 if is_truncated else None]:
-                yield _oldest_first(key, entries.pop(key))
-            if not is_truncated:
+            page = _Page({}, bool(response.get("IsTruncated")))
+            for entry in (*response.get("Versions", ()), *response.get("DeleteMarkers", ())):
+                page.entries.setdefault(entry["Key"][len(self._prefix) :], []).append(entry)
+            yield page
+            if not page.is_truncated:
                 return
-            names = [name for name in ("KeyMarker", "VersionIdMarker") if page.get(f"Next{name}")]
-            previous, markers = markers, {name: page[f"Next{name}"] for name in names}
+            names = [name for name in ("KeyMarker", "VersionIdMarker") if response.get(f"Next{name}")]
+            previous, markers = markers, {name: response[f"Next{name}"] for name in names}
             if not markers or markers == previous:
                 raise CorruptResponse(f"list the versions of {prefix}: a truncated listing has no new marker")
 
@@ -127,7 +164,7 @@ def _explaining_archives() -> Iterator[None]:
         raise Rejected(rejected.reason, f"{rejected}. {advice}") from rejected
 
 
-def _oldest_first(key: str, entries: Sequence[Mapping[str, Any]]) -> list[Version]:
+def _oldest_first(key: str, entries: Sequence[_Entry]) -> list[Version]:
     """Order one key's entries, which the server lists newest first. A delete marker is an entry without a size.
 
     botocore separates the markers from the versions, so their order within one second is lost. A marker then counts as
