@@ -25,7 +25,11 @@ from strandline_cli.dev.bucket import record_bucket
 from strandline_cli.output import plural
 from strandline_cli.restore.as_of import Past
 from strandline_cli.restore.copy import Copy
-from strandline_cli.restore.objects import unstarted_partition_sets
+from strandline_cli.restore.objects import (
+    is_left_by_restore,
+    remove_outdated_topics,
+    unstarted_partition_sets,
+)
 from strandline_cli.restore.procedure import Restore, Target
 from strandline_cli.restore.report import Report
 from strandline_cli.restore.source import Source, StalledError, UnusableObjectsError, find_by_id, source_of
@@ -198,6 +202,8 @@ async def _restore(
             raise StalledError(
                 "Replaced", f"a later restore into {destination.where} has begun; let it finish"
             )
+        # Once the state is configured, a repeated run takes all remaining Topics for those of this restore.
+        await remove_outdated_topics(store, name, procedure.planned_objects().topics)
         await _configure(procedure, destination, world)
         await procedure.create_objects()
     report = procedure.report(is_done=not options.dry_run)
@@ -254,7 +260,8 @@ async def _continue_earlier_run(procedure: Restore, world: World) -> None:
                 _NOT_EMPTY, f"it has another topic {name} from an earlier restore ({topic_id})"
             )
     # A topic that is restored empty has a Topic and no partitions yet.
-    empty = {topic.topic_name for topic in world.topics} - ids.keys()
+    earlier = {topic.topic_name: topic for topic in _topics_to_keep(world)}
+    empty = earlier.keys() - ids.keys()
     if ids or empty:
         await procedure.copy.keep(frozenset(empty | {f"{name}-{topic_id}" for name, topic_id in ids.items()}))
     planned = {*INTERNAL_TOPICS, *(plan.keys.topic for plan in procedure.copy.topics.topics)}
@@ -264,12 +271,18 @@ async def _continue_earlier_run(procedure: Restore, world: World) -> None:
             _NOT_EMPTY,
             f"it has the only copy of topics that the source has since purged ({first_names(lost)})",
         )
-    earlier = {topic.topic_name: topic for topic in world.topics}
     for topic in map(Topic.from_object, procedure.planned_objects().topics):
         old = earlier.get(topic.topic_name, topic)
         if (old.partitions, old.replicas, old.config) != (topic.partitions, topic.replicas, topic.config):
             problem = "because an earlier restore had other options or the bucket has changed"
             raise StalledError(_NOT_EMPTY, f"Topic {old.name} exists with another spec, {problem}")
+
+
+def _topics_to_keep(world: World) -> list[Topic]:
+    """Return the destination's Topics, without those that an earlier cluster's restore has left behind."""
+    # A run sets this time before it creates any Topic.
+    has_earlier_run = world.state is not None and world.state.restored_at_ms > 0
+    return [topic for topic in world.topics if has_earlier_run or not is_left_by_restore(topic)]
 
 
 async def _configure(procedure: Restore, destination: Destination, world: World) -> None:

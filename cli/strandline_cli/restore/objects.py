@@ -25,6 +25,7 @@ from strandline_cluster.model import (
     PARTITION_SET,
     SLICE_SIZE,
     TOPIC,
+    TOPIC_FINALIZER,
     BrokerIdentity,
     Object,
     PartitionSet,
@@ -35,7 +36,7 @@ from strandline_cluster.model import (
     new_partition_set,
     topic_object_name,
 )
-from strandline_cluster.store import AlreadyExists, ClusterStore, Conflict
+from strandline_cluster.store import AlreadyExists, ClusterStore, Conflict, NotFound, retry_on_conflict
 from strandline_cluster.validation.manifests import validate
 from strandline_cluster.validation.quantity import format_time
 from strandline_operator.controller.world import ANNOTATION_GRACE_PERIOD, DEFAULT_GRACE_PERIOD_MS
@@ -182,21 +183,66 @@ async def replace_partition_sets(store: ClusterStore, cluster: str, wanted: Sequ
         await store.create(PARTITION_SET, obj)
 
 
+def is_left_by_restore(topic: Topic) -> bool:
+    """Whether a restore created the Topic, and no manifest has been applied to it since."""
+    return ANNOTATION_RESTORED_FROM in topic.meta.annotations and topic.manifest is None
+
+
+async def remove_outdated_topics(store: ClusterStore, cluster: str, wanted: Sequence[Object]) -> None:
+    """Delete the Topics of earlier restores and attempts that are not among `wanted`. Raises StoreError.
+
+    Topics outlive their Cluster. Such a Topic would override the restored settings, or become an empty topic.
+    """
+    planned = {topic.topic_name: topic for topic in map(Topic.from_object, wanted)}
+
+    async def attempt() -> None:
+        for obj in (await store.list(TOPIC))[0]:
+            topic = Topic.from_object(obj)
+            if topic.cluster != cluster or not is_left_by_restore(topic):
+                continue
+            if topic.topic_name not in planned or not _is_as_planned(topic, planned[topic.topic_name]):
+                await _delete_without_policy(store, topic)
+
+    await retry_on_conflict(attempt, changed=(Conflict, NotFound))
+
+
+def _is_as_planned(topic: Topic, planned: Topic) -> bool:
+    return (
+        not topic.deleting
+        and topic.meta.annotations[ANNOTATION_RESTORED_FROM]
+        == planned.meta.annotations[ANNOTATION_RESTORED_FROM]
+        and topic.created_by_kafka_admin == planned.created_by_kafka_admin
+        and (topic.partitions, topic.replicas, topic.config)
+        == (planned.partitions, planned.replicas, planned.config)
+    )
+
+
+async def _delete_without_policy(store: ClusterStore, topic: Topic) -> None:
+    """Delete a Topic after removing its finalizer, so that its `deletionPolicy` cannot apply to the restored topic."""
+    path, version = "/metadata/resourceVersion", topic.resource_version
+    if TOPIC_FINALIZER in topic.meta.finalizers:
+        others = [name for name in topic.meta.finalizers if name != TOPIC_FINALIZER]
+        removal = {"op": "replace", "path": "/metadata/finalizers", "value": others}
+        released = await store.patch_if(
+            TOPIC, topic.name, uid=topic.uid, tests=[(path, version)], operations=[removal]
+        )
+        version = released["metadata"]["resourceVersion"]
+    if not topic.deleting:
+        await store.delete_if(TOPIC, topic.name, uid=topic.uid, tests=[(path, version)])
+
+
 async def create_missing_topics(store: ClusterStore, cluster: str, wanted: Sequence[Object]) -> None:
     """Create a Topic for each restored topic that has none. The existing Topics adopt theirs. Raises StoreError."""
     missing = {Topic.from_object(obj).topic_name: obj for obj in wanted}
-    restored, taken = set(missing), set()
+    taken = set()
     for obj in (await store.list(TOPIC))[0]:
         topic = Topic.from_object(obj)
         taken.add(topic.name)
         if topic.cluster != cluster:
             continue
         missing.pop(topic.topic_name, None)
-        if is_restored(obj) and topic.meta.generation <= 1 and topic.topic_name in restored:
+        if is_left_by_restore(topic) and topic.meta.generation <= 1:
             await _release_fields(store, obj)
-        elif is_restored(obj) and topic.meta.generation <= 1:
-            # Only an earlier attempt wanted it, and it would become an empty topic.
-            await store.delete_if(TOPIC, topic.name, uid=topic.uid)
     for name, obj in sorted(missing.items()):
         metadata, spec = dict(obj["metadata"]), dict(obj["spec"])
         if metadata["name"] in taken:

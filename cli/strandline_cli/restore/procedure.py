@@ -178,6 +178,7 @@ class Restore:
         await register_restore(copy.bucket, replace(self._record(), contents=recorded), copy.attempt)
         await access.restore_access(target.store, target.name, contents)
         planned = self.planned_objects()
+        await objects.remove_outdated_topics(target.store, target.name, planned.topics)
         await objects.replace_partition_sets(target.store, target.name, planned.partition_sets)
         await objects.create_missing_topics(target.store, target.name, planned.topics)
 

@@ -400,9 +400,9 @@ class Controller:
         has_volumes = self.view.state is None and self._has_volumes is not None and await self._has_volumes()
         await self._update_inventory()
         if not self._has_listed_restore and is_restored(self.view.state):
-            # Watches of different kinds are not ordered. A Topic that missed its PartitionSets would adopt nothing.
-            if not await self.view.refresh(PARTITION_SET):
-                raise Unavailable("the restored PartitionSets cannot be listed")
+            # Watches of different kinds are not ordered. A Topic that missed its PartitionSets would adopt nothing,
+            # and a Topic that the restore has replaced would apply its old settings.
+            await self._refresh(PARTITION_SET, TOPIC)
             self._has_listed_restore = True
             await self._update_inventory()
         world = await self._observe_with_tenants()

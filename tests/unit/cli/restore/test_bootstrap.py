@@ -16,12 +16,15 @@ from strandline_cli.store import summary
 from strandline_cluster import store as cluster_store
 from strandline_cluster.model import (
     ACCESS_RULES,
+    ANNOTATION_RESTORED_FROM,
     CLUSTER,
     CLUSTER_STATE,
     PARTITION_SET,
     TOPIC,
+    TOPIC_FINALIZER,
     new_object,
 )
+from strandline_cluster.model.declaration import ANNOTATION_LAST_APPLIED
 from strandline_cluster.user_credentials import UserEntry, client_key, entries_of, read_credentials
 from strandline_operator.controller.elections import _list_numbers
 from strandline_tiered.cluster_catalog import read_clusters
@@ -167,6 +170,58 @@ def test_a_late_topic_replaces_the_restored_one_unless_that_was_edited(tmp_path,
                 )
 
     run(test())
+
+
+def earlier_topic(name, *, cluster="test", annotations=()):
+    """Return a Topic of an earlier restore, whose Cluster has run and was deleted."""
+    spec = {
+        "clusterRef": {"name": cluster},
+        "partitions": 5,
+        "config": {"retention.ms": "5000"},
+        "deletionPolicy": "Delete",
+    }
+    topic = new_object(
+        TOPIC, name, spec, annotations={ANNOTATION_RESTORED_FROM: str(OLD), **dict(annotations)}
+    )
+    topic["metadata"]["finalizers"] = [TOPIC_FINALIZER]
+    return topic
+
+
+@pytest.mark.parametrize("watch_lags", [False, True])
+def test_a_restore_replaces_the_topics_of_an_earlier_one(tmp_path, watch_lags):
+    async def test():
+        async with site(tmp_path, await lost_cluster()) as new:
+            for name in ("orders", "gone"):
+                await new.store.create(TOPIC, earlier_topic(name))
+                await patch_spec(new.store, TOPIC, name, "partitions", 6)
+            await new.store.create(TOPIC, earlier_topic("elsewhere", cluster="other"))
+            await asyncio.sleep(1)
+            if watch_lags:
+                apply = new.view.apply
+                new.view.apply = lambda kind, event: None if kind == TOPIC else apply(kind, event)
+            await new.reaches("Completed")
+            await new.start_broker()
+            await asyncio.sleep(5)
+            assert [obj["metadata"]["name"] for obj in (await new.store.list(TOPIC))[0]] == [
+                "elsewhere",
+                "orders",
+            ]
+            (orders,) = new.view.topics["orders"].slices
+            assert (orders.topic_id, len(orders.partitions)) == (ORDERS.topic_id, 2)
+            assert orders.config["retention.ms"] == "-1"
+            assert "gone" not in new.view.topics
+
+    run(test())
+
+
+@scenario
+async def test_a_restore_keeps_an_earlier_topic_that_a_manifest_declares(tmp_path):
+    applied = {ANNOTATION_LAST_APPLIED: '{"metadata": {}, "spec": {}}'}
+    async with site(tmp_path, await lost_cluster()) as new:
+        for name in ("orders", "declared"):
+            await new.store.create(TOPIC, earlier_topic(name, annotations=applied))
+        await new.reaches("Completed")
+        assert [obj["spec"]["partitions"] for obj in (await new.store.list(TOPIC))[0]] == [5, 5]
 
 
 @scenario

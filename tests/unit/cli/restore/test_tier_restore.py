@@ -24,6 +24,7 @@ from strandline_cli.main import main
 from strandline_cli.store.layout import CLUSTER_NAME, DataDir
 from strandline_cluster.internal_topics import SHARE_GROUP_STATE, partition_for
 from strandline_cluster.model import (
+    ANNOTATION_RESTORED_FROM,
     CLUSTER_STATE,
     PARTITION_SET,
     TOPIC,
@@ -216,6 +217,23 @@ def test_a_gap_is_reported_and_a_later_run_closes_it(bucket: Path, data_dir: Pat
 def refused(bucket: Path, data_dir: Path, message: str, *arguments: str, source: object = OLD) -> None:
     result = restore(bucket, data_dir, *arguments, source=source)
     assert (result.exit_code, message in result.output) == (1, True), result.output
+
+
+def test_the_topics_of_an_earlier_clusters_restore_are_replaced(bucket: Path, tmp_path: Path) -> None:
+    def specs(directory: Path) -> dict[str, Any]:
+        return {obj["metadata"]["name"]: obj["spec"] for obj in stored_objects(directory, TOPIC)}
+
+    used, empty = tmp_path / "used", tmp_path / "empty"
+    spec = {"clusterRef": {"name": CLUSTER_NAME}, "partitions": 9, "config": {"retention.ms": "5"}}
+    for name in ("orders", "gone"):
+        create(used, TOPIC, new_object(TOPIC, name, spec, annotations={ANNOTATION_RESTORED_FROM: str(OLD)}))
+    before = specs(used)
+    assert restore(bucket, used, "--dry-run").exit_code == 0
+    assert specs(used) == before
+    for directory in (used, empty):
+        result = restore(bucket, directory)
+        assert result.exit_code == 0, result.output
+    assert specs(used) == specs(empty)
 
 
 def test_a_cluster_that_is_not_empty_is_rejected(bucket: Path, tmp_path: Path) -> None:
