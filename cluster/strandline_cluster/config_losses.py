@@ -6,8 +6,9 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 from strandline_cluster import topic_config
-from strandline_cluster.model import Cluster, ClusterState, PartitionSet, Topic, derive_topic_id
+from strandline_cluster.model import Cluster, ClusterState, ObjectMeta, PartitionSet, Topic, derive_topic_id
 from strandline_cluster.restore_status import ANNOTATION_ACCEPT_RETENTION, canonical_time
+from strandline_cluster.suspension import RETENTION_PAUSE_MS, suspension_of
 
 RETENTION_SETTINGS: Final = ("cleanup.policy", "retention.ms", "retention.bytes")
 
@@ -62,9 +63,8 @@ def held_retention(
     # A topic whose id derives from its Topic was created after the restore.
     if not as_of or cluster is None or stored.topic_id == derive_topic_id(topic.uid, topic.topic_name):
         return None
-    for meta in (topic.meta, cluster.meta):
-        if canonical_time(meta.annotations.get(ANNOTATION_ACCEPT_RETENTION, "")) == as_of:
-            return None
+    if _accepts_retention(topic.meta, as_of) or _accepts_retention(cluster.meta, as_of):
+        return None
     losses = "; ".join(config_losses(_retention(stored.config), _retention(config)))
     if not losses:
         return None
@@ -73,6 +73,23 @@ def held_retention(
         f"mistake: {losses}. Correct the setting, or annotate this Topic or the Cluster with "
         f"{ANNOTATION_ACCEPT_RETENTION}={as_of}"
     )
+
+
+def is_retention_paused(state: ClusterState | None, cluster: Cluster | None, now_ms: int) -> bool:
+    """Return whether retention waits after a restore to an earlier time, which may have restored the wrong settings too.
+
+    The time of a suspension does not count.
+    """
+    if state is None or not state.restored_as_of:
+        return False
+    if cluster is not None and _accepts_retention(cluster.meta, state.restored_as_of):
+        return False
+    suspended_ms = suspension_of(state).retention_delay_ms(now_ms)
+    return now_ms - suspended_ms < state.restored_at_ms + RETENTION_PAUSE_MS
+
+
+def _accepts_retention(meta: ObjectMeta, as_of: str) -> bool:
+    return canonical_time(meta.annotations.get(ANNOTATION_ACCEPT_RETENTION, "")) == as_of
 
 
 def _retention(config: Mapping[str, str]) -> dict[str, str]:

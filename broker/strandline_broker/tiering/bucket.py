@@ -41,6 +41,7 @@ from strandline_broker.tiering.scrub import BucketScrub
 from strandline_broker.tiering.topic_records import TopicRecorder, TopicSweeper
 from strandline_broker.tiering.uploader import SegmentUploader
 from strandline_broker.wire.batch import NO_TIMESTAMP
+from strandline_cluster.config_losses import is_retention_paused
 from strandline_cluster.internal_topics import INTERNAL_TOPICS
 from strandline_cluster.model import ANNOTATION_ACCEPT
 from strandline_cluster.restore_points import points_of
@@ -96,6 +97,8 @@ RESTART_AFTER_S = 30.0
 """Minimum interval between restarts of a partition's archiver after unexpected errors."""
 RETENTION_EVERY = 10
 """Retention is applied once in this many polls."""
+FULL_VOLUME_S = 30.0
+"""How long a volume counts as full after the last request to free space. It covers several rounds of retention."""
 UPLOADS_PER_PARTITION = 2
 MAX_PROBLEMS = 5
 """Maximum number of problems reported per partition."""
@@ -208,6 +211,7 @@ class Tiering:
         cache_directory: str | None = None,
         restored_at_ms: Callable[[], int] = lambda: 0,
         is_temporary: Callable[[], bool] = lambda: False,
+        is_retention_paused: Callable[[], bool] = lambda: False,
         suspension: Callable[[], Suspension] = Suspension,
         purged_ids: Callable[[], frozenset[UUID]] = frozenset,
         may_lose_records: Callable[[UUID], bool] = lambda _: False,
@@ -246,6 +250,9 @@ class Tiering:
         self._closing: dict[asyncio.Task[None], None] = {}
         self._next_expiry_at = clock.monotonic() + config.log_retention_check_interval_ms / 1000
         self._restored_at_ms, self._is_temporary = restored_at_ms, is_temporary
+        self._is_retention_paused = is_retention_paused
+        # Until this monotonic time the volume counts as full.
+        self._full_until = float("-inf")
         self._suspension = suspension
         self._protects_compacted = False
         self._cache_executor = threads.pool("tier-cache")
@@ -317,6 +324,7 @@ class Tiering:
             cache_directory=f"{config.data_dir}/{CACHE_DIRECTORY}" if isinstance(disk, LocalDisk) else None,
             restored_at_ms=lambda: view.state.restored_at_ms if view.state is not None else 0,
             is_temporary=lambda: view.state is not None and view.state.is_temporary,
+            is_retention_paused=lambda: is_retention_paused(view.state, view.cluster, clock.now_ms()),
             suspension=lambda: suspension_of(view.state),
             purged_ids=lambda: view.purged_ids,
             may_lose_records=partial(_allows_unclean_elections, view),
@@ -466,6 +474,7 @@ class Tiering:
     def expire_soon(self) -> None:
         """Apply retention to all records within a few seconds, because the volume is full."""
         self._next_expiry_at = self._clock.monotonic()
+        self._full_until = self._clock.monotonic() + FULL_VOLUME_S
 
     def _poll_or_restart(self, key: TopicIdPartition, archiver: Archiver) -> None:
         try:
@@ -551,7 +560,7 @@ class Tiering:
             return
         log, tier, remote = partition.log, partition.tier, archiver.remote
         config = log.config
-        if not config.delete or tier is None or remote is None or self._is_temporary():
+        if not config.delete or tier is None or remote is None or self._keeps_restored_records(archiver):
             return
         now_ms = self._retention_time_ms(config.retention_ms)
         cutoff_ms = now_ms - config.retention_ms if config.retention_ms >= 0 else NO_TIMESTAMP
@@ -584,6 +593,16 @@ class Tiering:
                 # A later record would keep the expired ones on the volume. A segment below the log start is not uploaded.
                 tier.request_seal(log_start - 1)
                 self._seal_if_due(archiver)
+
+    def _keeps_restored_records(self, archiver: Archiver) -> bool:
+        """Return whether a restore to an earlier time has turned retention off or paused it (design 7.9)."""
+        if self._is_temporary():
+            return True
+        if not self._is_retention_paused():
+            return False
+        can_offload = archiver.should_copy and not archiver.partition.log.config.compact
+        is_volume_full = self._clock.monotonic() < self._full_until
+        return can_offload or not is_volume_full
 
     def _retention_time_ms(self, retention_ms: int) -> int:
         """Return the current time for retention. After a restore it is 0 for a while, so that no record expires unread.

@@ -30,7 +30,12 @@ def as_of_warnings(copy: Copy, *, is_temporary: bool) -> Iterator[str]:
     )
     if is_temporary:
         yield "this cluster is temporary and applies no retention; copy its topics, and then remove it"
-    elif expiries:
+    elif topics:
+        yield (
+            f"retention is paused until {format_time(now_ms + RETENTION_PAUSE_MS)}, because a wrong retention.ms or "
+            "retention.bytes may have been restored too; check these settings before then"
+        )
+    if expiries and not is_temporary:
         times = [f"{name} at {format_time(expiry_ms)}" for expiry_ms, name in expiries]
         yield f"retention.ms begins to delete the restored records of {first_names(times)}"
     restored = {topic.keys.topic for topic in topics}
@@ -59,4 +64,4 @@ def _first_expiry_ms(topic: TopicPlan, now_ms: int) -> int | None:
     ]
     if retention_ms < 0 or "delete" not in config["cleanup.policy"] or not timestamps:
         return None
-    return max(min(timestamps) + retention_ms, now_ms + min(retention_ms, RETENTION_PAUSE_MS))
+    return max(min(timestamps) + retention_ms, now_ms + RETENTION_PAUSE_MS)

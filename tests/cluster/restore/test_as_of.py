@@ -1,6 +1,7 @@
 """Restores to an earlier time, from a versioned bucket that three real brokers wrote and a mistake emptied."""
 
 import asyncio
+import contextlib
 import copy
 from dataclasses import replace
 from pathlib import Path
@@ -33,7 +34,11 @@ from strandline_cluster.model import (
     new_object,
 )
 from strandline_cluster.patches import annotate_state
-from strandline_cluster.restore_status import ANNOTATION_ACCEPT_RETENTION, ANNOTATION_TEMPORARY
+from strandline_cluster.restore_status import (
+    ANNOTATION_ACCEPT_RETENTION,
+    ANNOTATION_RESTORED_AT,
+    ANNOTATION_TEMPORARY,
+)
 from strandline_cluster.validation.quantity import format_time, parse_time_ms
 from strandline_tiered.cluster_record import decode_record, encode_record
 from strandline_tiered.history import AsOfStore
@@ -341,18 +346,70 @@ def test_a_manifest_repeats_the_mistake_only_if_it_is_accepted(mistake, arrives_
     two_days_later(test())
 
 
-@pytest.mark.parametrize(("is_temporary", "log_start"), [("true", 0), ("false", 2)])
-def test_a_temporary_cluster_keeps_expired_records(mistake, is_temporary, log_start):
+@contextlib.asynccontextmanager
+async def restored_with_the_mistake(mistake, config):
+    """Yield a cluster and its broker at a time when the wrong retention applied, but no point had followed it."""
+    async with mistake.site(asOf=format_time(parse_time_ms(mistake.time) + 3000)) as place:
+        await place.reaches("Completed")
+        assert "retention is paused until" in str(place.status["warnings"])
+        assert place.view.topics["t"].slices[0].config["retention.ms"] == "30"
+        if config:
+            await accept(place.store, (TOPIC, "t"), place.status["asOf"])
+            await patch_spec(place.store, TOPIC, "t", "config", config)
+        yield place, await place.start_broker(log_retention_check_interval_ms="1000")
+
+
+async def log_start_later(broker):
+    await asyncio.sleep(20)
+    return broker.replicas.partition("t", 0).log_start_offset
+
+
+async def backdate_restore(place, hours):
+    time = format_time(virtual_now_ms() - hours * 3_600_000)
+    await annotate_state(place.store, "test", ANNOTATION_RESTORED_AT, time)
+
+
+@pytest.mark.parametrize("config", [None, {"retention.ms": "-1", "retention.bytes": "0"}])
+def test_a_restored_wrong_retention_waits_for_a_day(mistake, config):
     async def test():
-        # The wrong retention already applied at this time, but no point had followed it.
-        after_mistake = format_time(parse_time_ms(mistake.time) + 3000)
-        async with mistake.site(asOf=after_mistake) as place:
-            await place.reaches("Completed")
-            await annotate_state(place.store, "test", ANNOTATION_TEMPORARY, is_temporary)
-            broker = await place.start_broker(log_retention_check_interval_ms="1000")
-            await asyncio.sleep(20)
-            assert place.view.topics["t"].slices[0].config["retention.ms"] == "30"
-            assert broker.replicas.partition("t", 0).log_start_offset == log_start
+        async with restored_with_the_mistake(mistake, config) as (place, broker):
+            await backdate_restore(place, 23)
+            assert await log_start_later(broker) == 0
+            await backdate_restore(place, 24)
+            assert await log_start_later(broker) == 2
+
+    two_days_later(test())
+
+
+def test_the_clusters_annotation_ends_the_pause_of_retention(mistake):
+    async def test():
+        async with restored_with_the_mistake(mistake, None) as (place, broker):
+            await accept(place.store, (CLUSTER, "test"), mistake.earlier)
+            assert await log_start_later(broker) == 0
+            await accept(place.store, (CLUSTER, "test"), place.status["asOf"])
+            assert await log_start_later(broker) == 2
+
+    two_days_later(test())
+
+
+@pytest.mark.parametrize(("policy", "log_start"), [("delete", 0), ("compact,delete", 2)])
+def test_a_full_volume_ends_the_pause_only_if_records_cannot_be_offloaded(mistake, policy, log_start):
+    async def test():
+        config = {"retention.ms": "30", "cleanup.policy": policy}
+        async with restored_with_the_mistake(mistake, config) as (_, broker):
+            assert await log_start_later(broker) == 0
+            broker.tiering.expire_soon()
+            assert await log_start_later(broker) == log_start
+
+    two_days_later(test())
+
+
+def test_a_temporary_cluster_keeps_expired_records(mistake):
+    async def test():
+        async with restored_with_the_mistake(mistake, None) as (place, broker):
+            await annotate_state(place.store, "test", ANNOTATION_TEMPORARY, "true")
+            await backdate_restore(place, 25)
+            assert await log_start_later(broker) == 0
 
     two_days_later(test())
 
