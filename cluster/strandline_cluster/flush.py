@@ -9,11 +9,12 @@ its Lease. A `FlushReport` has a constant size, because it identifies the broker
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from functools import cached_property, lru_cache
 from typing import Any, Final, NamedTuple, TypeVar
+from uuid import UUID
 
 import orjson
 
@@ -55,7 +56,8 @@ class FlushState(NamedTuple):
 
     `contents` is the digest of the uploaded data. `quiescent` means that nothing was written during the flush, and
     `written_after` that a broker has seen a write since. `opted_out_count` topics are not uploaded, and `opted_out`
-    names up to `MAX_OPTED_OUT` of them.
+    names up to `MAX_OPTED_OUT` of them. `skipped_deleted` has the same limit, and names the deleted topics whose
+    offline partitions were skipped.
     """
 
     id: str = ""
@@ -68,6 +70,7 @@ class FlushState(NamedTuple):
     written_after: bool = False
     opted_out: tuple[str, ...] = ()
     opted_out_count: int = 0
+    skipped_deleted: tuple[str, ...] = ()
 
 
 class FlushReport(NamedTuple):
@@ -204,6 +207,27 @@ def opted_out_topics(sets: Iterable[PartitionSet]) -> list[str]:
     """Return the sorted names of the topics whose records a flush does not upload."""
     names = {part.topic_name for part in sets if not part.deleting and is_opted_out(part.config)}
     return sorted(names - INTERNAL_TOPICS)
+
+
+def skipped_deleted_topics(sets: Iterable[PartitionSet], purged_ids: Collection[UUID]) -> list[str]:
+    """Return the sorted names of the deleted topics with an offline partition, which a flush does not wait for."""
+    hidden = (part for part in sets if part.deleting and part.topic_id not in purged_ids)
+    names = {
+        part.topic_name
+        for part in hidden
+        if uploads_records(part) and any(state.leader == NO_LEADER for state in part.partitions)
+    }
+    return sorted(names)
+
+
+def describe_exceptions(flush: FlushState) -> str:
+    """Return what a complete flush has left out as the end of a sentence, or an empty string."""
+    exceptions = []
+    if count := flush.opted_out_count:
+        exceptions.append(f"the records of {count} {'topic' if count == 1 else 'topics'} that opted out")
+    if flush.skipped_deleted:
+        exceptions.append("the newest records in offline partitions of deleted topics")
+    return f", except {' and '.join(exceptions)}" if exceptions else ""
 
 
 def duties(sets: Iterable[PartitionSet]) -> dict[int, Duties]:

@@ -29,6 +29,7 @@ from strandline_cluster.flush import (
     opted_out_topics,
     report_of,
     request_of,
+    skipped_deleted_topics,
     to_annotation,
 )
 from strandline_cluster.model import (
@@ -243,6 +244,8 @@ class FlushService:
 
     async def _end_phase(self, flush: FlushState) -> None:
         """Start the next phase if every leader has reported that its partitions are flushed."""
+        # The view may change while the duties are read, and they are those of this moment.
+        skipped = skipped_deleted_topics(self._view.partition_sets(), self._view.purged_ids)
         reports = finished_reports(flush, self._view.leases, await self._keeper.record.duties.read())
         if reports is None:
             return
@@ -258,6 +261,7 @@ class FlushService:
             quiescent=contents == flush.contents and not any(report.changed for report in reports),
             opted_out=tuple(opted_out[:MAX_OPTED_OUT]),
             opted_out_count=len(opted_out),
+            skipped_deleted=tuple(skipped[:MAX_OPTED_OUT]),
         )
         await self._replace(flush, verified)
 

@@ -2496,6 +2496,12 @@ spec:
                       description: Number of such topics.
                       type: integer
                       format: int32
+                    skippedDeleted:
+                      description: The first 50 deleted topics with offline partitions, which the flush did not wait for.
+                      type: array
+                      x-kubernetes-list-type: atomic
+                      items:
+                        type: string
                 image:
                   description: Desired image of the brokers.
                   type: string

@@ -163,6 +163,9 @@ def result_lines(status: FlushStatus) -> Iterator[str]:
         others = result.opted_out_count - len(result.opted_out)
         names = ", ".join(result.opted_out) + (f" and {others} more" if others else "")
         yield f"topics that opted out, whose records are not uploaded: {names}"
+    if result.skipped_deleted:
+        names = ", ".join(result.skipped_deleted)
+        yield f"deleted topics with offline partitions, whose newest records may not be uploaded: {names}"
 
 
 def failure_message(status: FlushStatus) -> str:

@@ -91,6 +91,7 @@ class FlushStatus(NamedTuple):
             "problems": list(self.problems),
             "optedOut": list(flush.opted_out),
             "optedOutCount": flush.opted_out_count,
+            "skippedDeleted": list(flush.skipped_deleted),
         }
         return shown | {key: value for key, value in optional.items() if value}
 

@@ -21,6 +21,7 @@ from strandline_cluster.flush import (
     ANNOTATION_REQUEST,
     MAX_PROBLEM_LENGTH,
     FlushPhase,
+    describe_exceptions,
     flush_of,
     request_of,
     to_annotation,
@@ -30,7 +31,7 @@ from strandline_cluster.model import ANNOTATION_SUSPENSION, CLUSTER, CLUSTER_STA
 from strandline_cluster.reasons import Effect, Reason
 from strandline_cluster.suspension import Suspension, SuspensionPhase
 from strandline_operator.controller.actions import Action, Notice, Patch
-from strandline_operator.controller.conditions import Problem, name_brokers, plural
+from strandline_operator.controller.conditions import Problem, name_brokers
 from strandline_operator.controller.flush import flush_status
 from strandline_operator.controller.world import World, is_paused
 
@@ -270,10 +271,7 @@ def describe_flush(state: ClusterState | None, suspension: Suspension) -> str:
             elif suspension.phase == SuspensionPhase.STOPPING:
                 cause = "the brokers have not stopped yet"
         return f"the newest records may be only on the volumes: {suspension.unflushed or cause}"
-    message = "everything that was committed before the suspension is in the bucket"
-    if count := flush.opted_out_count:
-        message += f", except the records of {plural(count, 'topic')} that opted out"
-    return message
+    return f"everything that was committed before the suspension is in the bucket{describe_exceptions(flush)}"
 
 
 def cluster_problems(world: World, problems: Sequence[Problem]) -> list[Problem]:

@@ -21,7 +21,7 @@ import secrets
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from strandline_cluster.flush import ANNOTATION_DELETION_MARKED
+from strandline_cluster.flush import ANNOTATION_DELETION_MARKED, describe_exceptions
 from strandline_cluster.kubernetes_api import ApiRejection, Denied
 from strandline_cluster.model import (
     ACCESS_RULES,
@@ -44,7 +44,6 @@ from strandline_cluster.suspension import suspension_of
 from strandline_cluster.user_credentials import credentials_secret_name, new_credentials_secret
 from strandline_cluster.view import ClusterView
 from strandline_operator.controller.actions import Notice
-from strandline_operator.controller.conditions import plural
 from strandline_operator.controller.flush import request_flush
 from strandline_operator.controller.suspension import describe_flush, is_flushed
 from strandline_operator.controller.user_writes import in_background
@@ -223,9 +222,7 @@ async def flush_before_deletion(
     else:
         if status.is_complete:
             message = "everything that was committed before the deletion is in the bucket"
-            if count := status.flush.opted_out_count:
-                message += f", except the records of {plural(count, 'topic')} that opted out"
-            return Notice(CLUSTER, name, "Flushed", message)
+            return Notice(CLUSTER, name, "Flushed", message + describe_exceptions(status.flush))
         reasons = status.reasons
     message = f"the newest records may be only on the volumes: {'; '.join(reasons)}"
     return Notice(CLUSTER, name, "FlushIncomplete", message[:_MAX_EVENT_LENGTH], warning=True)

@@ -21,9 +21,12 @@ from tests.harness.txn.cluster import (
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
+from strandline_cli.commands.tier_flush import result_lines
 from strandline_cli.store.summary import condition, problems
-from strandline_cluster.model import CLUSTER, PARTITION_SET, TOPIC
+from strandline_cluster.flush import describe_exceptions
+from strandline_cluster.model import CLUSTER, NO_LEADER, PARTITION_SET, TOPIC
 from strandline_cluster.placement import ANNOTATION_REPLICA_ASSIGNMENT
+from strandline_operator.controller.flush import request_flush
 
 
 def on_brokers(*broker_ids):
@@ -163,6 +166,28 @@ def test_status_names_an_offline_hidden_partition_that_blocks_a_transaction_and_
             )
             await three.start(2)
             await eventually(lambda: message_of(three, "TransactionsStuck"), lambda text: not text)
+
+    run(scenario())
+
+
+def test_a_flush_names_a_deleted_topic_whose_offline_partition_it_skipped(tmp_path):
+    async def scenario():
+        async with trio(tmp_path, bucket=MemoryStore()) as three:
+            topic_id = await create(three, "t", **on_brokers(2))
+            await create(three, "online", **on_brokers(1))
+            await commit(three, "t", FIRST)
+            for name in ("t", "online"):
+                await delete(three, name)
+            await three.crash(2)
+            await until(lambda: hidden_state(three, topic_id).leader == NO_LEADER)
+            status = await request_flush(three.made.store, "test", "one", timeout_s=60)
+            assert status.is_complete, status.reasons
+            assert list(result_lines(status))[-1].endswith("may not be uploaded: t")
+            assert "offline partitions of deleted topics" in describe_exceptions(status.flush)
+            await eventually(
+                lambda: cluster_object(three),
+                lambda obj: obj["status"].get("flush", {}).get("skippedDeleted") == ["t"],
+            )
 
     run(scenario())
 
