@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections.abc import AsyncIterator
 from uuid import UUID
@@ -12,7 +13,7 @@ from strandline_cluster.validation.quantity import format_time
 from strandline_tiered.cluster_catalog import read_clusters, read_stored_cluster
 from strandline_tiered.cluster_record import REFRESH_INTERVAL_MS, ClusterRecord
 from strandline_tiered.envelope import FormatError
-from strandline_tiered.keys import records_prefix, stamps_prefix
+from strandline_tiered.keys import cluster_prefix, records_prefix, stamps_prefix
 from strandline_tiered.lineage import StoredCluster
 from strandline_tiered.object_store import ObjectStore
 from strandline_tiered.restore_point import POINTS_FAILED, load_newest_point
@@ -20,6 +21,8 @@ from strandline_tiered.verify import Finding
 
 _RUNNING_MS = 3 * REFRESH_INTERVAL_MS
 """A cluster counts as running if its record is at most this old."""
+_FIRST_RECORD_WAIT_S = 10.0
+"""How long a cluster that has topics but no record is given to write one."""
 
 
 async def cluster_findings(
@@ -49,10 +52,26 @@ async def _record_finding(store: ObjectStore, cluster: StoredCluster, now_ms: in
     if cluster.record is not None:
         return await _overdue_point(store, cluster.record, now_ms)
     # Every release that writes stamps also writes records.
-    async for _ in store.list(stamps_prefix(cluster.cluster_id)):
-        meaning = "no cluster record: unless the cluster has just started, the bucket has lost its ACLs"
-        return Finding(prefix, meaning, is_damage=False)
-    return None
+    if not await _has_objects(store, stamps_prefix(cluster.cluster_id)):
+        return None
+    if not await _has_objects(store, cluster_prefix(cluster.cluster_id)):
+        return Finding(
+            prefix,
+            "no cluster record and no topic: unless the cluster has just started, the bucket has lost them",
+            is_damage=False,
+        )
+    # A new cluster writes its first record and its first topic manifests concurrently.
+    await asyncio.sleep(_FIRST_RECORD_WAIT_S)
+    if await _has_objects(store, prefix, suffix=".cluster"):
+        return None
+    return Finding(prefix, "no cluster record, so a restore would lack the ACLs")
+
+
+async def _has_objects(store: ObjectStore, prefix: str, suffix: str = "") -> bool:
+    async for info in store.list(prefix):
+        if info.key.endswith(suffix):
+            return True
+    return False
 
 
 async def _overdue_point(store: ObjectStore, record: ClusterRecord, now_ms: int) -> Finding | None:

@@ -3,6 +3,7 @@
 import asyncio
 import json
 from dataclasses import replace
+from types import SimpleNamespace
 from typing import NamedTuple
 from uuid import UUID
 
@@ -14,6 +15,7 @@ from tests.harness.points.cluster import SMALL_SEGMENTS, Failing, source
 from tests.harness.trio import patch_spec
 
 from strandline_broker.tiering import cluster_recorder, inventory_writer
+from strandline_cli.commands import tier_inventory
 from strandline_cluster.model import TOPIC, new_object
 from strandline_operator.controller.flush import request_flush
 from strandline_operator.controller.world import ANNOTATION_UNDELETE
@@ -210,13 +212,23 @@ def test_an_old_tombstone_does_not_hide_a_topic_that_was_undeleted(flushed, tier
     )
 
 
-def test_a_bucket_without_usable_inventories_restores_and_says_what_is_unknown(flushed, tier):
+def test_a_bucket_without_usable_inventories_restores_and_says_what_is_unknown(flushed, tier, monkeypatch):
+    monkeypatch.setattr(tier_inventory, "_FIRST_RECORD_WAIT_S", 0)
     damaged = flushed.objects | dict.fromkeys(flushed.keys(".inventory"), b"damaged")
     assert "may have gone unnoticed" in json.loads(tier.restore(damaged).stdout)["warnings"][0]
     assert tier.verify(damaged).exit_code == 1
     objects = flushed.without(flushed.keys("/cluster/"))
     assert "cluster record is lost" in str(json.loads(tier.restore(objects).stdout)["warnings"])
-    assert "no cluster record" in tier.verify(objects).output
+    result = tier.verify(objects)
+    assert (result.exit_code, "no cluster record" in result.output) == (1, True)
+
+
+def test_a_new_cluster_is_given_time_for_its_first_record(flushed, tier, monkeypatch):
+    async def write_record(_):
+        tier.bucket.objects.update(flushed.objects)
+
+    monkeypatch.setattr(tier_inventory, "asyncio", SimpleNamespace(sleep=write_record))
+    assert tier.verify(flushed.without(flushed.keys("/cluster/"))).exit_code == 0
 
 
 def test_no_crash_leaves_an_inventory_that_names_too_much(tmp_path, monkeypatch):
