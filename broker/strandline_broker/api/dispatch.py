@@ -256,7 +256,7 @@ def cold_handler(api_key: ApiKey) -> ColdHandler:
     return handler
 
 
-def frame_handlers(broker: BrokerApi) -> dict[ApiKey, FrameHandler]:
+def frame_handlers(broker: BrokerApi, errors: ErrorCounts) -> dict[ApiKey, FrameHandler]:
     """Create the frame handlers of one broker."""
     from strandline_broker.api.handlers.api_versions import ApiVersionsHandler
     from strandline_broker.api.handlers.metadata import MetadataHandler
@@ -265,7 +265,7 @@ def frame_handlers(broker: BrokerApi) -> dict[ApiKey, FrameHandler]:
 
     return {
         ApiKey.API_VERSIONS: ApiVersionsHandler(broker),
-        ApiKey.METADATA: MetadataHandler(broker),
+        ApiKey.METADATA: MetadataHandler(broker, errors),
         ApiKey.SASL_HANDSHAKE: SaslHandshakeHandler(),
         ApiKey.SASL_AUTHENTICATE: SaslAuthenticateHandler(),
     }
@@ -293,14 +293,14 @@ class Dispatcher:
         self._open_share = open_share
         self._share: ShareDelivery | None = None
         self._share_handlers: dict[int, _ShareHandler] = {}
-        self._frame_handlers = frame_handlers(broker)
+        self.errors: ErrorCounts = Counter()
+        """The errors in the responses of cold handlers and of Metadata."""
+        self._frame_handlers = frame_handlers(broker, self.errors)
         self.on_restore_point: Callable[[RequestHeader, memoryview], Pending] | None = None
         """Handles the requests with `RESTORE_POINT_KEY`, if this broker has a bucket."""
         self.mirrored: FrameHandler | None = None
         """Handles AppendMirrored."""
         self._record_changes = partial(record_changes, broker, CommitSeries())
-        self.errors: ErrorCounts = Counter()
-        """The errors in the responses of cold handlers."""
         self._max_waiting = max_waiting
         # Running handler tasks with their request sizes. The event loop keeps only weak references to tasks.
         self._waiting: dict[asyncio.Task[None], int] = {}

@@ -21,7 +21,7 @@ ErrorCounts: TypeAlias = Counter[tuple[ApiKey, ErrorCode]]
 
 
 class Blame(Enum):
-    """Who causes an error, which decides what the status shows if the error lasts."""
+    """Whether the client or the cluster causes an error. That decides what the status shows if the error lasts."""
 
     CLIENT = auto()
     """The client's own error, or no failure at all. The status shows nothing."""
@@ -60,6 +60,9 @@ _CHECK_REPLICAS: Final = (
     "Check that the followers are in sync, and that the transaction coordinators respond."
 )
 _CHECK_STORAGE: Final = "Check DiskPressure, TieringReachable, the volume and the broker's log."
+_CHECK_CREATIONS: Final = (
+    "An automatic topic creation is overdue; check the broker's log, the new Topics and the operator."
+)
 _CHECK_LISTENERS: Final = "Give all brokers the same listeners."
 _CHECK_SHARE_SESSIONS: Final = "Run fewer share consumers, or raise the broker's limit on share sessions."
 
@@ -214,6 +217,10 @@ _BY_API: Final[Mapping[tuple[ApiKey, ErrorCode], ErrorCause]] = {
     # One group's start offset can point at lost records, which SharePartitionBlocked reports as a warning.
     (ApiKey.SHARE_FETCH, ErrorCode.KAFKA_STORAGE_ERROR): ErrorCause(
         _UNCONFIRMED, _UNCONFIRMED, _CHECK_STORAGE
+    ),
+    # Metadata counts this code only for a topic whose automatic creation is overdue.
+    (ApiKey.METADATA, ErrorCode.LEADER_NOT_AVAILABLE): ErrorCause(
+        _UNCONFIRMED, _UNCONFIRMED, _CHECK_CREATIONS
     ),
     # These requests succeed, and the code describes a state that has its own condition.
     (ApiKey.DESCRIBE_LOG_DIRS, ErrorCode.KAFKA_STORAGE_ERROR): _CLIENTS_OWN,

@@ -5,7 +5,7 @@ largest timestamp, which retention and lookups use and which some clients omit.
 
 A small batch may decompress to a large size. `validate_client_batch` therefore reads only small batches, and raises
 `DeepValidationRequiredError` for the others. The caller then runs `validate_records` in a thread and retries. A batch
-beyond `LogConfig.max_decompressed_bytes` is rejected, so no batch is stored unread.
+beyond `LogConfig.max_decompressed_bytes` is rejected, so no produced batch is stored unread.
 
 Source: Kafka `LogValidator`, `UnifiedLog.analyzeAndValidateRecords`, `ProduceRequest.validateRecords`.
 """

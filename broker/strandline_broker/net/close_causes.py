@@ -1,7 +1,7 @@
 """Assigns every reason for closing a connection to the client or to the cluster, and counts the failures (design 4.1).
 
 A closed connection counts as a failure unless this table lists its reason as the client's own, and a test fails for a
-reason without an entry. Anybody who can reach a port can provoke most of the reasons, so none makes `Ready` False.
+reason without an entry. An unauthenticated client can provoke most of the reasons, so none makes `Ready` False.
 """
 
 from __future__ import annotations

@@ -90,6 +90,20 @@ async def test_limits_on_records_and_bytes(q):
     assert acquired(await a.fetch(max_records=0, max_wait=60_000)) == []
 
 
+@on_queue()
+async def test_errors_of_requests_and_of_partitions_are_counted(q):
+    await q.produce(1)
+    a = await q.worker()
+    await a.fetch(share_session_epoch=1)
+    assert acquired(await a.fetch()) == [(0, 0, 1)]
+    assert await a.acknowledge(Ack(0, 0)) is NONE
+    await a.acknowledge(Ack(5, 6))
+    counts = q.broker.error_counts()
+    assert counts[ApiKey.SHARE_FETCH, ErrorCode.SHARE_SESSION_NOT_FOUND] == 1
+    acknowledged = {code: count for (api, code), count in counts.items() if api is ApiKey.SHARE_ACKNOWLEDGE}
+    assert acknowledged == {ErrorCode.INVALID_RECORD_STATE: 1}
+
+
 @on_queue(group_share_max_share_sessions="1")
 async def test_session_errors(q):
     a, b = await q.worker("a"), await q.worker("b")

@@ -24,6 +24,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from functools import lru_cache
 from typing import TYPE_CHECKING, NamedTuple
@@ -70,6 +71,7 @@ from strandline_cluster.store import StoreError
 from strandline_cluster.view import Changed, ClusterView, TopicView
 
 if TYPE_CHECKING:
+    from strandline_broker.api.error_causes import ErrorCounts
     from strandline_broker.net.connection import Connection
     from strandline_broker.wire.apis import RequestHeader
 
@@ -112,6 +114,8 @@ _TIMEOUT_S = 30.0
 _MAX_REJECTED = 1_000
 # Time for which a rejection is cached. The next request after that checks the Topic again.
 _REJECTION_TTL_S = 5.0
+# An auto-creation that takes longer counts as a failure.
+_OVERDUE_S = 10.0
 
 
 def is_enabled(broker: BrokerApi) -> bool:
@@ -134,6 +138,13 @@ class AutoCreation:
         # Expiry of each cached rejection in loop time, oldest first.
         self._rejected_until: dict[str, float] = {}
         self._capacity: tuple[int, PartitionCapacity] | None = None
+        # The loop time of the first attempt for each topic that has not appeared yet, oldest first.
+        self._first_attempt_at: dict[str, float] = {}
+
+    def is_overdue(self, name: str) -> bool:
+        """Return whether a missing topic should have been created by now."""
+        now = asyncio.get_running_loop().time()
+        return now - self._first_attempt_at.get(name, now) >= _OVERDUE_S
 
     def start(self, name: str, actor: Actor) -> ErrorCode:
         """Start creating a topic if possible, and return the error code that Metadata reports for it now."""
@@ -153,6 +164,9 @@ class AutoCreation:
             return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
         task = asyncio.get_running_loop().create_task(self._create(plan, actor), name=f"auto-create {name}")
         self._in_flight[name] = task, plan
+        self._first_attempt_at.setdefault(name, asyncio.get_running_loop().time())
+        if len(self._first_attempt_at) > _MAX_REJECTED:
+            del self._first_attempt_at[next(iter(self._first_attempt_at))]
         task.add_done_callback(lambda _: self._in_flight.pop(name, None))
         return code
 
@@ -173,6 +187,8 @@ class AutoCreation:
             plan, actor
         )
         self._rejected_until.pop(plan.name, None)
+        if self._broker.view.topic_by_name(plan.name) is not None:
+            self._first_attempt_at.pop(plan.name, None)
         if rejection is None:
             return
         if not was_rejected:
@@ -270,8 +286,10 @@ class _Cache:
 class MetadataHandler:
     """Responds from cached bytes."""
 
-    def __init__(self, broker: BrokerApi) -> None:
+    def __init__(self, broker: BrokerApi, errors: ErrorCounts | None = None) -> None:
+        """`errors` counts the errors of whole topics. Those of partitions have conditions of their own."""
         self._broker = broker
+        self._errors: ErrorCounts = Counter() if errors is None else errors
         self._auto_creation = AutoCreation(broker)
         self._caches: dict[tuple[int, str, bool, bool], _Cache] = {}
         self._view_version = -1
@@ -293,6 +311,8 @@ class MetadataHandler:
             entries = [builder.topic(cache, name) for name in names if builder.shows(name)]
         else:
             entries = builder.requested_topics(cache, request.topics, self._auto_creation)
+            if builder.errors and not connection.listener.internal:
+                self._errors.update((KEY, code) for code in builder.errors)
         topics = [entry for entry in entries if isinstance(entry, bytes)]
         if len(topics) < len(entries):
             pending = Pending(mute=True)
@@ -378,6 +398,7 @@ class _ResponseBuilder:
         "_uncached_partitions",
         "broker",
         "connection",
+        "errors",
         "key",
         "listener",
         "permissions",
@@ -391,6 +412,8 @@ class _ResponseBuilder:
         self._creations_tried = self._uncached_partitions = 0
         self.broker = broker
         self.connection = connection
+        self.errors: list[ErrorCode] = []
+        """The error of each topic that has failed."""
         self.version = version
         self.listener = connection.listener.name
         self.request = request
@@ -499,9 +522,12 @@ class _ResponseBuilder:
         if not is_valid(name):
             error = ErrorCode.INVALID_TOPIC_EXCEPTION
         elif self.broker.view.is_lost(name):
-            error = ErrorCode.LEADER_NOT_AVAILABLE
+            # PartitionsLost already names the cause.
+            return self._encode_missing(ErrorCode.LEADER_NOT_AVAILABLE, name, NO_UUID)
         elif self.request.allow_auto_topic_creation and is_enabled(self.broker):
             error = self._create(name, auto_creation)
+            if error is ErrorCode.LEADER_NOT_AVAILABLE and not auto_creation.is_overdue(name):
+                return self._encode_missing(error, name, NO_UUID)  # the normal course of a creation
         else:
             error = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
         return self._missing(error, name, NO_UUID)
@@ -520,6 +546,10 @@ class _ResponseBuilder:
         )
 
     def _missing(self, error: ErrorCode, name: str | None, topic_id: bytes) -> bytes:
+        self.errors.append(error)
+        return self._encode_missing(error, name, topic_id)
+
+    def _encode_missing(self, error: ErrorCode, name: str | None, topic_id: bytes) -> bytes:
         internal = name is not None and is_internal(name)
         allowed = self._operations(name) if name is not None else NOT_REQUESTED
         return encode_topic(self.version, MetadataTopic(error, name, topic_id, internal, (), allowed))

@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from typing import Any
 from uuid import uuid4
 
@@ -336,6 +337,24 @@ def test_a_rejected_auto_creation_fails_until_the_topic_is_valid() -> None:
             await fake.store.patch_if(TOPIC, "by-hand", uid=uid, tests=[], operations=mended[:1])
             await fake.view.wait_until(lambda view: view.topic_by_name("t") is not None, 10)
             assert error() is ErrorCode.NONE
+
+    run(main())
+
+
+def test_topic_errors_are_counted_unless_a_creation_takes_its_normal_course(monkeypatch) -> None:
+    async def main() -> None:
+        async with broker(controller=False) as fake:
+            errors: Counter[tuple[ApiKey, ErrorCode]] = Counter()
+            handler = MetadataHandler(fake, errors)
+            ask(handler, ["unknown"], 13, allow_auto_topic_creation=False)
+            for _ in range(2):
+                ask(handler, ["new"], 13, allow_auto_topic_creation=True)
+            assert errors == {(ApiKey.METADATA, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION): 1}
+            monkeypatch.setattr(metadata, "_OVERDUE_S", 0.01)
+            await asyncio.sleep(0.02)
+            ask(handler, ["new", "newer"], 13, allow_auto_topic_creation=True)
+            assert errors[ApiKey.METADATA, ErrorCode.LEADER_NOT_AVAILABLE] == 1
+            handler.close()
 
     run(main())
 
