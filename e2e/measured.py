@@ -35,7 +35,7 @@ MEASURES = {
     "etcd-running": "etcd restored under running brokers, until the store is current and all partitions are written",
     "etcd-stopped": "etcd restored and the brokers' nodes powered on, likewise",
     "etcd-no-bump": "etcd restored without a revision bump and one broker's node powered on, likewise",
-    "partitions-lost": "The ClusterState deleted after all PartitionSets were lost, likewise",
+    "partitions-lost": "The write-back accepted after all PartitionSets were lost, likewise",
     "velero": "A namespace's objects recreated from an older export over retained volumes, likewise",
     "objects-lost": "Only manifests and Secrets applied over retained volumes, likewise",
 }

@@ -135,6 +135,12 @@ class Shop:
             "Done",
         )
 
+    def offered_write_back(self) -> str:
+        """Return the incident that brings lost PartitionSets back, or an empty string."""
+        message = condition(self.demo.cluster(), "PartitionsLost").get("message", "")
+        offer = re.search(r"strandline\.io/accept=(write-back-\w+)", message)
+        return offer[1] if offer else ""
+
     def hold(self) -> str:
         return str(condition(self.demo.cluster(), "RecoveryHeld").get("message", ""))
 
@@ -275,15 +281,15 @@ def test_all_objects_are_lost(shop: Shop, measured: Measured) -> None:
         drill.accept()
 
 
-def test_lost_partition_sets_return_when_the_cluster_state_is_deleted(shop: Shop, measured: Measured) -> None:
+def test_lost_partition_sets_return_when_the_write_back_is_accepted(shop: Shop, measured: Measured) -> None:
     with drill_of(shop, measured, "partitions-lost") as drill:
         drill.outdate_backup()
         shop.kube.kubectl("delete", "partitionsets.strandline.io", "--all", "--namespace", NAMESPACE)
         wait_for(lambda: condition(shop.demo.cluster(), "PartitionsLost"), READY_S, "the condition")
         time.sleep(UNKNOWN_TOPIC_TOLERATED_S + 5)
+        wait_for(shop.offered_write_back, READY_S, "the offer of a write-back")
         with drill.restoring():
-            shop.kube.kubectl("delete", "clusterstates.strandline.io", CLUSTER, "--namespace", NAMESPACE)
-        drill.accept()
+            shop.follow_guide("accept", INCIDENT=shop.offered_write_back())
 
 
 def _manifests(retention_ms: str, *alices_operations: str) -> list[dict[str, Any]]:

@@ -308,7 +308,7 @@ def problems(
         elif lease.storage.bucket not in ("", BUCKET_READY):
             cause = lease.storage.message or lease.storage.bucket
             found.append(f"broker {broker_id} cannot use the bucket: {cause}")
-        found += report.problems
+        found += [problem for problem in report.problems if problem not in found]
     if len(found) > MAX_PROBLEMS:
         found[MAX_PROBLEMS - 1 :] = [f"and {len(found) - MAX_PROBLEMS + 1} more problems"]
     return found

@@ -70,6 +70,7 @@ from strandline_cluster.model import (
     User,
     lowest_format_version,
 )
+from strandline_cluster.model.lost_slices import LostSlice
 from strandline_cluster.store import ClusterStore, Event, EventType, Gone, PagedStore, Unavailable
 from strandline_cluster.view_provenance import Provenance
 from strandline_cluster.watch_probe import WatchProbe
@@ -398,11 +399,22 @@ class ClusterCache:
     def is_lost(self, name: str) -> bool:
         """Whether a topic of this name is missing although it was neither deleted nor given up (design section 11.9)."""
         topic_id = self.provenance.lost_topic_id(name)
-        if topic_id is None or name in self._by_name:
-            return False
+        return topic_id is not None and name not in self._by_name and not self._has_ended(topic_id)
+
+    def lost_slices(self) -> list[LostSlice]:
+        """Return the lost slices of the topics that were neither deleted, given up nor replaced."""
+        slices = []
+        for lost in self.provenance.served_slices():
+            holder = self._by_name.get(lost.topic_name)
+            is_replaced = holder is not None and holder.topic_id != lost.topic_id
+            if not is_replaced and not self._has_ended(lost.topic_id):
+                slices.append(lost)
+        return slices
+
+    def _has_ended(self, topic_id: UUID) -> bool:
+        """Whether a topic with lost slices was deleted or given up."""
         is_deleted = any(part.deleting for part in self._slices.get(topic_id, {}).values())
-        is_abandoned = self.state is not None and topic_id in self.state.abandoned_topic_ids
-        return not is_deleted and not is_abandoned
+        return is_deleted or (self.state is not None and topic_id in self.state.abandoned_topic_ids)
 
     def partition(self, name: str, index: int) -> PartitionState | None:
         """Return one partition, if there is one."""

@@ -133,11 +133,11 @@ def _is_written_back(stored: Object, incident: str) -> bool:
 
 def _is_older(stored: Object, copy: PartitionSet) -> bool:
     try:
-        return _progress(PartitionSet.from_object(stored)) < _progress(copy)
+        return progress_of(PartitionSet.from_object(stored)) < progress_of(copy)
     except MALFORMED:
         return True
 
 
-def _progress(part: PartitionSet) -> tuple[int, int, int]:
+def progress_of(part: PartitionSet) -> tuple[int, int, int]:
     """Return a value that rises with every change of a slice's spec."""
     return part.topic_epoch, len(part.partitions), sum(state.partition_epoch for state in part.partitions)

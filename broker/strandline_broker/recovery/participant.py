@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import itertools
+import hashlib
 import logging
 from collections.abc import Callable
 from dataclasses import replace
@@ -21,7 +21,7 @@ import orjson
 
 from strandline_broker.cluster.lease_keeper import LeaseKeeper, LeaseLost
 from strandline_broker.recovery.histories import overruled_logs
-from strandline_broker.recovery.lost_write_back import write_lost_slices
+from strandline_broker.recovery.lost_write_back import progress_of, write_lost_slices
 from strandline_broker.recovery.reads import read_state
 from strandline_broker.recovery.write_back import WriteBack
 from strandline_cluster.lazy_partitions import in_steps
@@ -145,16 +145,22 @@ class Participant:
             for part in (await view.list_all()).partition_sets():
                 self._guard.examine(PARTITION_SET, part.name, part)
         brokers: set[int] = set()
-        lost = (
-            PartitionSet.from_object(orjson.loads(encoded)) for encoded in view.provenance.lost(PARTITION_SET)
-        )
-        async for part in in_steps(itertools.chain(view.partition_sets(), lost)):
-            for state in part.partitions:
-                brokers.update(state.replicas)
-        versions = {kind: view.version_of(kind) for kind in WRITTEN_BACK_KINDS}
+        digest = lost_epochs = 0
+        async for part in in_steps(view.partition_sets()):
+            brokers.update(*(state.replicas for state in part.partitions))
+            digest ^= _digest_of(part)
+        lost = map(PartitionSet.from_object, map(orjson.loads, view.provenance.lost(PARTITION_SET)))
+        async for part in in_steps(lost):
+            brokers.update(*(state.replicas for state in part.partitions))
+            lost_epochs += sum(progress_of(part))
         view.freeze(
             replace(
-                self._frozen, versions=versions, brokers=tuple(sorted(brokers)), cluster_id=self._cluster_id
+                self._frozen,
+                versions={kind: view.version_of(kind) for kind in WRITTEN_BACK_KINDS},
+                brokers=tuple(sorted(brokers)),
+                cluster_id=self._cluster_id,
+                slices_digest=f"{digest:016x}",
+                lost_epochs=lost_epochs,
             )
         )
 
@@ -185,3 +191,10 @@ class Participant:
             await self._replicas.overrule(truncate=logs.truncate, set_aside=logs.set_aside)
         view.thaw(listing, is_history_chosen=recovery.is_chosen)
         logger.info("the cluster store is current again after recovery %s", recovery.incident)
+
+
+def _digest_of(part: PartitionSet) -> int:
+    """Return 64 bits that identify this version of a slice."""
+    return int.from_bytes(
+        hashlib.blake2b(f"{part.name} {progress_of(part)}".encode(), digest_size=8).digest()
+    )

@@ -23,6 +23,7 @@ from strandline_cluster.flush import (
     FlushPhase,
     FlushReport,
     FlushState,
+    describe,
     finished_reports,
     flush_of,
     is_being_purged,
@@ -38,6 +39,7 @@ from strandline_cluster.model import (
     CLUSTER,
     CLUSTER_STATE,
     PARTITION_SET,
+    SLICE_SIZE,
     Cluster,
     ClusterState,
     cluster_state_name,
@@ -207,13 +209,27 @@ class FlushService:
             self._has_listed = await self._catch_up(is_writer=is_writer)
             self._current_for, self._current_at = (flush.id, flush.phase), self._clock.monotonic()
         own = (await self._duties.read()).get(self._lease_keeper.lease.broker_id, Duties())
-        report = await self._progress.advance(flush, own)
+        report = self._with_lost_partitions(await self._progress.advance(flush, own))
         if not report.pending and self._inventoried_flush != flush.id:
             await self._update_inventory(verify=True)
             self._inventoried_flush = flush.id
         await self._report(report)
         if self._keeper.record.epoch is not None and self._has_listed:
             await self._end_phase(flush)
+
+    def _with_lost_partitions(self, report: FlushReport) -> FlushReport:
+        """Return an unfinished report if partitions are lost, because no leader uploads their records."""
+        lost = [
+            (part.topic_name, part.slice_index * SLICE_SIZE + position)
+            for part in self._view.lost_slices()
+            for position in range(part.partition_count)
+        ]
+        if not lost:
+            return report
+        problem = describe("their PartitionSets are lost", lost)
+        return FlushReport(
+            report.id, report.phase, max(report.pending, 1), problems=(problem, *report.problems)
+        )
 
     async def _update_inventory(self, *, verify: bool) -> None:
         """Name the flushed objects in the inventory. A restore works without it, so a failure does not block the flush."""

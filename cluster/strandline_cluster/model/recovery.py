@@ -54,6 +54,10 @@ class FrozenView:
     error: str = ""
     # The recovery in which the broker has written its copies of lost PartitionSets.
     wrote_lost_in: str = ""
+    # A digest of the view's PartitionSets without the lost ones. Empty for a broker before format version 8.
+    slices_digest: str = ""
+    # The sum of the epochs in the view's copies of lost PartitionSets. Newer copies have a higher sum.
+    lost_epochs: int = 0
 
     def rank(self, kind: str) -> tuple[int, Evidence, int]:
         """Return a sort key by which the view with the newest objects of a kind comes last."""
@@ -73,6 +77,8 @@ class FrozenView:
             cluster_id=str(fields["clusterId"]),
             error=str(fields["error"]),
             wrote_lost_in=str(fields.get("wroteLostIn", "")),
+            slices_digest=str(fields.get("slicesDigest", "")),
+            lost_epochs=int(fields.get("lostEpochs", 0)),
         )
 
     def to_annotation(self) -> str:
@@ -89,6 +95,8 @@ class FrozenView:
         }
         if self.wrote_lost_in:
             fields["wroteLostIn"] = self.wrote_lost_in
+        if self.slices_digest:
+            fields |= {"slicesDigest": self.slices_digest, "lostEpochs": self.lost_epochs}
         return json.dumps(fields, sort_keys=True)
 
 

@@ -175,6 +175,18 @@ def _newest(views: _Views, kind: str = PARTITION_SET) -> int:
     return max(views, key=lambda broker_id: views[broker_id].rank(kind))
 
 
+def _donor_of_slices(witnesses: _Views) -> int:
+    """Return the witness that has the newest PartitionSets, and also the newest copies of lost ones.
+
+    A broker that was down during an election and a loss has caught up with the store, but not with the lost slice. Its copy
+    may list replicas in the ISR that lack acknowledged records.
+    """
+    newest = _newest(witnesses)
+    digest = witnesses[newest].slices_digest
+    equals = [broker_id for broker_id, view in witnesses.items() if view.slices_digest == digest]
+    return max(equals, key=lambda broker_id: (witnesses[broker_id].lost_epochs, broker_id == newest))
+
+
 def _plan(recovery: Recovery, views: _Views, chosen: int | None) -> Recovery:
     """Name the witnesses of the newest or the chosen history, and the donors among them."""
     leading = views[chosen if chosen is not None else _newest(views)]
@@ -186,7 +198,7 @@ def _plan(recovery: Recovery, views: _Views, chosen: int | None) -> Recovery:
     }
     donors = {}
     for kind in WRITTEN_BACK_KINDS:
-        donor = _newest(witnesses, kind)
+        donor = _donor_of_slices(witnesses) if kind == PARTITION_SET else _newest(witnesses, kind)
         donors[kind] = Donor(donor, leading.era, witnesses[donor].versions[kind])
     planned = replace(
         recovery,

@@ -5,7 +5,8 @@ import re
 
 import pytest
 from tests.harness.in_process import run, until
-from tests.harness.older_store import site_with_topic
+from tests.harness.older_store import Site, site_with_topic
+from tests.harness.points.cluster import source
 from tests.harness.trio import TOPIC, ask
 
 from strandline_broker.errors import ErrorCode
@@ -20,6 +21,7 @@ from strandline_cluster.model import (
     new_object,
 )
 from strandline_cluster.model import TOPIC as TOPIC_KIND
+from strandline_operator.controller.flush import request_flush
 
 
 async def describe(site, name=TOPIC, *, auto_create=False):
@@ -189,6 +191,48 @@ def test_the_newest_copy_is_written_back_and_waits_for_all_brokers(tmp_path, out
             assert state["partitionEpoch"] >= part.partitions[0].partition_epoch + 1000
             await site.recovered()
             await site.assert_serves(b"old", b"new")
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("outdated", [0, 2])
+def test_the_recovery_of_an_older_store_prefers_the_newest_copy_of_a_lost_slice(tmp_path, outdated):
+    async def scenario():
+        async with site_with_topic(tmp_path) as site:
+            three = site.three
+            await three.crash(outdated)
+            await three.in_sync(2)
+            assert await three.write(b"new") == [0]
+            part = next(iter(three.brokers.values())).view.topics[TOPIC].slices[0]
+            site.server.delete_if(PARTITION_SET, part.name, part.uid, ())
+            await asyncio.sleep(1)
+            site.launch(outdated)
+            await until(lambda: three.brokers[outdated].ready)
+            await asyncio.sleep(3)
+            site.delete(CLUSTER_STATE)
+            await until(lambda: stored_ids(site))
+            (state,) = site.server.get(PARTITION_SET, part.name)["spec"]["partitions"]
+            assert state["partitionEpoch"] >= part.partitions[0].partition_epoch + 1000
+            await site.recovered()
+            await site.assert_serves(b"old", b"new")
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("action", ["write-back", "give-up"])
+def test_a_flush_waits_for_lost_partitions(tmp_path, action):
+    async def scenario():
+        async with source(tmp_path, interval_s=0) as cluster:
+            site = Site(cluster.three)
+            await cluster.create("orders")
+            await cluster.write("orders", b"1")
+            await lose_slice(site, "orders", 0)
+            status = await request_flush(cluster.store, "test", "first", timeout_s=60, blocked_timeout_s=3)
+            assert not status.is_complete
+            assert status.problems == ("their PartitionSets are lost: orders:0",)
+            await accept(site, action)
+            assert (await request_flush(cluster.store, "test", "first", timeout_s=60)).is_complete
+            assert any(key.endswith(".seg") for key in cluster.keys("/orders-")) == (action == "write-back")
 
     run(scenario())
 
