@@ -3,7 +3,7 @@
 *Altering.* A request holds either complete configurations (AlterConfigs) or operations on single keys
 (IncrementalAlterConfigs). `ConfigChange` represents both for one resource, and resources are changed independently. Topic
 changes are written to the Topic object, and broker and group changes to ClusterState. Only a topic's own overrides change;
-inherited values keep following the cluster.
+inherited values keep following the cluster. A client may write back what was described (`repeated_defaults`).
 
 `Cluster.spec.kafkaAdmin` limits the changes. Topic defaults and dynamic broker settings require `All`, because they affect
 every topic or client. Throttles and group settings require any policy but `None`.
@@ -23,7 +23,7 @@ from dataclasses import dataclass
 from enum import IntEnum
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from strandline_broker.api import topics
+from strandline_broker.api import repeated_defaults, topics
 from strandline_broker.api.authorization import (
     ALTER_CLUSTER_CONFIGS,
     ALTER_GROUP_CONFIGS,
@@ -306,13 +306,23 @@ async def alter_topic(broker: BrokerApi, change: ConfigChange, *, validate_only:
         return _with_mirror_settings(new, current, topic.config, broker.view.format_version)
 
     if topics.is_internal(topic.topic_name):
-        await change_internal_topic(broker, topic, apply, validate_only=validate_only)
+        inherited = _values_of(inherited_entries(defaults, tiering=False).values())
+
+        def apply_to_internal(current: Mapping[str, str]) -> dict[str, str]:
+            new = apply(current)
+            repeated = repeated_defaults.repeated_names(new, current, inherited)
+            return {name: text for name, text in new.items() if name not in repeated}
+
+        await change_internal_topic(broker, topic, apply_to_internal, validate_only=validate_only)
         return
     touched: list[str] = []
 
     def decide(found: Topic) -> list[Operation]:
-        new = apply(found.config)
-        check_min_isr(new, topics.nominal_factor(found, topic))
+        factor = topics.nominal_factor(found, topic)
+        new = repeated_defaults.omit_default_min_isr(
+            apply(found.config), found.config, defaults.merged, factor
+        )
+        check_min_isr(new, factor)
         names = sorted(
             name for name in found.config.keys() | new.keys() if found.config.get(name) != new.get(name)
         )
@@ -360,6 +370,7 @@ def changed_config(
         return inherited.get(name, definition.default)
 
     new = change.apply(current, list_default)
+    new = repeated_defaults.omit_default_uploads(new, current, inherited, tiering=tiering)
     try:
         checked = topic_config.validate(new, defaults=topic_config.effective(inherited), tiering=tiering)
     except InvalidTopicConfig as error:
@@ -424,7 +435,7 @@ def _expected_config(broker: BrokerApi, topic: TopicView, overrides: Mapping[str
 async def _alter_state(
     broker: BrokerApi,
     connection: Connection,
-    change: ConfigChange,
+    requested: ConfigChange,
     section: str,
     key: str,
     *,
@@ -436,6 +447,7 @@ async def _alter_state(
     check_group_name(section, key)
 
     def decide(old: Mapping[str, str]) -> dict[str, str]:
+        change = _omit_invalid_defaults(broker, requested, old)
         if section == GROUP_SECTION:
             author = {name: old[name] for name in (dead_letters.PRINCIPAL, dead_letters.HOST) if name in old}
             new = _group_configs(broker, change, {name: old[name] for name in old if name not in author})
@@ -453,6 +465,35 @@ async def _alter_state(
         check_group_limit(broker.view.state, section, key, new)
     else:
         await write_configs(broker, section, key, decide)
+
+
+def _omit_invalid_defaults(broker: BrokerApi, change: ConfigChange, old: Mapping[str, str]) -> ConfigChange:
+    """Return the change of a group or a broker without the repeated defaults that are not valid as overrides."""
+    assigned = {
+        step.name: step.value
+        for step in change.steps
+        if step.operation == ConfigOperation.SET and step.value is not None
+    }
+    settings = broker.config.kafka_configs()
+    omitted = set()
+    if change.resource_type == ResourceType.GROUP:
+        lock_range_ms, format_version = broker.config.share_lock_range_ms, broker.view.format_version
+        for name in repeated_defaults.repeated_names(assigned, old, _values_of(group_entries({}, settings))):
+            if not repeated_defaults.is_valid_for_group(name, assigned[name], lock_range_ms, format_version):
+                omitted.add(name)
+    elif change.resource_name:
+        for_all = configs_in(broker.view.state, BROKER_SECTION, ALL_BROKERS)
+        entries = broker_entries(settings, ConfigDefaults(), {}, for_all)
+        inherited = _values_of(entry for entry in entries if not entry.read_only)
+        for name in repeated_defaults.repeated_names(assigned, old, inherited):
+            if not repeated_defaults.is_valid_for_broker(name, assigned[name]):
+                omitted.add(name)
+    steps = tuple(step for step in change.steps if step.name not in omitted)
+    return ConfigChange(change.resource_type, change.resource_name, steps, change.replace)
+
+
+def _values_of(entries: Iterable[ConfigEntry]) -> dict[str, str | None]:
+    return {entry.name: entry.value for entry in entries}
 
 
 def _check_not_declared(broker: BrokerApi, group_id: str) -> None:

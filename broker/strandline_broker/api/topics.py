@@ -27,6 +27,7 @@ from typing import Any
 
 from strandline_broker.api.brokers import is_live
 from strandline_broker.api.context import BrokerSettings
+from strandline_broker.api.repeated_defaults import omit_default_min_isr, omit_default_uploads
 from strandline_broker.cluster.leaving import placement_obstacle
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.limits import LimitReached
@@ -405,6 +406,8 @@ def plan_topic(
     plan = NewTopic(name, partitions, replicas, config, assignments or {})
     if replicas == _DEFAULT:
         plan = _with_default_factor(view, settings, plan, len(live))
+    config = omit_default_min_isr(config, {}, config_defaults(view).merged, plan.replicas)
+    plan = replace(plan, config=config)
     _check_size(plan, len(live))
     check_tenant_limits(view, name, partitions=plan.partitions, config=config, planned=planned)
     return plan
@@ -460,10 +463,10 @@ def _check_configs(view: ClusterCache, configs: Iterable[tuple[str, str | None]]
         if value is None:
             raise KafkaError(ErrorCode.INVALID_CONFIG, f"Null value not supported for topic configs: {name}")
         given[name] = value
+    defaults, tiering = config_defaults(view).merged, has_tiering(view)
+    given = omit_default_uploads(given, {}, defaults, tiering=tiering)
     try:
-        checked = topic_config.validate(
-            given, defaults=config_defaults(view).merged, tiering=has_tiering(view)
-        )
+        checked = topic_config.validate(given, defaults=defaults, tiering=tiering)
     except InvalidTopicConfig as error:
         raise KafkaError(ErrorCode.INVALID_CONFIG, str(error)) from error
     if rejection := mirror_rejection(checked, None, view.format_version):

@@ -6,7 +6,8 @@ be changed. Clients can set the replication throttle rates for one broker or for
 set `max.connections`, `max.connections.per.ip` and `producer.id.expiration.ms` for one broker or for all, and the topic
 defaults (such as `log.retention.ms`) for all brokers. Unknown broker settings, which Kafka stores, are rejected with
 INVALID_REQUEST, and so are loggers and client metrics. `min.insync.replicas` must not exceed the replication factor
-(INVALID_CONFIG).
+(INVALID_CONFIG). A setting that repeats an inherited value is always valid, so tools can write back what DescribeConfigs
+reports as writable. If that value is not valid as an override, it is not stored, and the resource keeps inheriting it.
 
 Version notes: v1 flexible.
 """
