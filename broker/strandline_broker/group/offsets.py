@@ -10,11 +10,13 @@ Offsets expire after `offsets.retention.minutes`:
 | empty, but once had members | when the group became empty, or at the commit if an old record lacks that time |
 | stable classic group of consumers | at the commit, for topics to which no member subscribes |
 | never had members (simple consumers) | at the commit |
-| consumer group (KIP-848) in any state | at the commit, for topics to which no member subscribes |
+| empty consumer group (KIP-848) | when the group became empty, or at a later commit |
+| consumer group with members | at the commit, for topics to which no member subscribes, once all patterns are resolved |
 | any other | never |
 
 An offset with its own expiry time (OffsetCommit versions 2-4) uses that instead. A group with neither members nor offsets
-is deleted.
+is deleted. Kafka counts from the commit for an empty consumer group too, so there the offset of an idle partition can
+expire while all members restart.
 
 When a partition of `__consumer_offsets` is recovering, the offsets in a snapshot are converted back into records (design
 section 7.1).
@@ -558,6 +560,10 @@ def delete(
 
 def _retention_start_ms(group: Group, value: OffsetValue) -> int | None:
     """Return when the offset's retention began, None while it may not expire."""
+    if isinstance(group, ConsumerGroup):
+        if group.is_empty:
+            return max(value.commit_timestamp_ms, group.empty_since_ms)
+        return None if group.has_unresolved_pattern else value.commit_timestamp_ms
     if not isinstance(group, ClassicGroup) or group.protocol_type is None:
         return value.commit_timestamp_ms
     if group.state is GroupState.EMPTY:

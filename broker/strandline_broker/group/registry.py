@@ -170,7 +170,9 @@ class GroupRegistry:
 
     # -- replaying -----------------------------------------------------------------------------------------------
 
-    def replay_modern(self, kind: type[ConsumerGroup | ShareGroup], key: Key, value: Any) -> None:
+    def replay_modern(
+        self, kind: type[ConsumerGroup | ShareGroup], key: Key, value: Any, timestamp_ms: int
+    ) -> None:
         """Apply a record of a consumer group or share group from the log.
 
         Compaction may have removed the tombstone between two groups with the same id. A value therefore replaces a group
@@ -183,8 +185,10 @@ class GroupRegistry:
             group = self._groups[key.group_id] = kind(key.group_id, self.cluster)
         if key.part is Part.EPOCH and value is None:
             del self._groups[key.group_id]
-        else:
-            group.apply(key.part, key.name, value)
+            return
+        group.apply(key.part, key.name, value)
+        if key.part is Part.EPOCH and isinstance(group, ConsumerGroup):
+            group.empty_since_ms = timestamp_ms
 
     def replay(self, group_id: str, value: GroupValue | None) -> None:
         """Apply a classic group's record from the log, by the rules of `replay_modern`."""

@@ -115,10 +115,10 @@ class GroupShard:
             self._groups.replay(subject.group_id, None if value is None else decode_group_value(value))
         elif (named := consumer_records.KEYS.decode(key)) is not None:
             decoded = None if value is None else consumer_records.decode_value(named.part, value)
-            self._groups.replay_modern(ConsumerGroup, named, decoded)
+            self._groups.replay_modern(ConsumerGroup, named, decoded, timestamp_ms)
         elif (named := share_records.KEYS.decode(key)) is not None:
             decoded = None if value is None else share_records.decode_value(named.part, value)
-            self._groups.replay_modern(ShareGroup, named, decoded)
+            self._groups.replay_modern(ShareGroup, named, decoded, timestamp_ms)
 
     def replay_end_transaction(self, producer_id: int, *, committed: bool) -> None:
         """Apply a transaction marker, which commits or discards the pending offsets of `producer_id`."""

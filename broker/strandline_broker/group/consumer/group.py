@@ -55,6 +55,9 @@ class ConsumerGroup(ModernGroup[Member]):
         self.classic_count = 0
         # Set by `migration` after the log has rejected a downgrade as too large.
         self.max_downgrade_members: int | None = None
+        # When the last member was removed. It applies only while the group is empty. No record has this field, so a replay
+        # takes the timestamp of the group epoch's record, which every removal writes.
+        self.empty_since_ms = 0
         self._members_bytes = 0
         self._assignor_votes: Counter[str] = Counter()
         self._current: dict[str, Current] = {}
@@ -132,6 +135,11 @@ class ConsumerGroup(ModernGroup[Member]):
         """Whether every partition of the subscribed topics has an owner."""
         topics = filter(None, map(self.cluster.by_name.get, self.subscribed_topics))
         return all(len(self._owners.get(topic.topic_id, ())) >= topic.partition_count for topic in topics)
+
+    @property
+    def has_unresolved_pattern(self) -> bool:
+        """Whether `subscribed_topics` may still lack the topics that a member's regular expression matches."""
+        return not self.patterns.keys() <= self.resolved.keys()
 
     def matched_topics(self, member: Member) -> frozenset[str]:
         """Return the topics that a member's regular expression matches, or none if it is not resolved yet."""

@@ -132,6 +132,8 @@ def remove_members(
         _write_removal(group, member_id, out)
         patterns.drop_if_unused(group, pattern, out)
     group.update_epoch(out, bump=True)
+    if group.is_empty:
+        group.empty_since_ms = out.now_ms
 
 
 def _write_removal(group: ConsumerGroup, member_id: str, out: Outbox) -> None:

@@ -239,9 +239,48 @@ def test_offsets_of_subscribed_topics_stay_and_an_expired_group_leaves_no_record
     deletion = coordinator.send(DeleteOffsetsRequest(GROUP, (TopicPartitions("a", (0,)),)))
     assert deletion["topics"][0]["partitions"][0]["error_code"] is ErrorCode.GROUP_SUBSCRIBED_TO_TOPIC
     assert coordinator.send(GROUP)["error_code"] is ErrorCode.NON_EMPTY_GROUP
-    coordinator.wait(90_000)
+    coordinator.wait(135_000)  # the session, the retention and one check interval
     assert coordinator.shard.list_groups() == []
     assert not any({key: value for _, key, value in coordinator.log}.values())
+
+
+def group_with_an_old_commit(member):
+    """Return a coordinator whose only member has just left, long after its last commit."""
+    config = GroupConfig(offsets_retention_minutes=1, offsets_retention_check_interval_ms=1000)
+    coordinator = Coordinator(config, a=1)
+    coordinator.settle(member)
+    coordinator.commit(member, "a")
+    for _ in range(4):
+        coordinator.wait(30_000)
+        coordinator.beat(member)
+    assert coordinator.beat(member, member_epoch=-1)["error_code"] is NONE
+    return coordinator
+
+
+def test_idle_offsets_age_from_the_time_at_which_the_group_became_empty():
+    coordinator = group_with_an_old_commit(Consumer("m"))
+    coordinator.wait(59_000)
+    assert coordinator.shard.committed_offsets(GROUP) == {"a": {0: 1}}
+    coordinator.wait(2000)
+    assert coordinator.shard.list_groups() == []
+
+
+@pytest.mark.parametrize(("empty_ms", "has_expired"), [(59_999, False), (60_000, True)])
+def test_a_new_coordinator_knows_when_the_group_became_empty(empty_ms, has_expired):
+    coordinator = group_with_an_old_commit(Consumer("m"))
+    loaded = Coordinator(coordinator.config, a=1).shard
+    for offset, (timestamp_ms, key, value) in enumerate(coordinator.log):
+        loaded.replay(key, value, offset=offset, timestamp_ms=timestamp_ms)
+    loaded.loaded(coordinator.now_ms + empty_ms)
+    assert bool(loaded.expire_offsets(coordinator.now_ms + empty_ms).records) == has_expired
+
+
+def test_idle_offsets_stay_while_the_pattern_of_a_restarted_member_is_resolved(monkeypatch):
+    coordinator = group_with_an_old_commit(Consumer("m", topics=frozenset(), pattern="a"))
+    monkeypatch.setattr(patterns, "refresh_if_outdated", lambda *_: None)
+    coordinator.beat(Consumer("restarted", topics=frozenset(), pattern="a"))
+    coordinator.wait(2000)
+    assert coordinator.shard.committed_offsets(GROUP) == {"a": {0: 1}}
 
 
 # -- long computations ----------------------------------------------------------------------------------------------
