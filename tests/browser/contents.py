@@ -10,6 +10,7 @@ if TYPE_CHECKING:
     from tests.harness.dev_cluster import DevCluster
 
 HTML = "<img src=x onerror=alert(1)>"
+LONG_HEADER = "kafka_dlt.original_consumer_group.exception_stacktrace"
 TOPICS = {"orders": 3, "payments": 2, "history": 1, "odd": 1}
 ORDERS = 600
 """Order N has the key `order-N`, is in partition N % 3, and has the timestamp `START_MS` + N seconds."""
@@ -62,7 +63,7 @@ def populate(cluster: DevCluster) -> None:
     settings = {
         "orders": {"retention.ms": "259200000"},
         "history": {"segment.ms": "1000", "local.retention.ms": "1"},
-        "odd": {"max.message.bytes": str(2 * HUGE_BYTES)},
+        "odd": {"max.message.bytes": str(2 * HUGE_BYTES), "cleanup.policy": "compact"},
     }
     admin = AdminClient(client)
     wanted = [NewTopic(name, count, config=settings.get(name, {})) for name, count in TOPICS.items()]
@@ -78,7 +79,9 @@ def populate(cluster: DevCluster) -> None:
             "orders", order(number), f"order-{number}", number % 3, timestamp=at_ms, headers=headers
         )
     for key, value in ODD.items():
-        producer.produce("odd", value, key, headers={HTML: HTML})
+        producer.produce(
+            "odd", value, key, headers={HTML: HTML, LONG_HEADER: "java.lang.IllegalStateException"}
+        )
     assert producer.flush(60) == 0
     consumer = Consumer({**client, "group.id": HTML})
     consumer.commit(offsets=[TopicPartition("orders", 0, 8)], asynchronous=False)

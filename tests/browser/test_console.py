@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 from playwright.sync_api import Page, expect
-from tests.browser.contents import HTML, HUGE_BYTES, ODD, ORDERS, START_MS
+from tests.browser.contents import HTML, HUGE_BYTES, LONG_HEADER, ODD, ORDERS, START_MS
 from tests.browser.views import keys, records, rows, visit
 from tests.harness.commands import PROGRAM, strandline
 from tests.harness.dev_cluster import DevCluster
@@ -59,6 +59,27 @@ def test_a_record_is_found_by_key_by_text_and_by_time(console: Page, cluster: De
     expect(keys(console)).to_have_text([f"order-{123 + n}" for n in range(50)])
     groups = run_groups("-o", "name", "--server", cluster.bootstrap)
     assert "strandline" not in groups, "the console joins no group and commits no offsets"
+
+
+def test_the_topic_list_shows_how_records_are_kept(console: Page) -> None:
+    policies = {"orders": "3 replicas · delete after 3 days", "odd": "3 replicas · compact · no expiry"}
+    for name, text in policies.items():
+        expect(rows(console, "Topics").filter(has_text=name).locator(".policy")).to_have_text(text)
+
+
+def test_a_tombstone_is_labelled_and_a_header_s_name_wraps_between_words(console: Page) -> None:
+    visit(console, "topics/odd")
+    record = records(console).filter(has=console.locator(".key", has_text="tombstone"))
+    expect(record.locator(".value .tag")).to_have_text("tombstone")
+    record.get_by_role("button").click()
+    lines_per_word = record.locator("dt", has_text=LONG_HEADER).evaluate(
+        """(term) => [...term.childNodes].filter((node) => node.nodeType === Node.TEXT_NODE).map((node) => {
+            const range = document.createRange();
+            range.selectNode(node);
+            return range.getClientRects().length;
+        })"""
+    )
+    assert set(lines_per_word) == {1}
 
 
 def test_a_record_that_is_only_in_the_bucket_is_found(console: Page) -> None:
@@ -229,7 +250,7 @@ def test_a_user_without_read_sees_no_records(page: Page, cluster: DevCluster) ->
             page.goto(url.partition("#")[0])
             expect(page.get_by_text("This page needs the console's token")).to_be_visible()
             page.evaluate("fragment => { location.hash = fragment }", url.partition("#")[2])
-            expect(rows(page, "Topics")).to_have_text([f"orders3{ORDERS}"])
+            expect(rows(page, "Topics")).to_have_text([f"orders3 replicas3{ORDERS}"])
             expect(page.get_by_role("link", name="Users")).to_have_count(0)
             page.get_by_role("link", name="orders").click()
             expect(page.get_by_text("does not have the permission Read on topic orders")).to_be_visible()

@@ -31,6 +31,7 @@ from strandline_cli.console.results import (
     PartitionDetails,
     Settings,
     TopicDetails,
+    TopicPolicy,
     Unavailable,
     share_settings,
     split_settings,
@@ -141,6 +142,25 @@ class Queries:
         for (name, _number), count in self._count(ranges).items():
             totals[name] += count
         return dict(totals)
+
+    def topic_policies(self, names: Sequence[str]) -> dict[str, TopicPolicy]:
+        """Return the replicas, the cleanup policy and the retention of each of these topics that exists."""
+        topic_metadata = self._latest_topics or self._metadata().topics
+        existing = [name for name in names[:MAX_COUNTED_TOPICS] if name in topic_metadata]
+        _, admin = self.connect()
+        values_by_topic = topics.describe_values(admin, existing)
+        policies = {}
+        for name in existing:
+            values = values_by_topic.get(name, {})
+            # A partition whose PartitionSet is lost is listed without replicas.
+            factors = [len(row.replicas) for row in topic_metadata[name].partitions.values() if row.replicas]
+            policies[name] = TopicPolicy(
+                min(factors, default=None),
+                values.get("cleanup.policy"),
+                values.get("retention.ms"),
+                values.get("retention.bytes"),
+            )
+        return policies
 
     def _count(self, ranges: Mapping[Partition, range]) -> dict[Partition, int]:
         """Count the records of small ranges by reading them, unless a count is cached. Other ranges count offsets."""

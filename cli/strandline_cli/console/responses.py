@@ -6,6 +6,7 @@ front end displays both with the same code.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any
 
 from strandline_broker.share.failures import FailedRecords
@@ -22,6 +23,7 @@ from strandline_cli.console.results import (
     PartitionDetails,
     Settings,
     TopicDetails,
+    TopicPolicy,
     Unavailable,
 )
 
@@ -50,6 +52,19 @@ def _broker(broker: BrokerSummary) -> Json:
         "addresses": [broker.address] if broker.address else [],
         "leads": broker.leader_count,
         "replicas": broker.replica_count,
+    }
+
+
+def policies_json(policies: Mapping[str, TopicPolicy]) -> Json:
+    """Return the response of `/v1/policies`."""
+    return {
+        name: {
+            "replicas": policy.replicas,
+            "cleanupPolicy": policy.cleanup_policy,
+            "retentionMs": policy.retention_ms,
+            "retentionBytes": policy.retention_bytes,
+        }
+        for name, policy in policies.items()
     }
 
 

@@ -48,6 +48,17 @@ class TopicSummary:
 
 
 @dataclass(frozen=True, slots=True)
+class TopicPolicy:
+    """How a topic keeps its records. The settings are None without the permission DescribeConfigs."""
+
+    replicas: int | None
+    """The fewest replicas that any partition has, or None if the topic's partitions are unknown."""
+    cleanup_policy: str | None
+    retention_ms: str | None
+    retention_bytes: str | None
+
+
+@dataclass(frozen=True, slots=True)
 class ClusterSummary:
     """The brokers, and the topics that the user may describe."""
 

@@ -268,6 +268,14 @@ def describe_settings(admin: AdminClient, topic: str) -> list[Setting] | None:
     return dict(_read_settings(admin, [topic])).get(topic)
 
 
+def describe_values(admin: AdminClient, names: Collection[str]) -> dict[str, dict[str, str | None]]:
+    """Return the value of each setting by topic, for the topics on which the user has DescribeConfigs."""
+    return {
+        topic: {setting.name: setting.value for setting in settings}
+        for topic, settings in _read_settings(admin, names)
+    }
+
+
 def mirrored_topics(admin: AdminClient, names: Collection[str]) -> set[str]:
     """Return the topics that are known to have `mirror.source`. That needs the permission DescribeConfigs."""
     mirrored = set()

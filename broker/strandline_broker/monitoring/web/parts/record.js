@@ -9,6 +9,8 @@ import { formatsOf, formatted, inline, schemaType } from "./payload.js";
 import { skipPanel } from "./skip.js";
 import { button, copyButton, muted, notice } from "./widgets.js";
 
+const MAX_BREAKABLE_CHARACTERS = 200;
+
 /** `context` is `{app, topic, search, isInBucket}`. */
 export function recordItem(record, context) {
   const { app, search } = context;
@@ -28,7 +30,7 @@ export function recordItem(record, context) {
       h("span.partition", record.partition),
       h("span.offset", number(record.offset)),
       h("span.key", inline(record.key)),
-      h("span.value", record.transaction && h("span.tag.bad", record.transaction), inline(record.value)),
+      h("span.value", record.transaction && h("span.tag.bad", record.transaction), record.value === null && h("span.tag.warn", "tombstone"), inline(record.value)),
     ),
     details && recordDetails(details, context),
   );
@@ -53,7 +55,7 @@ function recordDetails(details, context) {
     refresh();
   };
   const omitted = record.headerCount - record.headers.length;
-  const headers = record.headers.map(({ name, value }) => [visible(name), h("code", inline(value, Infinity))]);
+  const headers = record.headers.map(({ name, value }) => [breakable(visible(name)), h("code", inline(value, Infinity))]);
   return h(
     "div.record-details",
     details.error && notice("bad", sentence(details.error.message), "."),
@@ -69,6 +71,12 @@ function recordDetails(details, context) {
     ),
     isSkipping && skipPanel(record, context),
   );
+}
+
+/** Let a long name wrap after a separator or before a capital letter, instead of in the middle of a word. */
+function breakable(name) {
+  if (name.length > MAX_BREAKABLE_CHARACTERS) return name;
+  return name.split(/(?<=[._:/-])(?=[^._:/-])|(?<=[a-z])(?=[A-Z])/).flatMap((word) => [word, h("wbr")]);
 }
 
 function schemaFact(label, payload) {

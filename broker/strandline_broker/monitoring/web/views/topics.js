@@ -3,7 +3,7 @@
 import { watch } from "../lib/api.js";
 import { hasStatus, isInternal, offlineCount } from "../lib/cluster.js";
 import { h } from "../lib/dom.js";
-import { bytes, completeSum, number, rate, sum } from "../lib/format.js";
+import { bytes, completeSum, isKnown, number, plural, rate, settingInUnits, sum, UNKNOWN } from "../lib/format.js";
 import { setParams } from "../lib/router.js";
 import { samplesOf } from "../lib/trends.js";
 import { table } from "../parts/table.js";
@@ -14,11 +14,15 @@ export function topicsView(app) {
   const withInternal = Boolean(route.params.internal);
   const withStatus = hasStatus(overview);
   let counts = {};
-  // Counting needs requests per partition, so only the visible topics are counted, after the user has stopped typing.
-  const watchCounts = (rows) => {
-    if (app.isConsole) counts = watch(`v1/counts?${rows.map((topic) => `topic=${topic.name}`).sort().join("&")}`, 5000, { delayMs: 300 });
+  let policies = {};
+  // These need requests per partition or topic, so they cover only the visible topics, after the user has stopped typing.
+  const watchDetails = (rows) => {
+    if (!app.isConsole) return;
+    const query = rows.map((topic) => `topic=${topic.name}`).sort().join("&");
+    counts = watch(`v1/counts?${query}`, 5000, { delayMs: 300 });
+    policies = watch(`v1/policies?${query}`, 15_000, { delayMs: 300 });
   };
-  const countOf = ({ name }) => (!counts.error && Object.hasOwn(counts.data ?? {}, name) ? counts.data[name] : null);
+  const entryOf = (resource, { name }) => (!resource.error && Object.hasOwn(resource.data ?? {}, name) ? resource.data[name] : null);
   const measure = (title, field, format, wide) => ({ title, numeric: true, wide, cell: (topic) => format(topic[field]), sort: (topic) => topic[field] });
   return [
     heading("Topics"),
@@ -30,14 +34,14 @@ export function topicsView(app) {
         label: "Topics",
         rows: filtered(overview.topics.filter((topic) => withInternal || !isInternal(topic)), (topic) => topic.name),
         order: "Topic",
-        onPage: watchCounts,
+        onPage: watchDetails,
         whenEmpty: overview.restricted
           ? empty("No topics that your user may describe", "The cluster may have others. An administrator can grant you Describe on them.")
           : empty("No topics", "Create one with ", h("code", "strandline topics create NAME"), app.isConsole ? ". Topics that your user may not describe are hidden." : "."),
         columns: [
-          { title: "Topic", cell: (topic) => [topicLink(topic.name), topicBadge(topic)], sort: (topic) => topic.name },
+          { title: "Topic", cell: (topic) => [topicLink(topic.name), topicBadge(topic), app.isConsole && h("div.policy", policyText(entryOf(policies, topic) ?? {}))], sort: (topic) => topic.name },
           { title: "Partitions", numeric: true, cell: (topic) => number(topic.leaders.length), sort: (topic) => topic.leaders.length },
-          app.isConsole && { title: "Records", numeric: true, cell: (topic) => number(countOf(topic)) },
+          app.isConsole && { title: "Records", numeric: true, cell: (topic) => number(entryOf(counts, topic)) },
           withStatus && measure("Written", "received", rate, true),
           withStatus && measure("Read", "sent", rate, true),
           withStatus && measure("On volumes", "volumeBytes", bytes, app.isConsole),
@@ -46,8 +50,25 @@ export function topicsView(app) {
         ],
       }),
       counts.error && h("p.footnote", `The records cannot be counted: ${counts.error.message}.`),
+      policies.error && h("p.footnote", `The settings cannot be read: ${policies.error.message}.`),
     ),
   ];
+}
+
+/** Describe how a topic keeps its records, as in "3 replicas · delete after 7 days". Unknown facts are omitted. */
+function policyText(policy) {
+  const facts = [isKnown(policy.replicas) && plural(policy.replicas, "replica")];
+  if (isKnown(policy.cleanupPolicy)) {
+    const cleanups = policy.cleanupPolicy.split(",");
+    facts.push(cleanups.includes("compact") && "compact", cleanups.includes("delete") ? retentionText(policy) : "no expiry");
+  }
+  return facts.filter(Boolean).join(" · ") || UNKNOWN;
+}
+
+function retentionText({ retentionMs, retentionBytes }) {
+  const limits = [settingInUnits("retention.ms", retentionMs), settingInUnits("retention.bytes", retentionBytes)];
+  const finite = limits.filter((limit) => limit && limit !== "unlimited");
+  return finite.length ? `delete after ${finite.join(" or ")}` : "no expiry";
 }
 
 export function topicBadge(topic) {
