@@ -23,6 +23,7 @@ help: ## list the targets
 # Compiling every module would take most of the time, and few of them are ever imported.
 define install
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "Strandline needs Python 3.11 or newer; set PYTHON=...")'
+	@$(PYTHON) -c 'import sys; sys.version_info < (3, 15) or print("Some dependencies lack wheels for this Python; if pip fails, set PYTHON=python3.14")'
 	@echo 'creating $(VENV) with Strandline and its dependencies; this takes about a minute'
 	@$(PYTHON) -m venv $(VENV)
 	@{ $(BIN)/pip install --disable-pip-version-check --no-compile --prefer-binary --editable '.$(1)' || echo failed; } | { \

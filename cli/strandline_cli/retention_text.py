@@ -54,8 +54,11 @@ def describe_loss(loss: Loss) -> str:
                 "more partitions move keys of this compacted topic to other partitions, where new values and "
                 "tombstones do not replace the old values"
             )
-    is_permanent = hazard.cause is not Cause.DELETION and not loss.is_harmless
-    return f"topic/{hazard.topic}: {effect}{'; this cannot be undone' if is_permanent else ''}"
+    if hazard.cause is not Cause.DELETION and not loss.is_harmless:
+        effect += "; this cannot be undone"
+        if hazard.cause is not Cause.MOVED_KEYS:
+            effect += ", but a versioned bucket may keep a copy (docs/guides/undo.md)"
+    return f"topic/{hazard.topic}: {effect}"
 
 
 def _amount(loss: Loss) -> str:

@@ -27,6 +27,7 @@ _TOKEN_REREAD_S: Final = 60
 _TOKEN_URL: Final = "sasl.oauthbearer.token.endpoint.url"  # noqa: S105 - the name of a setting
 # Java's `String.trim`, which Kafka applies to every value.
 _TRIMMED: Final = "".join(map(chr, range(0x21)))
+_QUOTED: Final = re.compile(r"""(["']).*\1""", re.DOTALL)
 SECURITY: Final = ("ssl.", "sasl.", "security.", "https.", "enable.ssl.", "enable.sasl.")
 # Other users of a machine can see the arguments of its processes.
 _SECRET: Final = re.compile(r"password|secret|jaas|token|\.pem$|ssl\.(keystore\.)?key$")
@@ -156,7 +157,13 @@ def read_properties(path: Path) -> dict[str, str]:
         text = data.removeprefix(b"\xef\xbb\xbf").decode("latin-1")
     if "\0" in text:
         raise ValueError("is not a text file")
-    return {name: value.strip(_TRIMMED) for name, value in parse_properties(text).items()}
+    values = {name: value.strip(_TRIMMED) for name, value in parse_properties(text).items()}
+    for name, value in values.items():
+        if _QUOTED.fullmatch(value):
+            warn(
+                f"{path}: the quotes around {name} are part of its value, as in Java; remove them unless you mean that"
+            )
+    return values
 
 
 def _translate(values: dict[str, str]) -> None:

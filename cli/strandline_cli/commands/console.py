@@ -12,7 +12,8 @@ from urllib.parse import urlsplit
 import click
 
 from strandline_cli.client.connection import Target, cluster_options
-from strandline_cli.console import address, skipping
+from strandline_cli.client.reset_command import cluster_options_of
+from strandline_cli.console import address
 from strandline_cli.console.objects import StoreObjects
 from strandline_cli.console.queries import Queries
 from strandline_cli.console.server import ConsoleServer
@@ -89,7 +90,7 @@ def console(
         listener, token = _listen(port), address.new_token()
     ctx = click.get_current_context()
     typed = ctx.get_parameter_source("data_dir") is click.core.ParameterSource.COMMANDLINE
-    options = skipping.cluster_options_of(target, ctx.params["properties"], ctx.params["client_settings"])
+    options = cluster_options_of(target, ctx.params["properties"], ctx.params["client_settings"])
 
     async def run() -> None:
         objects = await _open_objects(target, cluster_name, namespace, local=typed or not target.server)

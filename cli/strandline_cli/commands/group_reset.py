@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import functools
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
@@ -29,6 +29,7 @@ from strandline_cli.client.connection import (
 )
 from strandline_cli.client.counting import locate
 from strandline_cli.client.denials import needs
+from strandline_cli.client.offsets import describe_lost_partitions
 from strandline_cli.client.positions import (
     Kind,
     Partition,
@@ -163,7 +164,9 @@ def reset(
     for name in names:
         group = _group_to_reset(cluster, name, group_type, may_create=bool(topics), dry_run=dry_run)
         before = {} if group.state == DEAD else cluster.offsets(group)
-        after = locate(target, admin, selected or _read_partitions(admin, before), position, warn)
+        partitions = selected or _read_partitions(admin, before)
+        _reject_lost_partitions(admin, partitions)
+        after = locate(target, admin, partitions, position, warn)
         if not after:
             raise click.ClickException(f"group {name} has read no topic that exists; name one with --topic")
         planned.append(_Reset(group, before, after))
@@ -197,6 +200,17 @@ def _read_partitions(admin: AdminClient, offsets: Mapping[Partition, int | None]
     existing = admin.list_topics(timeout=TIMEOUT_S).topics
     read = {topic for topic, _ in offsets if topic in existing}
     return {(topic, number) for topic in read for number in existing[topic].partitions}
+
+
+def _reject_lost_partitions(admin: AdminClient, partitions: Collection[Partition]) -> None:
+    """Raise ClickException if a partition has no replicas, because a request for its offsets could only time out."""
+    topics = admin.list_topics(timeout=TIMEOUT_S).topics
+    for name in sorted({topic for topic, _ in partitions} & topics.keys()):
+        rows = topics[name].partitions
+        if lost := [
+            number for number, row in rows.items() if not row.replicas and (name, number) in partitions
+        ]:
+            raise click.ClickException(describe_lost_partitions(name, lost))
 
 
 def _group_to_reset(

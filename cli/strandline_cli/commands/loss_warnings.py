@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 import click
 
 from strandline_cli.client.admin.loss_counts import GroupOffsets, count_losses, read_group_offsets
 from strandline_cli.client.connection import Target
+from strandline_cli.client.positions import Partition
+from strandline_cli.client.reset_command import ClusterOptions, cluster_options_of, reset_command
 from strandline_cli.progress_line import ProgressLine
 from strandline_cli.retention_text import describe_loss
-from strandline_cli.text import is_interactive, warn
+from strandline_cli.text import is_interactive, note, warn
 from strandline_cli.topic_losses import Cause, Hazard, Loss, TopicChange, hazards_of
 
 
@@ -34,16 +36,36 @@ def preview_deletion(target: Target, names: Sequence[str]) -> list[Loss]:
     """Print the records and group offsets that are deleted with topics, and return the former."""
     losses = _preview(target, [Hazard(name, Cause.DELETION) for name in names])
     if names:
-        _print_offsets(read_group_offsets(target, names))
+        _print_offsets(read_group_offsets(target, names), _current_cluster_options(target))
     return losses
 
 
-def _print_offsets(lost: GroupOffsets) -> None:
+def _current_cluster_options(target: Target) -> ClusterOptions:
+    parameters = click.get_current_context().params
+    return cluster_options_of(target, parameters.get("properties"), parameters.get("client_settings") or ())
+
+
+def _reset_commands(group: str, offsets: Mapping[Partition, int], options: ClusterOptions) -> Iterator[str]:
+    """Yield the commands that give a group these offsets. Partitions with the same offset share a command."""
+    partitions_by_position: dict[tuple[str, int], list[int]] = {}
+    for (topic, number), offset in sorted(offsets.items()):
+        partitions_by_position.setdefault((topic, offset), []).append(number)
+    for (topic, offset), numbers in partitions_by_position.items():
+        yield reset_command(group, topic, numbers, offset, options)
+
+
+def _print_offsets(lost: GroupOffsets, options: ClusterOptions) -> None:
     for group, offsets in sorted(lost.by_group.items()):
         listed = ", ".join(
             f"{topic}-{number} at {offset}" for (topic, number), offset in sorted(offsets.items())
         )
         warn(f"group {group} loses its offsets, which an undelete does not restore: {listed}")
+    if lost.by_group:
+        additions = f", with your {', '.join(options.omitted)}" if options.omitted else ""
+        note(f"keep these commands; after an undelete, run them before the consumers start{additions}:")
+        for group, offsets in sorted(lost.by_group.items()):
+            for command in _reset_commands(group, offsets, options):
+                click.echo(f"  {command}", err=True)
     if not lost.is_complete:
         warn("consumer groups lose their offsets in a deleted topic, and not all of those could be read")
 

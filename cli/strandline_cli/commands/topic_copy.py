@@ -170,7 +170,11 @@ async def copy_topic(request: CopyRequest, copier: TopicCopier) -> None:
         elif request.until_ms is not None:
             click.echo(f"copying the records before {format_time(plan.cut_ms)}", err=True)
         status = await copier.run(plan, show_progress)
-        for warning in await copier.result_warnings(plan):
+        if progress.is_due():
+            progress.show("checking the source for compaction and timestamps that are out of order")
+        result_warnings = await copier.result_warnings(plan)
+        progress.clear()
+        for warning in result_warnings:
             warn(warning)
     finally:
         progress.clear()

@@ -119,8 +119,8 @@ async def _undelete(
         else:
             click.echo(f"topic/{sets.topic_name} will be undeleted when the cluster starts")
     warn(
-        "consumer groups lose their offsets in a deleted topic; before their consumers start, run: "
-        "strandline groups reset GROUP --topic TOPIC --to POSITION"
+        "consumer groups lose their offsets in a deleted topic; before their consumers start, run the commands that "
+        "`topics delete` has printed, or: strandline groups reset GROUP --topic TOPIC --to POSITION"
     )
 
 

@@ -23,8 +23,16 @@ from aiohttp import web
 
 from strandline_broker.monitoring import assets
 from strandline_cli.client.connection import NoResponseError, explain, read_headers
+from strandline_cli.client.reset_command import ClusterOptions
 from strandline_cli.console import payloads, records, skipping
-from strandline_cli.console.responses import acls_json, group_json, groups_json, overview_json, topic_json
+from strandline_cli.console.responses import (
+    acls_json,
+    group_json,
+    groups_json,
+    overview_json,
+    policies_json,
+    topic_json,
+)
 from strandline_cli.schemas.records import json_line
 from strandline_cluster.store import StoreError
 
@@ -83,7 +91,7 @@ class ConsoleServer:
         status: BrokerStatus,
         objects: StoreObjects | None,
         codec: Codec | None,
-        cluster_options: skipping.ClusterOptions,
+        cluster_options: ClusterOptions,
     ) -> None:
         self._codec = codec
         self._cluster_options = cluster_options
@@ -106,6 +114,9 @@ class ConsoleServer:
             "overview": self._overview,
             f"topics/{_TOPIC}": self._topic,
             "counts": lambda request: run(lambda: queries.record_counts(request.query.getall("topic", []))),
+            "policies": lambda request: run(
+                lambda: policies_json(queries.topic_policies(request.query.getall("topic", [])))
+            ),
             "groups": lambda _: run(lambda: groups_json(queries.groups())),
             "group": self._group,
             "acls": lambda _: run(lambda: acls_json(queries.acls())),

@@ -6,14 +6,11 @@ committed offset may be that of a transaction marker, and a relative move would 
 
 from __future__ import annotations
 
-import re
-import shlex
-from collections.abc import Sequence
-from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final
 
 from strandline_cli.client.admin.groups import SHARE, Group, committed_offsets
 from strandline_cli.client.positions import list_offsets
+from strandline_cli.client.reset_command import ClusterOptions, reset_command
 from strandline_cli.console import records
 
 if TYPE_CHECKING:
@@ -22,53 +19,11 @@ if TYPE_CHECKING:
     from strandline_cli.client.connection import Target
 
 MAX_COUNTED_OFFSETS: Final = 10_000
-# Any other setting could hold a secret.
-_PUBLIC_SETTING: Final = re.compile(
-    r"security\.protocol|sasl\.(mechanisms?|username)|ssl\.[a-z]+\.location|ssl\.endpoint\.identification\.algorithm"
-    r"|enable\.ssl\.certificate\.verification|client\.id"
-)
-_IRRELEVANT_SETTINGS: Final = ("bootstrap.servers", "isolation.level")
-
-
-class ClusterOptions(NamedTuple):
-    """The options that select the console's cluster from any directory, and the names of what they omit."""
-
-    words: Sequence[str] = ()
-    omitted: Sequence[str] = ()
-
-
-def cluster_options_of(target: Target, properties: Path | None, assignments: Sequence[str]) -> ClusterOptions:
-    """Return the options with which the console was started, without any value that could be a secret."""
-    words = ["--server", target.server] if target.server else ["--data-dir", str(target.data_dir.absolute())]
-    omitted = []
-    if properties is not None and properties.is_file() and not properties.is_relative_to("/dev"):
-        words += ["--properties", str(properties.absolute())]
-    elif properties is not None:
-        omitted.append("--properties")
-    for assignment in assignments:
-        name, _, value = (part.strip() for part in assignment.partition("="))
-        if _PUBLIC_SETTING.fullmatch(name):
-            words += ["--property", f"{name}={value}"]
-        elif name not in _IRRELEVANT_SETTINGS:
-            omitted.append(f"--property {name}")
-    return ClusterOptions(words, omitted)
-
-
-def quote(word: str) -> str:
-    """Quote a word for a shell, so that the command is one line of visible characters."""
-    # In fish, a backslash can escape the closing quote. Inside $'...', this leaves no quote or backslash of the word.
-    if word.isprintable() and "\\" not in word:
-        return shlex.quote(word)
-    data = word.encode(errors="surrogateescape")
-    return "$'" + re.sub(rb"[^\w ./-]", lambda match: b"\\x%02x" % match[0][0], data).decode() + "'"
 
 
 def command(group: str, topic: str, partition: int, offset: int, options: ClusterOptions) -> str:
     """Return the command that makes the record after `offset` the group's next one."""
-    # The command removes the prefix `group/` once. It protects a name that looks like an option or has such a prefix.
-    name = f"group/{group}" if group.startswith("-") or "/" in group else group
-    position = ("--topic", topic, "--partition", str(partition), "--to", str(offset + 1))
-    return " ".join(map(quote, ("strandline", "groups", "reset", name, *position, *options.words)))
+    return reset_command(group, topic, [partition], offset + 1, options)
 
 
 def plan(

@@ -20,9 +20,10 @@ from strandline_broker.seams.network import Network
 from strandline_broker.wire import batch
 from strandline_broker.wire.apis import ApiKey
 from strandline_cli.client import gaps
-from strandline_cli.client.offsets import LOOKAHEAD_OFFSETS, name_offsets
+from strandline_cli.client.offsets import LOOKAHEAD_OFFSETS, describe_lost_partitions, name_offsets
 from strandline_cli.client.protocol.connections import Connections
 from strandline_cli.client.protocol.endpoint import Endpoint
+from strandline_cli.client.protocol.topic_router import Leader
 from strandline_cli.errors import CommandError
 from strandline_cli.mirror import calls, checkpoint, older_sources, rules
 from strandline_cli.mirror.acls import describe_acls
@@ -45,6 +46,8 @@ _GIVE_UP_S: Final = 120.0
 # A checkpoint may have the problem of an earlier run, so the copier gets this long to make progress.
 _STALLED_S: Final = 3.0
 _RETRIED: Final = (*UNAVAILABLE, Reason.SETTINGS_DIFFER, Reason.SOURCE_DAMAGED, Reason.LAGGING)
+# A partition whose PartitionSet is lost. One that waits for an election keeps its epoch.
+_LOST: Final = Leader(broker=-1, epoch=-1)
 _RETENTION: Final = "retention.ms"
 _UPLOADS: Final = "remote.storage.enable"
 _MAX_RETENTION_MS: Final = (1 << 63) - 1
@@ -291,6 +294,9 @@ class TopicCopier:
             raise CommandError(
                 "the source and the target are the same cluster, so the copy needs a name of its own"
             )
+        leaders = self._source.topics[request.source].leaders
+        if lost := [index for index, leader in leaders.items() if leader == _LOST]:
+            raise CommandError(describe_lost_partitions(request.source, lost))
         origin = mirror_source(self._source.id or "", self._source.topics[request.source].id_text)
         stored = await self._stored_ends(origin)
         # The end is read first, so that a record which arrives meanwhile cannot get below the cut unchecked.
@@ -448,14 +454,11 @@ class TopicCopier:
             # Without a later record, compaction has left the last value of every key.
             if ends[index].offset > cut:
                 start = starts[index].offset
-                # A topic without compaction may be huge. Earlier compaction is most likely in its oldest records.
-                stop = cut if is_compacted else min(cut, start + LOOKAHEAD_OFFSETS)
-                if (offset := await self._scan(index, start, stop)) is not None or (
-                    start and not has_retention
-                ):
-                    return f"records of {source}-{index}" + (
-                        f" at offset {offset}" if offset is not None else ""
-                    )
+                # Whatever the policy is now, earlier compaction may have left a gap anywhere below the cut.
+                if (offset := await self._scan(index, start, cut)) is not None:
+                    return f"records of {source}-{index} at offset {offset}"
+                if start and not has_retention:
+                    return f"records of {source}-{index}"
         return None
 
     async def _scan(self, index: int, position: int, cut: int) -> int | None:

@@ -30,6 +30,16 @@ Table = Mapping[str, TopicConfig]
 _TOPIC_DEFAULTS: Table = {name: config for name, config in TOPIC_CONFIGS.items() if not config.per_topic}
 TABLES: Mapping[str, Table] = {TOPIC: TOPIC_CONFIGS, CLUSTER: {**_TOPIC_DEFAULTS, **CLUSTER_SETTINGS}}
 """The settings that `spec.config` accepts, by kind."""
+# Kafka's settings that users expect in `spec.config`, by kind and name, with the field that takes their value.
+_MISPLACED: Mapping[tuple[str, str], str] = {
+    (CLUSTER, "num.partitions"): "spec.brokerConfig",
+    (CLUSTER, "default.replication.factor"): "spec.brokerConfig",
+    (TOPIC, "num.partitions"): "spec.partitions",
+    (TOPIC, "partitions"): "spec.partitions",
+    (TOPIC, "default.replication.factor"): "spec.replicas",
+    (TOPIC, "replication.factor"): "spec.replicas",
+    (TOPIC, "replicas"): "spec.replicas",
+}
 
 
 def config_problems(kind: str, spec: Mapping[str, Any], old: Mapping[str, Any] | None) -> Iterator[Problem]:
@@ -42,6 +52,9 @@ def config_problems(kind: str, spec: Mapping[str, Any], old: Mapping[str, Any] |
     given = config_strings(spec.get("config"))
     valid: dict[str, str] = {}
     for name, text in given.items():
+        if field := _MISPLACED.get((kind, name)):
+            yield Problem(f"Unknown topic config name: {name}; set it in {field}", "spec.config")
+            continue
         try:
             valid |= _checked(kind, {name: text})
         except InvalidTopicConfig as error:

@@ -46,6 +46,8 @@ _METADATA_FIELDS = (
     "managedFields", "selfLink",
 )  # fmt: skip
 _KINDS: Final = f"{', '.join(USER_KINDS[:-1])} or {USER_KINDS[-1]}"
+# Strimzi's kinds, with the kind that replaces each.
+_STRIMZI_KINDS: Final = {"Kafka": "Cluster", "KafkaTopic": "Topic", "KafkaUser": "User"}
 # Kafka's rule for topic names.
 _KAFKA_NAME = re.compile(r"[A-Za-z0-9._-]{1,249}")
 
@@ -182,11 +184,19 @@ def _envelope_problems(manifest: Any) -> Iterator[Problem]:
     kind = str(manifest.get("kind"))
     if manifest.get("kind") is None:
         yield Problem(f"missing; add kind: {_KINDS}", "kind")
+    elif kind in _STRIMZI_KINDS:
+        yield Problem(f'"{kind}" is unknown{_conversion_hint(kind)}', "kind")
     elif kind not in definitions():
         yield Problem(f'"{kind}" is unknown{did_you_mean(kind, USER_KINDS)}; use {_KINDS}', "kind")
     elif kind not in USER_KINDS:
         yield Problem(f"{kind} is internal to the operator; declare a {_KINDS} instead", "kind")
     yield from _metadata_problems(manifest.get("metadata"), kind)
+
+
+def _conversion_hint(kind: object) -> str:
+    """Return advice for one of Strimzi's kinds, or an empty string."""
+    replacement = _STRIMZI_KINDS.get(str(kind))
+    return f"; convert Strimzi's {kind} to a {replacement} (docs/guides/strimzi.md)" if replacement else ""
 
 
 def _metadata_problems(metadata: Any, kind: str) -> Iterator[Problem]:
@@ -292,7 +302,8 @@ def _load_one(
         if labels:  # They select tenants.
             return
     if version and not _is_our_group(version, kind):
-        content.foreign.append(f"{file}: {kind} ({version}) is not a {GROUP} object")
+        hint = _conversion_hint(kind) if version.startswith("kafka.strimzi.io/") else ""
+        content.foreign.append(f"{file}: {kind} ({version}) is not a {GROUP} object{hint}")
         return
     try:
         valid = validate(manifest)

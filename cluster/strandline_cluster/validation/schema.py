@@ -203,8 +203,13 @@ def unknown_fields(value: Any, schema: Schema, path: str = "") -> Iterator[Probl
             yield from unknown_fields(item, schema["items"], child_path(path, index))
 
 
+_DEFAULT_FACTOR_HINT = "; set replicas on each Topic, or default.replication.factor in spec.brokerConfig"
+
+
 def _field_hint(key: str, properties: Schema, path: str) -> str:
     """Return advice for an unknown field. Wrong indentation is likelier than a similar name."""
+    if "replicas" in properties and re.fullmatch(r"replication[-._]?factor", key.lower()):
+        return " (did you mean replicas?)" if "partitions" in properties else _DEFAULT_FACTOR_HINT
     parents = [
         name for name, child in properties.items() if name != "status" and key in child.get("properties", {})
     ]

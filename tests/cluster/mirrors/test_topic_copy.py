@@ -257,6 +257,28 @@ def test_compaction_before_a_change_of_the_settings_is_reported(tmp_path, capsys
     run(scenario())
 
 
+def test_earlier_compaction_is_reported_wherever_its_gap_is(tmp_path, capsys):
+    async def scenario():
+        async with one_broker(tmp_path, COMPACTED) as place:
+            cut_ms = place.now_ms()
+            for first in range(0, 1001, 13):
+                await place.write(*((cut_ms - 1, b"%d" % key, b"") for key in range(first, first + 13)))
+            await place.write((cut_ms - 1, b"b", b"old"), (cut_ms, b"b", b"new"))
+
+            async def offsets():
+                await place.write((place.now_ms(), b"filler", b"v" * 200))
+                await asyncio.sleep(1)
+                return {seen.offset for seen in await consume(place.broker, place.client, place.topic)}
+
+            await eventually(offsets, lambda remaining: 1001 not in remaining)
+            await calls.alter_settings(place.admin, "orders", {"cleanup.policy": "delete"})
+            await asyncio.sleep(1)
+            await place.copy(cut_ms)
+            assert "compaction has removed records of orders-0 at offset 1001; if" in capsys.readouterr().err
+
+    run(scenario())
+
+
 def test_the_retention_grows_by_the_age_of_the_oldest_record(tmp_path):
     async def scenario():
         async with one_broker(tmp_path, {"retention.ms": str(7 * DAY_MS)}) as place:

@@ -1,6 +1,7 @@
 """Lost PartitionSets: what clients see, what the status reports, and how the partitions return or are given up."""
 
 import asyncio
+import random
 import re
 
 import pytest
@@ -11,6 +12,9 @@ from tests.harness.trio import TOPIC, ask
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
+from strandline_cli.client.protocol.endpoint import Endpoint
+from strandline_cli.errors import CommandError
+from strandline_cli.mirror.topic_copy import CopyRequest, TopicCopier
 from strandline_cluster.internal_topics import CONSUMER_OFFSETS
 from strandline_cluster.model import (
     ANNOTATION_ACCEPT,
@@ -293,6 +297,26 @@ def test_a_topic_keeps_its_partition_count_when_a_later_slice_is_lost(tmp_path, 
             served, lost = rows[: lost_index * SLICE_SIZE], rows[lost_index * SLICE_SIZE :]
             assert {row.error_code for row in served} == {ErrorCode.NONE}
             assert {(row.error_code, row.leader_id) for row in lost} == {(ErrorCode.LEADER_NOT_AVAILABLE, -1)}
+
+    run(scenario())
+
+
+def test_a_topic_copy_names_the_lost_partitions_of_its_source(tmp_path):
+    async def scenario():
+        async with site_with_topic(tmp_path) as site:
+            await site.made.create_topic("wide", SLICE_SIZE + 2)
+            broker, machines = site.three.brokers[0], site.made.machines
+            await until(lambda: broker.view.partition("wide", SLICE_SIZE + 1) is not None)
+            await asyncio.sleep(1)
+            await lose_slice(site, "wide", 1)
+            endpoint = Endpoint("{}:{}".format(*broker.server.address("PLAINTEXT")))
+            request = CopyRequest("wide", "copy", None)
+            copier = TopicCopier(
+                request, endpoint, machines.network.of("user"), machines.clock, random.Random(1)
+            )
+            with pytest.raises(CommandError, match=f"lost the PartitionSet of wide-{SLICE_SIZE} and 1 more"):
+                await copier.plan()
+            copier.close()
 
     run(scenario())
 

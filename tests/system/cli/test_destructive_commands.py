@@ -55,6 +55,8 @@ def test_delete_prints_the_command_that_undoes_it(data_dir):
     assert (
         "group billing loses its offsets, which an undelete does not restore: kept-0 at 2" in deleted.stderr
     )
+    reset = f"  strandline groups reset billing --topic kept --partition 0 --to 2 --data-dir {data_dir}\n"
+    assert reset in deleted.stderr
     assert "not purged yet: kept" in invoke("topics", "--data-dir", data_dir).stderr
     # The rejected line must not create a topic, which would prevent the undelete below.
     for command in (["consume"], ["produce", "--json"]):

@@ -20,6 +20,7 @@ from tests.harness.schema_records import FORMATS, ORDERS, Orders
 from tests.harness.schema_registry import ContextRegistry, FakeRegistry, framed, reference
 
 from strandline_cli.client.connection import Target
+from strandline_cli.client.reset_command import cluster_options_of
 from strandline_cli.console import records, skipping
 from strandline_cli.schemas import codec
 from strandline_cli.schemas.options import open_registry
@@ -239,7 +240,7 @@ def test_the_password_comes_from_a_file_and_goes_only_to_a_trusted_registry(tmp_
 
 def test_the_skip_command_survives_a_shell_and_has_no_secret(shop, tmp_path):
     assignments = ["security.protocol=PLAINTEXT", "sasl.oauthbearer.config=s3cret"]
-    options = skipping.cluster_options_of(Target(shop.cluster.bootstrap, Path(), {}), None, assignments)
+    options = cluster_options_of(Target(shop.cluster.bootstrap, Path(), {}), None, assignments)
     assert options.omitted == ["--property sasl.oauthbearer.config"]
     names = ["-a b'; touch x #$(touch x)", "group/\\'\n\x1b[201~\u202e`touch x`"]
     for name in names:

@@ -46,6 +46,7 @@ def test_a_size_limit_also_applies_to_records_that_are_only_in_the_bucket():
 def test_an_incomplete_count_is_never_harmless(numbers, amount):
     loss = Loss(Hazard("audit", Cause.COMPACTION), **numbers)
     assert amount in describe_loss(loss)
+    assert describe_loss(loss).endswith("(docs/guides/undo.md)")
     assert not loss.is_harmless
 
 

@@ -8,6 +8,7 @@ import pytest
 from confluent_kafka import KafkaError, KafkaException
 
 from strandline_cli.client.connection import permitted_topics
+from strandline_cli.commands.group_reset import _reject_lost_partitions
 from strandline_cli.commands.produce import _describe
 
 
@@ -22,6 +23,15 @@ class Admin:
 def test_produce_reports_an_unavailable_topic():
     with pytest.raises(click.ClickException, match=r"topic lost: Leader not available; .*strandline status"):
         _describe(Admin(), "lost")
+
+
+def test_a_reset_names_a_lost_partition_and_works_on_the_others():
+    rows = {0: SimpleNamespace(replicas=[1]), 1: SimpleNamespace(replicas=[])}
+    metadata = SimpleNamespace(topics={"wide": SimpleNamespace(partitions=rows)})
+    admin = SimpleNamespace(list_topics=lambda timeout: metadata)
+    _reject_lost_partitions(admin, {("wide", 0), ("deleted", 1)})
+    with pytest.raises(click.ClickException, match=r"PartitionSet of wide-1; .*PartitionsLost"):
+        _reject_lost_partitions(admin, {("wide", 0), ("wide", 1)})
 
 
 def test_an_unavailable_topic_does_not_hide_the_permissions_on_others():
