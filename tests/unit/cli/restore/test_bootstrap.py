@@ -117,6 +117,12 @@ async def retain_from_20(bucket):
     return before
 
 
+def drop_events(view, dropped_kind):
+    """Let the watch of one kind lag, so that only a list updates the view."""
+    apply = view._apply_event
+    view._apply_event = lambda kind, event: None if kind == dropped_kind else apply(kind, event)
+
+
 def scenario(test):
     """Run an async test on virtual time."""
     return lambda tmp_path: run(test(tmp_path))
@@ -197,8 +203,7 @@ def test_a_restore_replaces_the_topics_of_an_earlier_one(tmp_path, watch_lags):
             await new.store.create(TOPIC, earlier_topic("elsewhere", cluster="other"))
             await asyncio.sleep(1)
             if watch_lags:
-                apply = new.view.apply
-                new.view.apply = lambda kind, event: None if kind == TOPIC else apply(kind, event)
+                drop_events(new.view, TOPIC)
             await new.reaches("Completed")
             await new.start_broker()
             await asyncio.sleep(5)
@@ -255,8 +260,7 @@ async def test_a_deleted_topic_that_lost_an_object_does_not_stall_the_restore(tm
 @scenario
 async def test_topics_wait_for_a_lagging_watch_of_partition_sets(tmp_path):
     async with site(tmp_path, await lost_cluster()) as new:
-        apply = new.view.apply
-        new.view.apply = lambda kind, event: None if kind == PARTITION_SET else apply(kind, event)
+        drop_events(new.view, PARTITION_SET)
         await new.made.create_topic("orders")
         await new.reaches("Completed")
         await asyncio.sleep(5)
