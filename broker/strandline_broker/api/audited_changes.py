@@ -44,6 +44,7 @@ _PUBLIC_CONFIGS: Final = frozenset(
 )
 """The configs whose values are logged. Any other name may be one of Kafka's passwords."""
 _DENIALS: Final = frozenset(code for code in ErrorCode if code.name.endswith("_AUTHORIZATION_FAILED"))
+_COMMITS: Final = (ApiKey.OFFSET_COMMIT, ApiKey.TXN_OFFSET_COMMIT)
 _CONFIG_RESOURCES: Final = {2: "Topic", 4: "Broker", 8: "BrokerLogger", 16: "ClientMetrics", 32: "Group"}
 _CONFIG_OPERATIONS: Final = {0: "set", 1: "delete", 2: "append", 3: "subtract"}
 _MECHANISMS: Final = {1: "SCRAM-SHA-256", 2: "SCRAM-SHA-512"}
@@ -57,7 +58,7 @@ _ACL_FIELDS: Final = ("resource_type", "resource_name", "pattern_type", "princip
 def is_audited(request: Request) -> bool:
     """Return whether a request asks for an administrative change.
 
-    Four APIs also carry the routine work of applications and brokers, so the request's content decides.
+    Five APIs also carry the routine work of applications and brokers, so the request's content decides.
     """
     key, body = request.api_key, request.body
     if key not in DESCRIBERS:
@@ -66,6 +67,9 @@ def is_audited(request: Request) -> bool:
         case ApiKey.OFFSET_COMMIT:
             # An empty group accepts any member id without a generation.
             return not body.member_id or body.generation_id_or_member_epoch < 0
+        case ApiKey.TXN_OFFSET_COMMIT:
+            # Versions before 3 have neither field.
+            return not getattr(body, "member_id", "") or body.generation_id < 0
         case ApiKey.LEAVE_GROUP:
             # Administrators remove static members by instance id. For other members, Kafka's admin client gives a reason.
             members = getattr(body, "members", ())
@@ -112,7 +116,7 @@ def record_changes(broker: BrokerApi, commits: CommitSeries, request: Request, r
     operation = request.api_key.display_name
     try:
         for change in DESCRIBERS[request.api_key](request.body, response, broker.view):
-            is_commit = request.api_key is ApiKey.OFFSET_COMMIT and change.code == ErrorCode.NONE
+            is_commit = request.api_key in _COMMITS and change.code == ErrorCode.NONE
             if is_commit and commits.extend(actor, change, broker.clock.monotonic()):
                 continue
             if change.code not in _DENIALS:  # `Access` has recorded the denial
@@ -346,6 +350,11 @@ def _commit_offsets(body: Any, response: Body, view: ClusterCache) -> _Changes:
         yield from _by_result(template, "offsets", rows)
 
 
+def _commit_in_transaction(body: Any, response: Body, view: ClusterCache) -> _Changes:
+    for change in _commit_offsets(body, response, view):
+        yield change._replace(details={**(change.details or {}), "transactional_id": body.transactional_id})
+
+
 def _delete_offsets(body: Any, response: Body, _: ClusterCache) -> _Changes:
     codes = _partition_codes(response, "topics", "name")
     for topic in body.topics:
@@ -401,6 +410,7 @@ DESCRIBERS: Final[Mapping[ApiKey, Callable[[Any, Body, ClusterCache], _Changes]]
     ApiKey.DELETE_GROUPS: _delete_groups,
     ApiKey.LEAVE_GROUP: _remove_members,
     ApiKey.OFFSET_COMMIT: _commit_offsets,
+    ApiKey.TXN_OFFSET_COMMIT: _commit_in_transaction,
     ApiKey.OFFSET_DELETE: _delete_offsets,
     ApiKey.ALTER_SHARE_GROUP_OFFSETS: _alter_share_offsets,
     ApiKey.DELETE_SHARE_GROUP_OFFSETS: _delete_share_offsets,

@@ -58,13 +58,18 @@ class PlainExchange:
 
 def _check(found: FoundUser, password: str) -> Check:
     def run() -> Success | Failure:
-        try:
-            prepared = saslprep(password)
-        except NotPreparableError:
-            prepared = password  # cannot match, but derive a key anyway to keep the timing equal
-        correct = found.credential.verifies(prepared)
+        correct = any(found.credential.verifies(form) for form in _forms_of(password))
         if correct and found.known:
             return Success(found.name)
         return Failure(found.failure_reason(), _WRONG, found.name if found.known else None)
 
     return Check(run)
+
+
+def _forms_of(password: str) -> list[str]:
+    """Return the password as it was sent, which Kafka compares, and its SASLprep form (RFC 4616) if that differs."""
+    try:
+        prepared = saslprep(password)
+    except NotPreparableError:
+        return [password]
+    return [password] if prepared == password else [password, prepared]

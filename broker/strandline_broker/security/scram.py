@@ -175,7 +175,7 @@ class ClientKeys:
 
 
 def derive_client_keys(mechanism: ScramMechanism, password: str, salt: bytes, iterations: int) -> ClientKeys:
-    """Derive the client's keys from a password that has been prepared with SASLprep (RFC 5802, section 3).
+    """Derive the client's keys from a password (RFC 5802, section 3, without SASLprep).
 
     Each iteration takes 0.4 (SHA-256) to 0.8 (SHA-512) microseconds of CPU time, with the GIL released.
     """

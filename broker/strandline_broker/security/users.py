@@ -16,9 +16,9 @@ message includes a secret.
 same steps. Fake credentials are derived from `salt_secret`. Without it they are derived from a per-process secret, and an
 observer can recognize unknown names by salts that change after a restart.
 
-*SASLprep.* Stored names and passwords must already be in SASLprep form. Kafka's clients send them as typed and other
-clients prepare them, and both must match the same user. Unassigned code points are rejected, as RFC 4013 requires for
-stored strings. The same rule applies to the names that clients send, because they are compared with stored names.
+*SASLprep.* Stored names must already be in SASLprep form. Kafka's clients send them as typed and other clients prepare
+them, and both must match the same user. Unassigned code points are rejected, as RFC 4013 requires for stored strings.
+Passwords are not prepared. As in Kafka, the keys are derived from the UTF-8 bytes of the password as it was typed.
 
 *Reserved names.* All authentication methods share the `User:` namespace. A name with `=` could be mistaken for a
 certificate subject, `system:...` for a Kubernetes account, `ANONYMOUS` for an unauthenticated client and `*` for the
@@ -77,6 +77,10 @@ _PROHIBITED: Final = (
 )
 
 _RESERVED: Final = re.compile(r".*=.*|system:.*|__.*|ANONYMOUS|\*", re.DOTALL)
+# NUL separates the fields of PLAIN, and a line break ends a quoted value in a JAAS configuration.
+_UNSENDABLE: Final = re.compile(r"[\0\r\n]")
+# Decoders put surrogates or the replacement character in place of invalid bytes.
+_UNDECODED: Final = re.compile(r"[\ud800-\udfff\ufffd]")
 MECHANISM_NUMBERS: Final = {1: "SCRAM-SHA-256", 2: "SCRAM-SHA-512"}
 """The wire values of the mechanisms in the SCRAM credential APIs (KIP-554)."""
 
@@ -126,7 +130,7 @@ class ScramCredential:
     server_key: bytes = field(repr=False)
 
     def verifies(self, password: str) -> bool:
-        """Return whether the prepared password matches. Takes milliseconds of CPU time, so run it in a thread."""
+        """Return whether the password matches. Takes milliseconds of CPU time, so run it in a thread."""
         derived = derive(self.mechanism, password, self.salt, self.iterations)
         return hmac.compare_digest(derived.stored_key, self.stored_key)
 
@@ -164,7 +168,7 @@ class ScramCredential:
 
 
 def derive(mechanism: ScramMechanism, password: str, salt: bytes, iterations: int) -> ScramCredential:
-    """Derive the credential of a password that has been prepared with SASLprep (RFC 5802, section 3).
+    """Derive the credential of a password (RFC 5802, section 3, without SASLprep).
 
     Each iteration takes 0.4 (SHA-256) to 0.8 (SHA-512) microseconds of CPU time, with the GIL released.
     """
@@ -465,19 +469,17 @@ def stored_users(entries: Iterable[tuple[str, Mapping[str, Any]]], secret: bytes
 
 
 def check_password(password: object) -> str:
-    """Return `password` if every client can authenticate with it. Raises ValueError, which never quotes it."""
+    """Return `password` if Kafka's clients can authenticate with it. Raises ValueError, which never quotes it."""
     if password is None:
         raise ValueError("the password is missing")
     if not isinstance(password, str):
         raise ValueError("a password must be text: put it in quotes")
-    try:
-        changed = saslprep(password) != password
-    except NotPreparableError:
-        raise ValueError("the password is empty or has a character that is not allowed (RFC 4013)") from None
-    if changed:
-        raise ValueError(
-            "the password is not in the form of SASLprep (RFC 4013): clients differ in how they send it"
-        )
+    if not password:
+        raise ValueError("the password is empty")
+    if _UNSENDABLE.search(password):
+        raise ValueError("the password has a line break or a NUL character, which clients cannot send")
+    if _UNDECODED.search(password):
+        raise ValueError("the password is not valid UTF-8")
     if len(password.encode()) > MAX_PASSWORD_BYTES:
         raise ValueError(f"the password is longer than {MAX_PASSWORD_BYTES} bytes")
     return password

@@ -10,6 +10,9 @@ Secret is then a *copy*, with the client settings. The credential follows the so
     the source is                                   the credential
     missing or unlabelled, or lacks the key         is revoked, and the password is removed from the copy
     unreadable, or changed to an invalid value      stays
+
+A copy records its source. If the User stops naming a source, the copy's password becomes the User's own only if that source
+still supplies it. Otherwise the source may have been deleted to revoke the password, so the User gets a new one.
 """
 
 from __future__ import annotations
@@ -30,7 +33,7 @@ from strandline_broker.security.users import (
     derive,
     stored_users,
 )
-from strandline_cluster.model import User
+from strandline_cluster.model import User, is_object_name
 from strandline_cluster.model.user import SecretKey
 from strandline_cluster.reasons import Effect, Reason
 from strandline_cluster.store import StoreError
@@ -45,6 +48,8 @@ KEYS_WITH_PASSWORD: Final = ("password", "sasl.jaas.config", "client.properties"
 LABEL_PASSWORD_SOURCE: Final = "strandline.io/password-source"  # noqa: S105 - the name of a label
 SCRAM_SHA_256: Final = ScramMechanism.SHA_256
 _MECHANISM: Final = ScramMechanism.SHA_512
+# In the settings of a copy, this precedes `<name>/<key>` of the source. No username contains an equals sign.
+_SOURCE_MARK: Final = " source="
 # 190 bits, in letters that need no quotes anywhere.
 _PASSWORD_CHARACTERS: Final = 32
 _ALPHABET: Final = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789"
@@ -74,6 +79,12 @@ class StoredPassword(NamedTuple):
 
     version: str
     settings: str
+
+    @property
+    def source(self) -> SecretKey | None:
+        """The source that the password was copied from, or None if the password is the User's own."""
+        name, _, key = self.settings.partition(_SOURCE_MARK)[2].partition("/")
+        return SecretKey(name, key) if is_object_name(name) else None
 
 
 class ForeignSecretError(Exception):
@@ -208,6 +219,11 @@ async def sync_password(
         stored = await _own_secret(passwords, user, connection)
         if stored is None:
             current = None
+        elif await _is_revoked_copy(passwords, user, stored):
+            current = None
+            if connection.obstacle is not None:
+                return Login(None, connection.obstacle)
+            stored = await _store(passwords, user, connection, _generate_password(), stored)
         return Login(await _credential(passwords, user, connection, stored, current), connection.obstacle)
     except ForeignSecretError as error:
         return Login(None, Problem(Reason.RESOURCE_CONFLICT, str(error)))
@@ -242,12 +258,30 @@ async def _credential(
     if stored is None or not password or stored.settings != settings:
         if not may_write:
             return None
-        password = password or "".join(secrets.choice(_ALPHABET) for _ in range(_PASSWORD_CHARACTERS))
+        password = password or _generate_password()
         reusable = None
-        stored = await passwords.write(
-            user, client_settings(user.username, password, connection), settings, stored
-        )
+        stored = await _store(passwords, user, connection, password, stored)
     return await _derive(user, connection, stored.version, password, reusable)
+
+
+def _generate_password() -> str:
+    return "".join(secrets.choice(_ALPHABET) for _ in range(_PASSWORD_CHARACTERS))
+
+
+async def _store(
+    passwords: Passwords, user: User, connection: Connection, password: str, old: StoredPassword | None
+) -> StoredPassword:
+    """Store a password as the User's own, with the client settings."""
+    values = client_settings(user.username, password, connection)
+    return await passwords.write(user, values, _settings_id(user, connection), old)
+
+
+async def _is_revoked_copy(passwords: Passwords, user: User, stored: StoredPassword) -> bool:
+    """Return whether the User's Secret is a copy of a password that its source no longer supplies."""
+    if stored.source is None or passwords.secret_reader is None:
+        return False
+    source = await passwords.secret_reader.source(user.meta.namespace, stored.source, with_password=True)
+    return source is None or source.password != await passwords.read(user)
 
 
 async def _is_outdated_copy(password: str, current: UserEntry) -> bool:
@@ -319,7 +353,8 @@ class _SuppliedPassword:
         self._reference = user.password_source
         self._connection = connection
         self._current = current
-        self._settings = _settings_id(user, connection)
+        name, key = user.password_source
+        self._settings = f"{_settings_id(user, connection)}{_SOURCE_MARK}{name}/{key}"
         self._copy: StoredPassword | None = None
         self._may_write_copy = False
         self._copy_problem: Problem | None = None
@@ -426,7 +461,7 @@ class _SuppliedPassword:
         self._copy_problem = problem
 
     async def _revoke(self, message: str, reason: Reason = Reason.SECRET_NOT_FOUND) -> Login:
-        """Also clear the copy, because its password would be valid again if the User stopped naming a source."""
+        """Also clear the copy, because an older operator would accept its password if the User stopped naming a source."""
         cleared = f"{self._user.username} revoked"
         if self._copy is not None and self._copy.settings != cleared:
             try:

@@ -20,7 +20,7 @@ SECRET = "hunter2"
 ROUTINE = """
     PRODUCE FETCH SHARE_FETCH SHARE_ACKNOWLEDGE API_VERSIONS METADATA SASL_HANDSHAKE SASL_AUTHENTICATE OFFSET_FETCH
     FIND_COORDINATOR JOIN_GROUP HEARTBEAT SYNC_GROUP CONSUMER_GROUP_HEARTBEAT SHARE_GROUP_HEARTBEAT
-    OFFSET_FOR_LEADER_EPOCH ADD_PARTITIONS_TO_TXN ADD_OFFSETS_TO_TXN END_TXN TXN_OFFSET_COMMIT
+    OFFSET_FOR_LEADER_EPOCH ADD_PARTITIONS_TO_TXN ADD_OFFSETS_TO_TXN END_TXN
     INITIALIZE_SHARE_GROUP_STATE READ_SHARE_GROUP_STATE WRITE_SHARE_GROUP_STATE DELETE_SHARE_GROUP_STATE
     READ_SHARE_GROUP_STATE_SUMMARY
 """
@@ -58,6 +58,7 @@ NEW_TOPIC = {
     "configs": [RETENTION],
 }
 COMMIT = {"group_id": "g", "member_id": "", "generation_id_or_member_epoch": -1}
+TXN_COMMIT = {"transactional_id": "tx", "group_id": "g", "producer_id": 0, "producer_epoch": 0}
 CREDENTIAL = {
     "name": "bob",
     "mechanism": 2,
@@ -182,6 +183,12 @@ STEPS = [
         {},
     ),
     (
+        "TXN_OFFSET_COMMIT",
+        TXN_COMMIT | partition(committed_offset=7, committed_metadata=SECRET),
+        "Group g success",
+        {"topic": "t", "offsets": {"0": 7}, "transactional_id": "tx"},
+    ),
+    (
         "WRITE_TXN_MARKERS",
         {
             "markers": [
@@ -282,6 +289,10 @@ def test_routine_requests_are_not_logged(tmp_path, caplog):
             member = COMMIT | {"member_id": "m", "generation_id_or_member_epoch": 1}
             await client.ask(
                 ApiKey.OFFSET_COMMIT, 9, member | partition(committed_offset=1, committed_metadata="")
+            )
+            member = TXN_COMMIT | {"member_id": "m", "generation_id": 1}
+            await client.ask(
+                ApiKey.TXN_OFFSET_COMMIT, 3, member | partition(committed_offset=1, committed_metadata="")
             )
             await client.ask(ApiKey.LEAVE_GROUP, 5, {"group_id": "g", "members": [{"member_id": "m"}]})
             await client.ask(ApiKey.ALTER_CONFIGS, 2, configs(RETENTION) | {"validate_only": True})

@@ -35,6 +35,12 @@ def test_either_key_will_do(mechanism: ScramMechanism) -> None:
     assert login(b"\0bob\0secret", mixed) == Success("bob")
 
 
+def test_a_password_that_saslprep_would_change_matches_as_typed() -> None:
+    known = users_of({"users": {"alice": {"password": "\u00b5\u00b2\u00b4"}}}, SECRET)
+    assert login("\0alice\0\u00b5\u00b2\u00b4".encode(), known) == Success("alice")
+    assert isinstance(login("\0alice\0\u00b52\u00b4".encode(), known), Failure)
+
+
 def test_passwords_are_prepared() -> None:
     known = users(alice="I\u00e9X")
     assert login("\0al\u00adice\0I\u00ade\u0301X".encode(), known) == Success("alice")

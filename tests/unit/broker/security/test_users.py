@@ -4,6 +4,8 @@ import base64
 import json
 from typing import Any
 
+import hashlib
+
 import pytest
 import yaml
 from tests.harness.security.support import SECRET, entry, users
@@ -73,7 +75,8 @@ def test_errors_of_files_quote_nothing(text: str, *, is_json: bool) -> None:
         ({"users": {"alice": {"password": 12345678}}}, "put it in quotes"),
         ({"users": {"alice": {"password": ""}}}, "empty"),
         ({"users": {"alice": {"password": None}}}, "the password is missing"),
-        ({"users": {"alice": {"password": "geheim\u00ad"}}}, "not in the form of SASLprep"),
+        ({"users": {"alice": {"password": "geheim\n"}}}, "a line break"),
+        ({"users": {"alice": {"password": "geheim\ufffd"}}}, "not valid UTF-8"),
         ({"users": {"alice": {"password": "geheim" * 200}}}, "longer than"),
         ({"users": {True: {"password": "geheim"}}}, "user 'True': a name must be text"),
         ({"users": {"a\u00ad": {"password": "geheim"}}}, "the name is not in the form"),
@@ -147,7 +150,9 @@ def test_names_are_prepared() -> None:
     assert not users(alice="x").find("\ud800", SHA_256).known
 
 
-def test_passwords_that_all_clients_send_alike() -> None:
-    assert check_password("p\u00e4ss w\u00f6rd =,") == "p\u00e4ss w\u00f6rd =,"
-    with pytest.raises(ValueError, match="SASLprep"):
-        check_password("pa\u0308ss")
+@pytest.mark.parametrize("password", ["p\u00e4ss w\u00f6rd =,", "\u00b5\u00b2\u00b4", "pa\u0308ss", "\U0001f511"])
+def test_keys_are_derived_from_a_password_as_it_was_typed(password: str) -> None:
+    assert check_password(password) == password
+    credential = users_of({"users": {"alice": {"password": password}}}, SECRET).find("alice", SHA_256).credential
+    salted = hashlib.pbkdf2_hmac("sha256", password.encode(), credential.salt, credential.iterations)
+    assert credential.server_key == SHA_256.hmac(salted, b"Server Key")

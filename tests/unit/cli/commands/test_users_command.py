@@ -94,7 +94,7 @@ def test_equal_passwords_give_different_stored_keys(tmp_path: Path) -> None:
     ("arguments", "password", "why"),
     [
         (("add", "alice", "--password-stdin"), "", "the password is empty"),
-        (("add", "alice", "--password-stdin"), "pa\u0308ss", "SASLprep"),
+        (("add", "alice", "--password-stdin"), "pa\ufffdss", "not valid UTF-8"),
         (("add", "a\u00adlice", "--password-stdin"), "geheim", "the name is not in the form"),
         (("add", "alice", "--password-stdin", "--iterations", "100"), "geheim", "4096<=x"),
         (("add", "alice", "--password-stdin", "--mechanism", "PLAIN"), "geheim", "SCRAM-SHA-256"),

@@ -167,6 +167,59 @@ def test_a_revoked_password_does_not_return_from_the_copy(revoke):
     play(scenario)
 
 
+@pytest.mark.parametrize("is_copy_writable", [True, False])
+@pytest.mark.parametrize(
+    "revoke",
+    [
+        lambda bench: bench.api.remove(SOURCE),
+        lambda bench: put(bench, labels={}, password=OLD),
+        lambda bench: put(bench, password=NEW),
+    ],
+    ids=["deleted", "unlabelled", "replaced"],
+)
+def test_a_revocation_counts_if_the_user_stops_naming_the_source_at_the_same_time(revoke, is_copy_writable):
+    async def scenario(bench):
+        await start(bench)
+        request = bench.api.request
+
+        async def deny_writes(method, path, **options):
+            if method != "GET":
+                raise Denied(403, "forbidden")
+            return await request(method, path, **options)
+
+        bench.api.request = request if is_copy_writable else deny_writes
+        await revoke(bench)
+        await change_authentication(bench, {"type": "scram-sha-512"})
+        assert not await bench.knows("alice", OLD)
+        bench.api.request = request
+        await asyncio.sleep(MINUTE_S)
+        assert not await bench.knows("alice", OLD)
+        assert await bench.knows("alice", bench.secret("alice")["password"])
+
+    play(scenario)
+
+
+def test_a_password_outlives_a_source_that_the_user_no_longer_names():
+    async def scenario(bench):
+        await start(bench)
+        await change_authentication(bench, {"type": "scram-sha-512"})
+        await bench.api.remove(SOURCE)
+        await asyncio.sleep(MINUTE_S)
+        assert await bench.knows("alice", OLD)
+
+    play(scenario)
+
+
+def test_a_supplied_password_need_not_be_in_saslprep_form():
+    async def scenario(bench):
+        await put(bench, password="\u00b5\u00b2\u00b4")
+        await bench.declare("alice", authentication=supplied())
+        await bench.until_said("alice", "may log in")
+        assert await bench.knows("alice", "\u00b5\u00b2\u00b4")
+
+    play(scenario)
+
+
 def test_an_unreadable_or_invalid_source_keeps_the_password_and_is_not_quoted(caplog):
     async def scenario(bench):
         await start(bench)
