@@ -313,9 +313,20 @@ def _select(scope: _Scope, objects: Sequence[Object], names: Sequence[str]) -> l
 
 async def _delete_object(scope: _Scope, obj: Object) -> None:
     name, uid = obj["metadata"]["name"], obj["metadata"]["uid"]
+    if scope.kind == CLUSTER:
+        _keep_cluster(scope.data_dir, obj)
     async with open_store(scope.data_dir) as store:
         with contextlib.suppress(NotFound, Conflict):  # The object was deleted concurrently.
             await store_in(store, scope.namespace).delete_if(scope.kind, name, uid=uid)
+
+
+def _keep_cluster(data_dir: Path, cluster: Object) -> None:
+    from strandline_cli.store.deleted_cluster import keep_deleted_cluster
+
+    try:
+        keep_deleted_cluster(DataDir(data_dir), cluster)
+    except OSError as error:
+        warn(f"the Cluster's settings cannot be saved, so apply its manifest before the next start: {error}")
 
 
 def _username(user: Object) -> str:

@@ -1,21 +1,72 @@
-"""Reads the Cluster that the brokers have saved with their views, so that a deleted one returns with its settings."""
+"""Finds the settings of a deleted Cluster, so that `strandline dev` creates it again without opening access.
+
+source                                   authorization
+the copy that `strandline delete` kept   as it was
+the newest copy of a broker              as in the copy, which may be outdated; on if ACLs exist
+none                                     on
+"""
 
 from __future__ import annotations
 
 import contextlib
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from strandline_broker.server.volume import STATE_FILE
+from strandline_cli.store.apply_plan import ANNOTATION_MANIFEST_NAME, ANNOTATION_SOURCE
+from strandline_cli.store.deleted_cluster import read_deleted_cluster
+from strandline_cli.store.dev_defaults import ANNOTATION_DEV_DEFAULTS
 from strandline_cli.store.layout import DataDir
+from strandline_cli.store.stored_cluster import inherited_defaults
 from strandline_cluster.model import MALFORMED, Cluster
 from strandline_cluster.view import ClusterCache
+from strandline_operator.controller.world import World
 
 # These fields are requests to an earlier start, and not settings.
 _OMITTED_FIELDS: Final = ("suspended", "bootstrap")
+_KEPT_ANNOTATIONS: Final = (ANNOTATION_MANIFEST_NAME, ANNOTATION_SOURCE, ANNOTATION_DEV_DEFAULTS)
 
 
-def saved_cluster_spec(layout: DataDir, name: str) -> dict[str, Any]:
-    """Return the newest spec that a broker has saved, or an empty one. Missing and damaged files are skipped."""
+class FormerCluster(NamedTuple):
+    """What a deleted Cluster is created with."""
+
+    spec: dict[str, Any]
+    annotations: dict[str, str]
+    message: str
+    """Tells the user where the settings come from."""
+
+
+def former_cluster(layout: DataDir, world: World, *, has_acls: bool) -> FormerCluster:
+    """Return the settings of the deleted Cluster of `world`, as far as they are known."""
+    name = world.cluster_name
+    if (deleted := read_deleted_cluster(layout)) is not None:
+        return _from_copy(deleted, f"Cluster {name} was deleted, and is created again with its settings")
+    saved = _newest_copy(layout, name)
+    if saved is None:
+        message = (
+            f"warning: Cluster {name} was missing and its settings are unknown, so authorization is on and clients "
+            "may do only what ACLs allow. Apply a Cluster manifest with: strandline apply --force -f FILE"
+        )
+        former = FormerCluster({"authorization": {"type": "simple"}}, {}, message)
+    elif has_acls and saved.authorization is None:
+        message = f"Cluster {name} was deleted but has ACLs, so authorization is on: apply the Cluster again"
+        former = _from_copy(saved, message)
+        former.spec["authorization"] = {"type": "simple"}
+    else:
+        former = _from_copy(saved, f"Cluster {name} was missing, and is created again from the brokers' copy")
+    # Without the defaults of a deleted Cluster, Kafka's retention would apply to its topics.
+    if config := inherited_defaults(world) | (former.spec.get("config") or {}):
+        former.spec["config"] = config
+    return former
+
+
+def _from_copy(cluster: Cluster, message: str) -> FormerCluster:
+    spec = {field: value for field, value in cluster.spec.items() if field not in _OMITTED_FIELDS}
+    annotations = {key: text for key, text in cluster.meta.annotations.items() if key in _KEPT_ANNOTATIONS}
+    return FormerCluster(spec, annotations, message)
+
+
+def _newest_copy(layout: DataDir, name: str) -> Cluster | None:
+    """Return the newest Cluster that a broker has saved with its view. Missing and damaged files are skipped."""
     copies: list[tuple[tuple[int, int], Cluster]] = []
     for broker_id in layout.broker_ids():
         view = ClusterCache(name, broker_id)
@@ -24,6 +75,6 @@ def saved_cluster_spec(layout: DataDir, name: str) -> dict[str, Any]:
             if view.state is not None and (cluster := view.last_cluster) is not None:
                 copies.append(((view.state.recovery.era, int(cluster.meta.resource_version)), cluster))
     if not copies:
-        return {}
+        return None
     _, newest = max(copies, key=lambda copy: copy[0])
-    return {field: value for field, value in newest.spec.items() if field not in _OMITTED_FIELDS}
+    return newest

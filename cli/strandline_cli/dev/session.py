@@ -37,11 +37,12 @@ from strandline_cli.dev.processes import (
 from strandline_cli.output import printable
 from strandline_cli.retention_text import retention_notes
 from strandline_cli.store import summary
+from strandline_cli.store.dev_defaults import record_dev_defaults
 from strandline_cli.store.incidents import awaited_actions, incidents_of
 from strandline_cli.store.layout import INTERNAL_LISTENER, LayoutError
 from strandline_cli.store.namespaces import keep_rejecting_outsiders
 from strandline_cli.store.passwords import FolderPasswords, login_connection
-from strandline_cli.store.stored_cluster import inherited_defaults, read_world
+from strandline_cli.store.stored_cluster import read_world
 from strandline_cli.text import is_interactive
 from strandline_cluster.json_patch import pointer
 from strandline_cluster.model import (
@@ -54,13 +55,14 @@ from strandline_cluster.model import (
     MIRROR,
     TABLE,
     BrokerPhase,
+    Object,
     http_endpoint,
     new_object,
 )
 from strandline_cluster.reasons import Effect, Listing, Reason
 from strandline_cluster.recovery import is_store_older, recovery_of
 from strandline_cluster.sqlite_store import SqliteStore
-from strandline_cluster.store import AlreadyExists, Conflict, NotFound, StoreError
+from strandline_cluster.store import AlreadyExists, Conflict, NotFound, Operation, StoreError
 from strandline_cluster.suspension import suspension_of
 from strandline_cluster.view import Change, ClusterView
 from strandline_operator.controller import mirror_status, table_status
@@ -241,57 +243,57 @@ class DevSession:
         for sentence in retention_notes(defaults):
             self.note(f"note: {sentence}")
         while True:
-            try:
-                old = await self.store.get(CLUSTER, name)
-            except NotFound:
-                spec = await self._new_cluster_spec(given, defaults)
-                with contextlib.suppress(AlreadyExists):
-                    await self.store.create(CLUSTER, new_object(CLUSTER, name, spec))
-                    return
-                continue
-            spec = {**old["spec"], "tiering": self._options.tiering, **given}
-            if defaults:
-                spec["config"] = {**(old["spec"].get("config") or {}), **defaults}
-            if spec == old["spec"]:
-                return
-            with contextlib.suppress(Conflict, NotFound):
-                await self.store.patch_if(
-                    CLUSTER,
-                    name,
-                    uid=old["metadata"]["uid"],
-                    tests=[("/spec", old["spec"])],
-                    operations=[{"op": "replace", "path": "/spec", "value": spec}],
-                )
-                return
+            with contextlib.suppress(
+                AlreadyExists, Conflict, NotFound
+            ):  # Another command changed the Cluster.
+                try:
+                    old = await self.store.get(CLUSTER, name)
+                except NotFound:
+                    await self._create_cluster(given, defaults)
+                else:
+                    await self._update_cluster(old, given, defaults)
+                break
+        with contextlib.suppress(OSError):  # The next deletion replaces the file.
+            self._options.data_dir.deleted_cluster_file.unlink()
 
-    async def _new_cluster_spec(self, given: Mapping[str, Any], defaults: dict[str, str]) -> dict[str, Any]:
-        """Return the spec of a Cluster that does not exist. A deleted one keeps its settings, as far as they are known."""
+    async def _update_cluster(self, old: Object, given: Mapping[str, Any], defaults: dict[str, str]) -> None:
+        spec = {**old["spec"], "tiering": self._options.tiering, **given}
+        if defaults:
+            spec["config"] = {**(old["spec"].get("config") or {}), **defaults}
+        old_annotations = old["metadata"].get("annotations") or {}
+        annotations = record_dev_defaults(old_annotations, spec, defaults)
+        operations: list[Operation] = []
+        if spec != old["spec"]:
+            operations.append({"op": "replace", "path": "/spec", "value": spec})
+        if annotations != old_annotations:
+            operations.append({"op": "add", "path": "/metadata/annotations", "value": annotations})
+        if operations:
+            metadata = old["metadata"]
+            tests = [("/metadata/resourceVersion", metadata["resourceVersion"])]
+            await self.store.patch_if(
+                CLUSTER, metadata["name"], uid=metadata["uid"], tests=tests, operations=operations
+            )
+
+    async def _create_cluster(self, given: Mapping[str, Any], defaults: dict[str, str]) -> None:
+        """Create the Cluster. A deleted one keeps its settings, as far as they are known."""
         name = self._options.cluster
-        saved: dict[str, Any] = {}
+        spec: dict[str, Any] = {"kafkaAdmin": "All", "deletionPolicy": "Retain"}
+        annotations: dict[str, str] = {}
         world = await read_world(self.store, name)
-        if world.state is not None:
+        has_acls = bool((await self.store.list(ACCESS_RULES))[0])
+        if world.state is not None or has_acls or self._options.data_dir.deleted_cluster_file.exists():
             # Imported lazily, because the broker's modules are slow to import.
-            from strandline_cli.dev.saved_cluster import saved_cluster_spec
+            from strandline_cli.dev.saved_cluster import former_cluster
 
-            saved = saved_cluster_spec(self._options.data_dir, name)
-        spec: dict[str, Any] = {"kafkaAdmin": "All", "deletionPolicy": "Retain", **saved}
+            former = former_cluster(self._options.data_dir, world, has_acls=has_acls)
+            spec |= former.spec
+            annotations = former.annotations
+            self.note(former.message)
         spec |= {"replicas": len(self._options.ports), "tiering": self._options.tiering, **given}
-        # Without the defaults of a deleted Cluster, Kafka's retention would apply to its topics.
-        if config := inherited_defaults(world) | (saved.get("config") or {}) | defaults:
-            spec["config"] = config
-        if not saved.get("authorization") and (await self.store.list(ACCESS_RULES))[0]:
-            spec["authorization"] = {"type": "simple"}
-            self.note(
-                f"Cluster {name} was deleted but has ACLs, so authorization is on: apply the Cluster again"
-            )
-        elif saved:
-            self.note(f"Cluster {name} was missing, and is created again from the brokers' copy")
-        elif world.state is not None:
-            self.note(
-                f"warning: Cluster {name} was missing, and is created without spec.authorization; "
-                "if it had a manifest, apply that again"
-            )
-        return spec
+        if defaults:
+            spec["config"] = {**(spec.get("config") or {}), **defaults}
+        annotations = record_dev_defaults(annotations, spec, defaults)
+        await self.store.create(CLUSTER, new_object(CLUSTER, name, spec, annotations=annotations or None))
 
     async def _apply_manifests(self) -> list[str]:
         """Apply the manifests and keep following them. Return the names of their Topics."""

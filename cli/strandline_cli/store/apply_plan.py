@@ -20,6 +20,7 @@ from typing import Any
 
 from strandline_cli.output import escape_json, plural
 from strandline_cli.retention_text import limit_in_words, retention_notes
+from strandline_cli.store.dev_defaults import dev_defaults
 from strandline_cli.store.layout import CLUSTER_NAME
 from strandline_cli.store.namespaces import is_namespace_name, put_namespace, store_in
 from strandline_cli.store.scale_check import scale_down_problem, scale_down_warning
@@ -291,9 +292,12 @@ class ApplyPlanner:
     def _future_cluster(self) -> Cluster | None:
         """The Cluster after these manifests are applied."""
         cluster = self._world.cluster
+        annotations = cluster.meta.annotations if cluster is not None else {}
         for document in self._documents:
             if document.key[0] == CLUSTER and cluster is not None:
-                declared = Cluster.from_object(localize(document.object, cluster.name))
+                wanted = localize(document.object, cluster.name)
+                _keep_dev_defaults(wanted, dev_defaults(annotations, cluster.spec))
+                declared = Cluster.from_object(wanted)
                 cluster = (
                     declared if "replicas" in document.given else replace(declared, replicas=cluster.replicas)
                 )
@@ -470,6 +474,7 @@ class ApplyPlanner:
             )
         kept = {"flush", "tiering"} | ({"replicas"} - document.given)
         wanted["spec"] |= {key: old["spec"][key] for key in kept if key in old["spec"]}
+        _keep_dev_defaults(wanted, dev_defaults(_annotations(old), old["spec"]))
         change = _change(old, wanted)
         before, after = Cluster.from_object(old), Cluster.from_object(change.new)
         losses = list(cluster_losses(before, after))
@@ -544,6 +549,12 @@ class ApplyPlanner:
         yield from config_losses(existing.head.config, self._with_tenant_limits(existing, defaults | own))
         if message := kept_retention(topic, defaults | own, defaults):
             yield message
+
+
+def _keep_dev_defaults(wanted: Object, defaults: Mapping[str, str]) -> None:
+    """Copy into a Cluster's manifest the defaults of `strandline dev --config` that the manifest does not set."""
+    if defaults:
+        wanted["spec"]["config"] = {**defaults, **(wanted["spec"].get("config") or {})}
 
 
 def _keep_undeclared(old: Object, wanted: Object, given: frozenset[str]) -> None:

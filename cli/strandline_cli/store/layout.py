@@ -86,6 +86,11 @@ class DataDir:
         return self.path / "settings.json"
 
     @property
+    def deleted_cluster_file(self) -> Path:
+        """The Cluster between its deletion and the next start; see `store.deleted_cluster`."""
+        return self.path / "deleted-cluster.json"
+
+    @property
     def console_file(self) -> Path:
         """The URL of the console; see `dev.console`."""
         return self.path / "console.url"

@@ -1,7 +1,10 @@
-"""`strandline dev` creates a deleted Cluster again without changing the settings of its topics."""
+"""The Cluster of `strandline dev` keeps its settings when it is deleted, or when a manifest is applied."""
 
 import asyncio
+import json
 
+import pytest
+from tests.harness.commands import invoke
 from tests.harness.operator.stored_cluster import StoredCluster
 
 from strandline_broker.server.volume import STATE_FILE
@@ -71,4 +74,45 @@ def test_topics_keep_the_defaults_of_a_deleted_cluster(tmp_path, capsys):
     asyncio.run(store_cluster(tmp_path, "max.message.bytes=3000"))
 
     assert cluster.spec["config"] == {"retention.ms": "-1", "max.message.bytes": "3000"}
-    assert "is created without spec.authorization" in capsys.readouterr().err
+    assert cluster.spec["authorization"] == {"type": "simple"}
+    assert "its settings are unknown, so authorization is on" in capsys.readouterr().err
+
+
+def apply_cluster(path, **spec):
+    manifest = {"apiVersion": "strandline.io/v1alpha1", "kind": CLUSTER, "metadata": {"name": "prod"}}
+    file = path / "cluster.json"
+    file.write_text(json.dumps(manifest | {"spec": spec}))
+    result = invoke("apply", "--force", "-f", file, "--data-dir", path)
+    assert result.exit_code == 0, result.output
+    return result
+
+
+@pytest.mark.parametrize("access", [{}, {"authorization": {"type": "simple", "superUsers": ["admin"]}}])
+def test_a_cluster_that_the_command_deleted_returns_as_it_was_without_a_brokers_copy(tmp_path, access):
+    cluster = StoredCluster(tmp_path)
+    apply_cluster(tmp_path, config={"retention.ms": "-1"}, kafkaAdmin="None", **access)
+    asyncio.run(store_cluster(tmp_path, "max.message.bytes=2000"))
+    before = cluster.get(CLUSTER, "demo")
+    assert invoke("delete", "cluster", "demo", "--data-dir", tmp_path).exit_code == 0
+
+    asyncio.run(store_cluster(tmp_path))
+
+    after = cluster.get(CLUSTER, "demo")
+    assert after["metadata"]["uid"] != before["metadata"]["uid"]
+    assert after["spec"] == before["spec"]
+    assert after["metadata"]["annotations"] == before["metadata"]["annotations"]
+    assert not DataDir(tmp_path).deleted_cluster_file.exists()
+
+
+def test_a_manifest_unsets_only_the_defaults_that_a_manifest_has_set(tmp_path):
+    cluster = StoredCluster(tmp_path)
+    asyncio.run(store_cluster(tmp_path, "retention.ms=-1"))
+    asyncio.run(store_cluster(tmp_path, "max.message.bytes=2000"))
+    cluster.add_topic("ledger")
+
+    result = apply_cluster(tmp_path, config={"max.message.bytes": "3000"})
+
+    assert cluster.spec["config"] == {"retention.ms": "-1", "max.message.bytes": "3000"}
+    assert "retention" not in result.stderr
+    assert "unsets max.message.bytes=3000" in apply_cluster(tmp_path).stderr
+    assert cluster.spec["config"] == {"retention.ms": "-1"}
