@@ -367,6 +367,12 @@ spec:
                 username:
                   description: Name with which clients authenticate.
                   type: string
+                lastValid:
+                  description: >-
+                    While the spec cannot be applied, a copy of the ACLs and the quota in effect. If the User's
+                    AccessRules are deleted, the operator writes the Deny rules and the quota back from this copy.
+                  type: object
+                  x-kubernetes-preserve-unknown-fields: true
                 conditions:
                   description: Ready, Reconciling, Stalled, and conditions for specific problems.
                   type: array

@@ -234,6 +234,11 @@ class Reason(StrEnum):
         "Inspect the pods that the message names: kubectl describe pod.",
         Effect.WAITING,
     )
+    ACCESS_LOST = (
+        "AccessLost",
+        "Restore the credentials Secret, create the users again, or accept their loss.",
+        Effect.WARNING,
+    )
     CRDS_OUTDATED = (
         "CrdsOutdated",
         "Apply the CRDs of the operator's version, and then the manifests that use the missing fields.",

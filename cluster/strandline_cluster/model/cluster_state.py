@@ -26,6 +26,7 @@ from strandline_cluster.restore_status import (
 
 # Key of the cluster-wide defaults in `broker_configs` (Kafka's empty resource name).
 ALL_BROKERS: Final = "default"
+ANNOTATION_CLIENT_USERS: Final = f"{GROUP}/client-users"
 ANNOTATION_USERS_VERSION: Final = f"{GROUP}/users-version"
 ANNOTATION_FLUSH_STATE: Final = f"{GROUP}/flush-state"
 ANNOTATION_RESTORE_POINT: Final = f"{GROUP}/restore-point"
@@ -89,6 +90,7 @@ class ClusterState:
     `spec.suspended` (`cluster.suspension`).
 
     `tenants` records the prefixes that the operator has granted (`cluster.tenancy`), also as an annotation.
+    `client_users` is the annotation in which the operator lists the users of Kafka clients, to notice their loss.
 
     `leaving` holds the brokers that are being emptied for removal, by id. `spread_over` holds the brokers over which
     partitions were last spread, so any other broker is new. It is None if an older version ran the cluster.
@@ -131,6 +133,7 @@ class ClusterState:
     approved_defaults: str = ""
     # The ids of the lost topics that were given up, oldest first. Unlike a purge, this lets no broker delete records.
     abandoned_topics: str = ""
+    client_users: str = ""
     generation: int = 0
     uid: str = ""
     resource_version: str = ""
@@ -190,6 +193,7 @@ class ClusterState:
             retention_period=annotations.get(ANNOTATION_RETENTION_PERIOD, ""),
             approved_defaults=annotations.get(ANNOTATION_APPROVED_DEFAULTS, ""),
             abandoned_topics=annotations.get(ANNOTATION_ABANDONED_TOPICS, ""),
+            client_users=annotations.get(ANNOTATION_CLIENT_USERS, ""),
             generation=metadata.get("generation", 0),
             uid=metadata.get("uid", ""),
             resource_version=metadata.get("resourceVersion", ""),
@@ -245,6 +249,8 @@ class ClusterState:
             annotations[ANNOTATION_APPROVED_DEFAULTS] = self.approved_defaults
         if self.abandoned_topics:
             annotations[ANNOTATION_ABANDONED_TOPICS] = self.abandoned_topics
+        if self.client_users:
+            annotations[ANNOTATION_CLIENT_USERS] = self.client_users
         return new_object(
             CLUSTER_STATE,
             self.name,

@@ -35,6 +35,7 @@ from strandline_cluster.tenancy import Usage
 from strandline_cluster.topic_config import InvalidTopicConfig
 from strandline_operator.controller import hold, lost_topics, restore, suspension, tenants, topic_hold
 from strandline_operator.controller.actions import Action, Create, Patch, StatusWrite, target_of
+from strandline_operator.controller.client_users import lost_user_problems
 from strandline_operator.controller.conditions import Problem, flipped, internal_error, rejection
 from strandline_operator.controller.crd_problems import crd_problems, first_start_obstacle
 from strandline_operator.controller.deadlines import next_deadline_ms, platform_problems
@@ -476,6 +477,7 @@ def _decide_cluster_status(
     problems += [*lost_topics.cluster_problems(world, decision.cache.losses), *found, *rejections]
     problems += tenants.cluster_problems(world, decision.cache.over_retention)
     problems += [*retained_problems(world, decision.cache.retained), *crd_problems(world)]
+    problems += lost_user_problems(world.state)
     status = cluster_status(world, tally, problems)
     if (deadline_ms := next_deadline_ms(problems, status["conditions"], world.now_ms)) is not None:
         decision.wake_at_ms = min(deadline_ms, decision.wake_at_ms or deadline_ms)

@@ -1,6 +1,6 @@
 """Decides which credential and which ACLs each User should have in the cluster store. Pure.
 
-The store is the only record of a User's last valid state: an entry in the credentials Secret and an AccessRules object.
+The store holds a User's last valid state: an entry in the credentials Secret and an AccessRules object.
 Both carry the User's UID, so a User that is deleted and created again inherits nothing.
 
     the User is           its credential           its ACLs, quota and group configs
@@ -9,7 +9,8 @@ Both carry the User's UID, so a User that is deleted and created again inherits 
     deleted               is removed               are removed
     unknown               stays                    stay              (its namespace or its object cannot be read)
 
-An invalid User loses its credential if its AccessRules disappear, or while it declares Deny rules and has no AccessRules.
+If the AccessRules of an invalid User disappear, it loses its credential, and its Deny rules and quota are written back
+(`last_valid`). It also has no credential while it declares Deny rules and has no AccessRules.
 For a tenant's User, `_confine` also revokes the retained state that the tenant may no longer have.
 
 Users are stored one by one, and any write can fail. `next_rules` therefore removes an Allow rule at once, but delays a
@@ -24,7 +25,7 @@ import hashlib
 import itertools
 from collections import Counter
 from collections.abc import Container, Iterable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple
 
 from strandline_broker.security.users import check_new_name, is_reserved
@@ -48,10 +49,13 @@ from strandline_cluster.tenancy import Confinement
 from strandline_cluster.user_credentials import USER_KEY_PREFIX, UserEntry, client_key
 from strandline_operator.controller import group_declarations
 from strandline_operator.controller.conditions import Problem, rejection
+from strandline_operator.controller.last_valid import LastValid
 
 MANAGED_BY: Final = f"{USER}/"
 ANNOTATION_USER_UID: Final = f"{GROUP}/user-uid"
 ANNOTATION_USERNAME: Final = f"{GROUP}/username"
+ANNOTATION_RESTRICTIONS_ONLY: Final = f"{GROUP}/restrictions-only"
+"""Is `true` on the AccessRules that replace the deleted ones of an invalid User."""
 _MAX_KEY_LENGTH: Final = 253
 _MAX_NAMESPACE_LENGTH: Final = 63
 _DIGEST_LENGTH: Final = 12
@@ -110,6 +114,15 @@ class StoredRules(NamedTuple):
         names += [quota.entity.user or "" for quota in self.enforced.quotas]
         return self.annotations.get(ANNOTATION_USERNAME) or next(iter(names), None)
 
+    @property
+    def has_only_restrictions(self) -> bool:
+        """Whether the object replaces a deleted one, and lacks its Allow rules."""
+        return self.annotations.get(ANNOTATION_RESTRICTIONS_ONLY) == "true"
+
+    def last_valid(self) -> LastValid:
+        """Return a copy of the ACLs and the quota."""
+        return LastValid(self.username or "", self.enforced.rules, self.enforced.quotas)
+
     def belongs_to(self, uid: str) -> bool:
         """Return whether the object was written for this User, and not for a deleted User of the same name."""
         return self.annotations.get(ANNOTATION_USER_UID, uid) == uid
@@ -119,14 +132,14 @@ class StoredRules(NamedTuple):
 class Stored:
     """The stored credentials and AccessRules, by key. None means that the read failed.
 
-    `privileged` holds the principals that have Allow rules from Kafka clients. `users_with_rules` holds the UIDs of the
-    Users whose AccessRules this process has seen and has not removed.
+    `privileged` holds the principals that have Allow rules from Kafka clients. `seen_rules` holds the AccessRules that this
+    process has seen and has not removed, by the UID of their User. It has None for a User that needs none.
     """
 
     credentials: Mapping[str, UserEntry] | None
     rules: Mapping[str, StoredRules] | None
     privileged: Container[str] = frozenset()
-    users_with_rules: Container[str] = frozenset()
+    seen_rules: Mapping[str, LastValid | None] = field(default_factory=dict)
 
     def credential_of(self, key: str, uid: str) -> UserEntry | None:
         """Return the credential that was written for this User. Older operators did not record a UID."""
@@ -140,6 +153,13 @@ class Stored:
         found = (self.rules or {}).get(key)
         return found if found is not None and found.belongs_to(uid) else None
 
+    def lost_rules_of(self, key: str, user: User) -> LastValid | None:
+        """Return what a User's AccessRules held, if another writer has deleted them."""
+        if self.rules is None or self.rules_of(key, user.uid) is not None:
+            return None
+        # The status may lag behind a removal by this process.
+        return self.seen_rules[user.uid] if user.uid in self.seen_rules else LastValid.from_status(user)
+
 
 @dataclass(frozen=True, slots=True)
 class Plan:
@@ -148,6 +168,7 @@ class Plan:
     `login` is the username that may have a credential. `rules` is None if the stored ACLs and quota must stay.
     `narrows` is set if the spec cannot be applied or read. `rules` are then the part of those stored rules that may stay.
     `quotas` and `groups` are stored with `rules`. A `group_problem` does not keep the rest of the spec from being applied.
+    `last_valid` is the copy that the status of an invalid User keeps.
     """
 
     owner: str
@@ -159,6 +180,7 @@ class Plan:
     narrows: StoredRules | None = None
     groups: tuple[GroupDeclaration, ...] = ()
     group_problem: Problem | None = None
+    last_valid: LastValid | None = None
 
 
 class Pending(NamedTuple):
@@ -317,23 +339,56 @@ def _keep_last_valid(owner: str, user: User, stored: Stored, problem: Problem | 
     login = credential.name if credential is not None else None
     if rules is not None and rules.username not in (None, login):
         login = None  # a rename reached the ACLs, so the old name's credential is already revoked
-    # Deleted AccessRules cannot be written again from an invalid spec.
+    if problem is None:
+        return Plan(owner, user, login, rules=None if rules is not None else ())
+    if (lost := stored.lost_rules_of(key, user)) is not None:
+        return _restrict(owner, user, lost, problem)
+    if rules is not None and rules.has_only_restrictions:
+        return Plan(
+            owner, user, rules=None, problem=_restricted(user, problem), last_valid=rules.last_valid()
+        )
     lacks_acls = bool(user.acls) and rules is None and stored.rules is not None
-    if problem is not None and lacks_acls and (login or user.has_password) and _declares_deny_rules(user):
+    if lacks_acls and (login or user.has_password) and _declares_deny_rules(user):
         message = f"{problem.message}; the User cannot log in, because its Deny rules are not in effect"
         return Plan(owner, user, problem=replace(problem, message=message))
-    has_lost_rules = rules is None and stored.rules is not None and user.uid in stored.users_with_rules
-    if problem is not None and has_lost_rules and (login or user.has_password):
-        message = f"{problem.message}; the User cannot log in, because its AccessRules were deleted"
-        return Plan(owner, user, problem=replace(problem, message=message))
-    if problem is not None and (login is not None or rules is not None):
+    if login is not None or rules is not None:
         effect = (
             "the password stays valid, but the User has no ACLs"
             if lacks_acls
             else "the last valid spec stays in effect"
         )
         problem = replace(problem, message=f"{problem.message}; {effect}")
-    return Plan(owner, user, login, rules=None if rules is not None else (), problem=problem)
+    if rules is not None:
+        return Plan(owner, user, login, rules=None, problem=problem, last_valid=rules.last_valid())
+    # If the list of AccessRules has failed, the status must keep its copy.
+    last_valid = LastValid.from_status(user) if stored.rules is None else None
+    return Plan(owner, user, login, problem=problem, last_valid=last_valid)
+
+
+def _restrict(owner: str, user: User, lost: LastValid, problem: Problem) -> Plan:
+    """Return the plan of an invalid User whose AccessRules were deleted: no password, and only their restrictions."""
+    kept = lost.restrictions()
+    annotations = {
+        ANNOTATION_USER_UID: user.uid,
+        ANNOTATION_USERNAME: kept.username,
+        ANNOTATION_RESTRICTIONS_ONLY: "true",
+    }
+    deleted = AccessRules(user.cluster, f"{MANAGED_BY}{owner}", lost.rules, quotas=lost.quotas)
+    return Plan(
+        owner,
+        user,
+        rules=kept.rules,
+        quotas=kept.quotas,
+        problem=_restricted(user, problem),
+        narrows=StoredRules({"metadata": {"annotations": annotations}}, deleted),
+        last_valid=kept,
+    )
+
+
+def _restricted(user: User, problem: Problem) -> Problem:
+    effect = "cannot log in" if user.has_password else "has only its Deny rules and its quota"
+    message = f"{problem.message}; the User {effect}, because its AccessRules were deleted"
+    return replace(problem, message=message)
 
 
 def _declares_deny_rules(user: User) -> bool:
@@ -369,7 +424,7 @@ def plan_users(declared: Declared, stored: Stored, *, revoke_only: bool = False)
     for key in sorted(usernames.keys() - plans.keys() - unknown):
         rules = (stored.rules or {}).get(key)
         plans[key] = Plan(rules.enforced.managed_by.removeprefix(MANAGED_BY) if rules is not None else key)
-    for key in sorted(usernames):
+    for key in sorted(usernames.keys() | plans.keys()):
         confinement = declared.confinements.get(owner_namespace(key))
         if confinement is not None and (confined := _confine(key, plans.get(key), stored, confinement)):
             plans[key] = confined
@@ -424,6 +479,9 @@ def _confine(key: str, plan: Plan | None, stored: Stored, confinement: Confineme
     None for an unreadable User.
     """
     credential, old = (stored.credentials or {}).get(key), (stored.rules or {}).get(key)
+    if plan is not None and plan.narrows is not None:  # The plan writes restrictions back.
+        is_allowed = not tenancy.identity_rejection(confinement, plan.narrows.username or "")
+        return None if is_allowed else Plan(plan.owner, plan.user, problem=plan.problem)
     if plan is not None and plan.rules is not None:
         is_allowed = plan.login is None or not tenancy.identity_rejection(confinement, plan.login)
         return None if is_allowed else replace(plan, login=None)
@@ -432,7 +490,7 @@ def _confine(key: str, plan: Plan | None, stored: Stored, confinement: Confineme
         plan = Plan(owner, login=credential.name if credential is not None else None, rules=None)
     names = (plan.login, old.username if old is not None else None)
     if any(name and tenancy.identity_rejection(confinement, name) for name in names):
-        return replace(plan, login=None, rules=())
+        return replace(plan, login=None, rules=(), last_valid=None)
     if old is None:
         return None
     # Deny rules stay. They concern only the tenant's own principal, and dropping one could grant access.
@@ -448,7 +506,10 @@ def _confine(key: str, plan: Plan | None, stored: Stored, confinement: Confineme
     )
     if (rules, groups) == (old.enforced.rules, old.enforced.groups):
         return None
-    return replace(plan, rules=rules, quotas=old.enforced.quotas, groups=groups, narrows=old)
+    last_valid = old.last_valid()._replace(rules=rules) if rules or old.enforced.quotas else None
+    return replace(
+        plan, rules=rules, quotas=old.enforced.quotas, groups=groups, narrows=old, last_valid=last_valid
+    )
 
 
 def _may_exist(key: str, declared: Declared, stored: Stored) -> bool:
@@ -493,7 +554,8 @@ def _resolve_conflicts(plans: dict[str, Plan], stored: Stored, reserved: set[str
 
 def _stored_usernames(key: str, user: User, stored: Stored) -> tuple[str | None, str | None]:
     credential, rules = stored.credential_of(key, user.uid), stored.rules_of(key, user.uid)
-    return credential.name if credential is not None else None, rules.username if rules is not None else None
+    acls = rules or stored.lost_rules_of(key, user)
+    return credential.name if credential is not None else None, acls.username if acls is not None else None
 
 
 def _conflict(user: User, holder: User | None) -> Problem:

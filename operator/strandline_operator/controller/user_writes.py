@@ -24,12 +24,15 @@ from strandline_cluster.model import (
     CLUSTER_STATE,
     LABEL_CLUSTER,
     AccessRules,
+    Cluster,
     ClusterState,
     GroupDeclaration,
     Object,
     Recovery,
     cluster_state_name,
 )
+from strandline_cluster.model.cluster_state import ANNOTATION_CLIENT_USERS
+from strandline_cluster.patches import swap_annotation
 from strandline_cluster.reasons import Effect, Listing, Reason
 from strandline_cluster.store import ClusterStore, NotFound, Operation, StoreError, Unavailable
 from strandline_cluster.user_credentials import (
@@ -43,11 +46,13 @@ from strandline_cluster.user_credentials import (
 )
 from strandline_operator.controller import group_plans
 from strandline_operator.controller.actions import Notice
+from strandline_operator.controller.client_users import ClientUsers, describe_loss, next_client_users
 from strandline_operator.controller.conditions import Problem, first_names
 from strandline_operator.controller.lost_access import AccessMemory
 from strandline_operator.controller.user_hold import UserHold
 from strandline_operator.controller.user_passwords import SCRAM_SHA_256
 from strandline_operator.controller.user_plans import (
+    ANNOTATION_RESTRICTIONS_ONLY,
     ANNOTATION_USER_UID,
     ANNOTATION_USERNAME,
     MANAGED_BY,
@@ -147,8 +152,8 @@ class Enforcement:
         self._store = store
         self._cluster = cluster
         self._memory = memory or AccessMemory(cluster)
-        # Whether the ClusterState shows that no restore from a bucket is replacing objects.
-        self._is_running = False
+        # The ClusterState, as it was read.
+        self._state: Object | None = None
         # The data of the credentials Secret, as it was read.
         self._secret: Mapping[str, str] | None = None
         self._credentials: dict[str, UserEntry] | None = None
@@ -168,7 +173,7 @@ class Enforcement:
     @property
     def stored(self) -> Stored:
         """The stored state, including the writes so far."""
-        return Stored(self._credentials, self._rules, self._privileged, self._memory.users_with_rules)
+        return Stored(self._credentials, self._rules, self._privileged, self._memory.seen_rules)
 
     async def run(
         self, declared: Declared, *, revoke_only: bool = False, hold: UserHold | None = None
@@ -213,13 +218,33 @@ class Enforcement:
             if waits_for_login or (plan.rules is not None and not self._is_stored(key, plan.rules)):
                 self.problems.setdefault(key, _WAITING)
 
-    def report_losses(self) -> None:
-        """After `run`, add the Events about lost ACLs and users, and record the AccessRules that Users have now."""
+    async def report_losses(self, cluster: Cluster) -> None:
+        """After `run`, report lost ACLs and users of Kafka clients, and record the AccessRules that Users have now."""
         self._memory.note_plans(self.plans, self.stored)
-        if self._is_running and self.recovery is not None and not self.recovery.is_frozen:
+        if self._state is None:
+            return
+        state = ClusterState.from_object(self._state)
+        if state.restoring or state.recovery.is_frozen:
+            return  # Objects are being replaced.
+        if self._rules is not None:
             names = frozenset(other.enforced.name for other in self._other_rules)
-            self.notices += self._memory.take_notices(
-                names if self._rules is not None else None, self._secret
+            self.notices += self._memory.take_notices(names)
+        if self._secret is None:
+            return
+        users = next_client_users(state, cluster, self._secret)
+        if users.to_annotation() == state.client_users:
+            return
+        try:
+            await swap_annotation(
+                self._store, CLUSTER_STATE, self._state, ANNOTATION_CLIENT_USERS, users.to_annotation()
+            )
+        except StoreError as error:
+            self._failed("the ClusterState", error)
+            return
+        if users.lost.incident not in ("", ClientUsers.parse(state.client_users).lost.incident):
+            message = describe_loss(self._cluster, users.lost)
+            self.notices.append(
+                Notice(CLUSTER, self._cluster, Reason.ACCESS_LOST.value, message, warning=True)
             )
 
     async def _read_recovery(self) -> None:
@@ -230,8 +255,7 @@ class Enforcement:
         except StoreError as error:
             self._failed("the ClusterState", error)
         else:
-            parsed = ClusterState.from_object(state)
-            self.recovery, self._is_running = parsed.recovery, not parsed.restoring
+            self._state, self.recovery = state, ClusterState.from_object(state).recovery
 
     def _failed(self, what: str, error: StoreError) -> Problem:
         logger.warning(
@@ -425,6 +449,9 @@ class Enforcement:
             ANNOTATION_USER_UID: user.uid if user is not None else "",
             ANNOTATION_USERNAME: user.username if user is not None else "",
         }
+        old = (self._rules or {}).get(key)
+        if old is not None and old.has_only_restrictions:
+            obj["metadata"]["annotations"][ANNOTATION_RESTRICTIONS_ONLY] = "false"
         return obj
 
     def _is_stored(self, key: str, rules: tuple[AclRule, ...]) -> bool:

@@ -37,7 +37,7 @@ from strandline_cluster.model import (
     is_object_name,
 )
 from strandline_cluster.reasons import Listing, Reason
-from strandline_cluster.store import ClusterStore, Conflict, NotFound, Operation, StoreError
+from strandline_cluster.store import ClusterStore, Conflict, Invalid, NotFound, Operation, StoreError
 from strandline_cluster.tenancy import Confinement
 from strandline_cluster.user_credentials import credentials_secret_name
 from strandline_cluster.validation.quantity import parse_time_ms
@@ -50,6 +50,7 @@ from strandline_operator.controller.conditions import (
     is_rejected_as_outsider,
 )
 from strandline_operator.controller.group_declarations import AWAITS_TENANTS, broker_obstacle
+from strandline_operator.controller.last_valid import STATUS_FIELD, LastValid
 from strandline_operator.controller.lost_access import AccessMemory
 from strandline_operator.controller.user_hold import UserHold
 from strandline_operator.controller.user_passwords import (
@@ -336,7 +337,7 @@ class UserController:
         self._latest = Enforcement(self._store, self._cluster, self._wake, self._recovery, self._memory)
         await self._latest.run(declared, revoke_only=cluster is None, hold=self._hold)
         if cluster is not None:
-            self._latest.report_losses()
+            await self._latest.report_losses(cluster)
         for notice in self._latest.notices:
             self._notify(notice)
         # The view reports no change if its first list of Leases is empty.
@@ -463,7 +464,9 @@ class UserController:
         other = self._others.get(user.meta.namespace)
         store = other.store if other is not None else self._store
         try:
-            await write_status(store, user, problem, ready_message=ready, now_ms=self._now_ms())
+            await write_status(
+                store, user, problem, ready_message=ready, now_ms=self._now_ms(), last_valid=plan.last_valid
+            )
         except (StoreError, *MALFORMED) as error:
             logger.warning("the status of User %s was not written and will be retried: %s", plan.owner, error)
             return False
@@ -538,7 +541,13 @@ def _password_holders(plans: Iterable[Plan]) -> list[User]:
 
 
 async def write_status(
-    store: ClusterStore, user: User, problem: Problem | None, *, ready_message: str = "", now_ms: int
+    store: ClusterStore,
+    user: User,
+    problem: Problem | None,
+    *,
+    ready_message: str = "",
+    now_ms: int,
+    last_valid: LastValid | None = None,
 ) -> None:
     """Write a User's status if it changed. Raises StoreError."""
     status: dict[str, Any] = {
@@ -552,6 +561,15 @@ async def write_status(
             now_ms=now_ms,
         ),
     }
+    if last_valid is not None:
+        # An outdated CRD rejects the field. The conditions must be written anyway.
+        with contextlib.suppress(Invalid):
+            await _replace_status(store, user, status | {STATUS_FIELD: last_valid.to_status()})
+            return
+    await _replace_status(store, user, status)
+
+
+async def _replace_status(store: ClusterStore, user: User, status: dict[str, Any]) -> None:
     if status == user.status:
         return
     operation: Operation = {"op": "add", "path": "/status", "value": status}

@@ -185,7 +185,7 @@ STEPS = [
     (
         "TXN_OFFSET_COMMIT",
         TXN_COMMIT | partition(committed_offset=7, committed_metadata=SECRET),
-        "Group g success",
+        "Group g INVALID_PRODUCER_ID_MAPPING",
         {"topic": "t", "offsets": {"0": 7}, "transactional_id": "tx"},
     ),
     (
@@ -324,6 +324,33 @@ def test_the_progress_of_a_consumer_without_membership_is_not_logged(tmp_path, c
     run(scenario())
     logged = [line["details"]["offsets"]["0"] for line in audit_lines(caplog) if line["result"] == "success"]
     assert logged == [1, 3, 20, 30, 0]
+
+
+def test_a_transaction_that_moves_the_offsets_of_another_group_is_logged(tmp_path, caplog):
+    async def scenario():
+        async with cluster(tmp_path) as made, running(made) as broker:
+            await made.create_topic("t")
+            await leads(broker, "t")
+            client = await made.connect(broker)
+            request = {"transactional_id": "tx", "transaction_timeout": timedelta(seconds=60)}
+            producer = await eventually(
+                lambda: client.ask(ApiKey.INIT_PRODUCER_ID, 4, request),
+                lambda response: not response.error_code,
+            )
+            commit = TXN_COMMIT | {
+                "producer_id": producer.producer_id,
+                "producer_epoch": producer.producer_epoch,
+            }
+            for offset in (5, 6, 0):
+                body = commit | partition(committed_offset=offset, committed_metadata="")
+                await eventually(
+                    lambda body=body: client.ask(ApiKey.TXN_OFFSET_COMMIT, 5, body),
+                    lambda response: not response.topics[0].partitions[0].error_code,
+                )
+
+    run(scenario())
+    lines = [line for line in audit_lines(caplog) if line["operation"] == "TxnOffsetCommit"]
+    assert [line["details"]["offsets"]["0"] for line in lines if line["result"] == "success"] == [5, 0]
 
 
 def test_a_repeated_partition_does_not_hide_a_deletion_of_records(tmp_path, caplog):

@@ -1,10 +1,9 @@
 from __future__ import annotations
 
 import base64
+import hashlib
 import json
 from typing import Any
-
-import hashlib
 
 import pytest
 import yaml
@@ -150,9 +149,13 @@ def test_names_are_prepared() -> None:
     assert not users(alice="x").find("\ud800", SHA_256).known
 
 
-@pytest.mark.parametrize("password", ["p\u00e4ss w\u00f6rd =,", "\u00b5\u00b2\u00b4", "pa\u0308ss", "\U0001f511"])
+@pytest.mark.parametrize(
+    "password", ["p\u00e4ss w\u00f6rd =,", "\u00b5\u00b2\u00b4", "pa\u0308ss", "\U0001f511"]
+)
 def test_keys_are_derived_from_a_password_as_it_was_typed(password: str) -> None:
     assert check_password(password) == password
-    credential = users_of({"users": {"alice": {"password": password}}}, SECRET).find("alice", SHA_256).credential
+    credential = (
+        users_of({"users": {"alice": {"password": password}}}, SECRET).find("alice", SHA_256).credential
+    )
     salted = hashlib.pbkdf2_hmac("sha256", password.encode(), credential.salt, credential.iterations)
     assert credential.server_key == SHA_256.hmac(salted, b"Server Key")

@@ -5,23 +5,39 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import random
+import re
+from dataclasses import replace
 
 import pytest
+from tests.harness.access_control import AccessWorld, Rule, Spec
+from tests.harness.operator.stored_cluster import StoredCluster
 from tests.harness.operator.user_bench import ORDERS, play
 
 from strandline_broker.authentication.sasl import RELOAD_INTERVAL_S, UserDirectory
 from strandline_cluster.acl import AclRule, Operation, Permission, ResourceType
 from strandline_cluster.model import (
     ACCESS_RULES,
+    ANNOTATION_ACCEPT,
+    CLUSTER,
     CLUSTER_STATE,
     CREATED_BY_KAFKA_ADMIN,
     SECRET,
     USER,
     AccessRules,
+    Cluster,
+    ClusterState,
+    User,
+    new_object,
 )
-from strandline_cluster.store import NotFound
+from strandline_cluster.model.cluster_state import ANNOTATION_CLIENT_USERS
+from strandline_cluster.patches import annotate_state, swap_annotation
+from strandline_cluster.store import Invalid, NotFound
+from strandline_cluster.tenancy import Confinement, Tenant
 from strandline_cluster.user_credentials import UserEntry, change_credentials, client_key
 from strandline_cluster.view import ClusterView
+from strandline_operator.controller import client_users
+from strandline_operator.controller.last_valid import LastValid
+from strandline_operator.controller.user_plans import Declared, Stored, plan_users
 from strandline_operator.controller.user_writes import in_background
 
 CREDENTIALS = "demo-scram-credentials"
@@ -163,3 +179,150 @@ def test_an_invalid_user_cannot_log_in_without_its_deny_rules():
         assert await bench.knows("alice", password)
 
     play(scenario)
+
+
+@pytest.fixture
+def world():
+    """Everybody may read `orders`, and topics without a rule are open."""
+    made = AccessWorld(allow_everyone=True)
+    made.set_client_rules([("*", Rule("orders"))])
+    yield made
+    made.close()
+
+
+@pytest.mark.parametrize("is_operator_stopped", [False, True])
+@pytest.mark.parametrize(("username", "kind"), [("CN=x", "tls"), ("bob", "oauth"), ("bob", "scram-sha-512")])
+def test_an_invalid_user_keeps_its_deny_rules_without_its_access_rules(
+    world, username, kind, is_operator_stopped
+):
+    valid = Spec(username, (Rule("salaries"), Rule("orders", allow=False)), kind)
+    world.apply("a", valid)
+    world.converge()
+    world.apply("a", Spec("renamed", (), kind, mistake="host"))
+    world.converge()
+    broker, world.broker = world.broker, None  # The model must not blame the operator for the deletion.
+    if is_operator_stopped:
+        world.stop_operator()
+    uid = world.server.get(ACCESS_RULES, "demo.user.a")["metadata"]["uid"]
+    world.server.delete_if(ACCESS_RULES, "demo.user.a", uid, [])
+    if is_operator_stopped:
+        world.start_operator()
+    world.run()
+    world.broker = broker
+    world.converge()
+    assert world.ready("a").endswith("because its AccessRules were deleted")
+    assert world.password_holder(username) is None
+    assert not world.allows(username, "Read", "orders")
+    assert not world.allows(username, "Read", "salaries"), "the deletion may be a revocation"
+    assert not world.allows("stranger", "Read", "salaries")
+    world.apply("a", valid)
+    world.converge()
+    world.apply("a", valid._replace(mistake="host"))
+    world.converge()
+    assert world.ready("a").endswith("the last valid spec stays in effect")
+    assert world.allows(username, "Read", "salaries")
+
+
+@pytest.mark.parametrize("is_crd_outdated", [False, True])
+def test_an_invalid_user_keeps_its_quota_without_its_access_rules(is_crd_outdated):
+    async def scenario(bench):
+        patch_if, rejections = bench.store.patch_if, []
+
+        async def without_the_field(kind, name, **arguments):
+            if "lastValid" in str(arguments["operations"]):
+                rejections.append(name)
+                raise Invalid("unknown field")
+            return await patch_if(kind, name, **arguments)
+
+        if is_crd_outdated:
+            bench.store.patch_if = without_the_field
+        user = await bench.declare("app", authentication={"type": "oauth"}, quotas={"producerByteRate": 1024})
+        await asyncio.sleep(1)
+        mistake = {"op": "add", "path": "/spec/quotas", "value": {"producerByteRate": 0}}
+        await patch_if(USER, "app", uid=user["metadata"]["uid"], tests=[], operations=[mistake])
+        await asyncio.sleep(1)
+        (before,), _ = await bench.store.list(ACCESS_RULES)
+        await bench.store.delete_if(ACCESS_RULES, before["metadata"]["name"], uid=before["metadata"]["uid"])
+        await asyncio.sleep(121)
+        (after,), _ = await bench.store.list(ACCESS_RULES)
+        assert after["spec"] == before["spec"]
+        assert "has only its Deny rules and its quota" in await bench.said("app")
+        assert len(rejections) < 10
+
+    play(scenario)
+
+
+async def lost_users(bench):
+    state = ClusterState.from_object(await bench.store.get(CLUSTER_STATE, "demo"))
+    return "".join(problem.message for problem in client_users.lost_user_problems(state))
+
+
+async def create_client_users(bench, *names):
+    users = {client_key(name): UserEntry(name, {}) for name in names}
+    await change_credentials(bench.store, "demo", lambda _: users)
+    await asyncio.sleep(61)
+
+
+async def delete_credentials(bench):
+    uid = (await bench.store.get(SECRET, CREDENTIALS))["metadata"]["uid"]
+    await bench.store.delete_if(SECRET, CREDENTIALS, uid=uid)
+    await asyncio.sleep(61)
+
+
+def test_lost_users_of_kafka_clients_are_reported_until_they_return_or_the_loss_is_accepted():
+    async def scenario(bench):
+        await create_client_users(bench, "bob", "carol")
+        assert not await lost_users(bench)
+        await delete_credentials(bench)
+        assert "cannot log in: bob, carol." in await lost_users(bench)
+        await create_client_users(bench, "bob")
+        message = await lost_users(bench)
+        assert "cannot log in: carol." in message
+        incident = re.search(r"accept=(\S+)", message)[1]
+        cluster = await bench.store.get(CLUSTER, "demo")
+        await swap_annotation(bench.store, CLUSTER, cluster, ANNOTATION_ACCEPT, incident)
+        await asyncio.sleep(1)
+        assert not await lost_users(bench)
+        await delete_credentials(bench)
+        assert "cannot log in: bob." in await lost_users(bench)
+        await create_client_users(bench, "bob")
+        assert not await lost_users(bench)
+
+    play(scenario)
+
+
+def test_the_cluster_reports_many_lost_users_until_their_secret_is_restored(tmp_path):
+    stored = StoredCluster(tmp_path)
+    stored.settle()
+    cluster = Cluster.from_object(stored.get(CLUSTER, "demo"))
+    names = [f"app-{number}" for number in range(200)]
+    secret = {"salt-secret": "first"} | {client_key(name): UserEntry(name, {}).encode() for name in names}
+    state = ClusterState(cluster="demo")
+    messages = []
+    for data in (secret, {"salt-secret": "second"}, secret):
+        text = client_users.next_client_users(state, cluster, data).to_annotation()
+        assert len(text) < 1_000
+        state = replace(state, client_users=text)
+        stored.use(lambda store, text=text: annotate_state(store, "demo", ANNOTATION_CLIENT_USERS, text))
+        stored.settle()
+        conditions = stored.get(CLUSTER, "demo")["status"]["conditions"]
+        messages.append([entry["message"] for entry in conditions if entry["type"] == "AccessLost"])
+    before, (during,), after = messages
+    assert (before, after) == ([], [])
+    assert "and up to 190 more" in during
+
+
+@pytest.mark.parametrize(
+    ("username", "principals"), [("apps.a", {"User:apps.a", "User:__placeholder"}), ("admin", set())]
+)
+def test_the_status_of_a_tenants_user_grants_nothing_and_restricts_no_other_user(username, principals):
+    deny = AclRule(ResourceType.TOPIC, "apps.x", f"User:{username}", Operation.READ, Permission.DENY)
+    rules = (deny, deny._replace(permission=Permission.ALLOW), deny._replace(principal="User:other"))
+    spec = {"clusterRef": {"name": "demo"}, "authentication": {"type": "oauth"}, "username": "outside"}
+    status = {"lastValid": LastValid(username, rules, ()).to_status()}
+    user = User.from_object(new_object(USER, "a", spec) | {"status": status})
+    tenants = {"apps": Confinement(Tenant("apps", "apps."))}
+    declared = Declared({"apps/a": user}, {}, frozenset({"apps"}), frozenset(), True, tenants)
+    (plan,) = plan_users(declared, Stored({}, {})).values()
+    assert {rule.principal for rule in plan.rules} == principals
+    assert all(rule.permission is Permission.DENY for rule in plan.rules)

@@ -1,0 +1,60 @@
+"""A copy of the ACLs and the quota that stay in effect while a User is invalid. Pure.
+
+An invalid spec cannot replace deleted AccessRules, and the operator cannot revoke a certificate or a token. Such a client
+would lose its Deny rules and its quota. The operator therefore keeps this copy in memory and in the User's status, and
+writes its *restrictions* back. Allow rules never return, because their deletion may be a revocation (design section 11.9).
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final, NamedTuple
+
+from strandline_cluster import acl
+from strandline_cluster.acl import AclRule, Permission
+from strandline_cluster.model import MALFORMED, MAX_RULES, User
+from strandline_cluster.quotas import Quota
+
+STATUS_FIELD: Final = "lastValid"
+
+
+class LastValid(NamedTuple):
+    """The content of a User's AccessRules, without the group configs."""
+
+    username: str
+    rules: tuple[AclRule, ...]
+    quotas: tuple[Quota, ...]
+
+    @classmethod
+    def from_status(cls, user: User) -> LastValid | None:
+        """Return the copy in a User's status, or None if it is missing or malformed."""
+        try:
+            copy = user.status[STATUS_FIELD]
+            username = copy["username"]
+            rules = tuple(AclRule.from_object(rule) for rule in copy["rules"][:MAX_RULES])
+            quotas = tuple(Quota.from_object(quota) for quota in copy["quotas"])
+        except MALFORMED:
+            return None
+        return cls(username, rules, quotas) if isinstance(username, str) and username else None
+
+    def to_status(self) -> dict[str, Any]:
+        """Return the value of the status field."""
+        return {
+            "username": self.username,
+            "rules": [rule.to_object() for rule in self.rules],
+            "quotas": [quota.to_object() for quota in self.quotas],
+        }
+
+    def restrictions(self) -> LastValid:
+        """Return the part that grants nothing, and that restricts no other user.
+
+        An Allow rule becomes a placeholder, so that `allowEveryoneIfNoAclFound` does not open its resources.
+        """
+        principal = f"User:{self.username}"
+        rules = dict.fromkeys(
+            rule
+            if rule.permission is Permission.DENY and rule.principal == principal
+            else acl.placeholder(rule)
+            for rule in self.rules
+        )
+        quotas = [quota for quota in self.quotas if quota.entity.user == self.username]
+        return LastValid(self.username, tuple(rules), tuple(quotas[:1]))
