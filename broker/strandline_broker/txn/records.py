@@ -8,11 +8,13 @@ deletes the id.
 | key | type 0; others are skipped | type 0 |
 | value | versions 0 and 1 | version 1 |
 
-Each topic of a value has one tagged field that Kafka lacks, number 10000, with the topic id. Kafka's formatters and older
-brokers ignore it.
+A value has two tagged fields that Kafka 4.2 lacks, both with the number 10000. Kafka's formatters and older brokers
+ignore them.
 
-A producer's last epoch (KIP-360) is not stored. After a coordinator failover, a retried request may therefore
-not be recognized, and the producer may have to start again.
+| in | content | purpose |
+|---|---|---|
+| each topic | the topic id | a marker never reaches a later topic of the same name |
+| the value | the producer's last epoch (KIP-360), if any | the next coordinator recognizes a retried InitProducerId |
 
 Source: Kafka 4.2, `TransactionLog`, `TransactionLogKey.json`, `TransactionLogValue.json`.
 """
@@ -34,7 +36,7 @@ _WRITTEN_VERSION = 1
 _HEAD = struct.Struct(">qhib")
 _TWO_INT64 = struct.Struct(">qq")
 _PREVIOUS_ID_TAG, _NEXT_ID_TAG, _CLIENT_VERSION_TAG = 0, 1, 2
-_TOPIC_ID_TAG = 10_000
+_TOPIC_ID_TAG = _LAST_EPOCH_TAG = 10_000
 _TOPIC_ID_PREFIX = p.encode_uvarint(1) + p.encode_uvarint(_TOPIC_ID_TAG) + p.encode_uvarint(16)
 
 
@@ -76,6 +78,7 @@ def encode_value(value: Transaction) -> bytes:
             (_PREVIOUS_ID_TAG, p.INT64.pack(value.previous_id), value.previous_id == NO_ID),
             (_NEXT_ID_TAG, p.INT64.pack(value.next_id), value.next_id == NO_ID),
             (_CLIENT_VERSION_TAG, p.INT16.pack(value.client_version), value.client_version == 0),
+            (_LAST_EPOCH_TAG, p.INT16.pack(value.last_epoch), value.last_epoch == NO_EPOCH),
         )
         if not is_default
     ]
@@ -97,7 +100,7 @@ def decode_value(data: bytes) -> Transaction:
         return Transaction(
             producer_id=producer_id,
             epoch=epoch,
-            last_epoch=NO_EPOCH,
+            last_epoch=_tag(tags, _LAST_EPOCH_TAG, p.INT16, NO_EPOCH),
             timeout_ms=timeout_ms,
             state=TransactionState(status),
             partitions=frozenset(partitions),

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from strandline_broker.errors import DecodeError, EncodeError
 from strandline_broker.machine import TxnPartition
 from strandline_broker.txn.records import decode_key, decode_value, encode_key, encode_value
-from strandline_broker.txn.transaction import Transaction, TransactionState
+from strandline_broker.txn.transaction import ProducerEpoch, Transaction, TransactionState
 
 _KAFKA = {
     name: (bytes.fromhex(key), bytes.fromhex(value) if value != "null" else None)
@@ -47,6 +47,13 @@ def test_records_are_written_and_read_as_by_kafka(name: str) -> None:
     assert (encode_key(transactional_id), encode_value(transaction)) == (key, value)
     assert value is not None
     assert (decode_key(key), decode_value(value)) == (transactional_id, transaction)
+
+
+def test_the_next_coordinator_recognizes_a_retried_init_producer_id() -> None:
+    expected = ProducerEpoch(_IDLE.producer_id, _IDLE.epoch)
+    first = _IDLE.initialized(60_000, expected, -1, 1)
+    retried = decode_value(encode_value(first)).initialized(60_000, expected, -1, 1)
+    assert retried == first
 
 
 def test_version_0_is_read() -> None:
