@@ -642,7 +642,7 @@ class Cleaning(SegmentSwap):
         if self.aborted or log.failed or [segment.path for segment in old] != [s.path for s in group.sources]:
             yield lambda: remove_files(log, new.paths())
             raise CleaningAborted
-        yield from self._swap(old, new, partial(self._admit, cleaned))
+        yield from self._swap(old, [new], partial(self._admit, cleaned))
 
     def _admit(self, cleaned: Cleaned) -> None:
         """Count the removal of tombstones and markers. Raises CleaningAborted if the limit no longer allows it."""

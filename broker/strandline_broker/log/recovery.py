@@ -644,6 +644,9 @@ def complete_swaps(files: FileCache, directory: str) -> bool:
         base, kind = split_name(name)
         if kind != LOG_SUFFIX + SWAP_SUFFIX or base < end:
             continue
+        if _is_undecided(base, names):
+            logger.info("%s/%s belongs to an unfinished swap; keeping the original segments", directory, name)
+            continue
         found_end = _replaced_end(files, f"{directory}/{name}", base, names)
         if found_end is None:
             logger.warning("%s/%s may be corrupt; keeping the original segments", directory, name)
@@ -668,6 +671,23 @@ def complete_swaps(files: FileCache, directory: str) -> bool:
     return bool(swapped_bases)
 
 
+def _is_undecided(base_offset: int, names: list[str]) -> bool:
+    """Return whether a `.swap` file belongs to a swap of several segments whose oldest one was not renamed yet.
+
+    The `.cleaned` file could also be left from a failed cleaning, so the original segments must still be complete.
+    """
+    kinds = [split_name(name) for name in names]
+    follows_cleaned = any(
+        offset < base_offset and kind == LOG_SUFFIX + CLEANED_SUFFIX for offset, kind in kinds
+    )
+    return follows_cleaned and (base_offset, LOG_SUFFIX) in kinds and not _is_retiring(base_offset, kinds)
+
+
+def _is_retiring(base_offset: int, kinds: list[tuple[int, str]]) -> bool:
+    """Return whether a segment from `base_offset` on is being deleted. `kinds` are the results of `split_name`."""
+    return any(offset >= base_offset and kind == LOG_SUFFIX + DELETED_SUFFIX for offset, kind in kinds)
+
+
 def _replaced_end(files: FileCache, path: str, base_offset: int, names: list[str]) -> int | None:
     """Return the offset below which a `.swap` file replaces segments, or None if the file must be discarded.
 
@@ -676,7 +696,7 @@ def _replaced_end(files: FileCache, path: str, base_offset: int, names: list[str
     """
     kinds = [split_name(name) for name in names]
     has_first = (base_offset, LOG_SUFFIX) in kinds
-    is_retiring = any(offset >= base_offset and kind == LOG_SUFFIX + DELETED_SUFFIX for offset, kind in kinds)
+    is_retiring = _is_retiring(base_offset, kinds)
     previous_end, last = _last_batch(files, path, base_offset)
     if last is None:
         return None if has_first else previous_end

@@ -17,6 +17,11 @@ Each replacement goes through these steps:
 
 A replacement ends at exactly the same offset as its last source, because the last batch is kept even if it is empty. The
 files alone therefore show which segments it replaces, and recovery finds no gap between segments.
+
+Several replacements can be swapped in atomically. The oldest one is renamed to `.swap` last, and recovery undoes every swap
+that follows a `.cleaned` segment. That one rename therefore decides for all of them.
+
+Source: Kafka `LocalLog.replaceSegments`, `LogLoader.removeTempFilesAndCollectSwapFiles`.
 """
 
 from __future__ import annotations
@@ -67,8 +72,8 @@ class SegmentSwap:
 
     log: Log
     aborted: bool = field(default=False, init=False)
-    _pending: Segment | None = field(default=None, init=False)
-    """The segment whose `.swap` names may be durable although the log does not use it yet."""
+    _pending: list[Segment] = field(default_factory=list, init=False)
+    """The segments whose `.swap` names may be durable although the log does not use them yet, oldest first."""
 
     def abort(self) -> None:
         """Stop this work from changing the log. Call it on the event loop or on the thread that owns the log."""
@@ -80,17 +85,31 @@ class SegmentSwap:
         The caller syncs the directory as part of its change. Raises DiskError.
         """
         self.abort()
-        if self._pending is not None:
+        if self._pending:
             self._withdraw()
 
     def _withdraw(self) -> None:
-        """Remove the pending replacement. The log file goes first, because recovery ignores indexes without it."""
-        segment, self._pending = self._pending, None
-        assert segment is not None
-        self.log.dirty_directories.add(self.log.directory)
+        """Remove the pending replacements, so that a crash at any step leaves all of them or none."""
+        log = self.log
+        (oldest, *later), self._pending = self._pending, []
+        log.dirty_directories.add(log.directory)
+        if later:
+            oldest.change_suffix(CLEANED_SUFFIX)
+            self._sync_names()
+            for segment in later:
+                self._remove(segment)
+            self._sync_names()
+        self._remove(oldest)
+
+    def _remove(self, segment: Segment) -> None:
+        """Remove a replacement. The log file goes first, because recovery ignores indexes without it."""
         segment.forget_files()
         for path in reversed(segment.paths()):
             self.log.changes.add(partial(self.log.disk.remove, path))
+
+    def _sync_names(self) -> None:
+        """Make the renames and removals so far durable before any later one."""
+        self.log.changes.add(partial(self.log.disk.sync_dir, self.log.directory))
 
     def _after_changes(self, *jobs: Callable[[], object]) -> Work:
         """Return work that waits for the log's current steps, runs `jobs` and returns the result of the last one."""
@@ -138,7 +157,7 @@ class SegmentSwap:
             raise
         finally:
             log.cleaning = None
-            if self._pending is not None and not log.failed:
+            if self._pending and not log.failed:
                 # The log stays in service, and later changes will no longer call `abort_for_change`.
                 try:
                     self._withdraw()
@@ -146,30 +165,40 @@ class SegmentSwap:
                     log.fail(f"cannot remove an aborted compaction's segment: {error}")
 
     def _swap(
-        self, old: list[Segment], new: Segment, admit: Callable[[], None]
+        self, old: list[Segment], new: list[Segment], admit: Callable[[], None]
     ) -> Generator[Work, Any, None]:
-        """Put a synced replacement in place of `old`. `admit` is called just before, and may raise CleaningAborted."""
+        """Put synced replacements in place of `old`, all or none: one for all old segments, or one for each.
+
+        `admit` is called just before, and may raise CleaningAborted.
+        """
         log = self.log
-        new.created_ms = old[-1].created_ms
-        new.load_transactions()
-        self._pending = new
+        for replacement, source in zip(new, old[-len(new) :], strict=True):
+            replacement.created_ms = source.created_ms
+            replacement.load_transactions()
+        oldest, *later = self._pending = new
         try:
-            new.change_suffix(SWAP_SUFFIX)
+            if later:
+                self._sync_names()
+                for segment in later:
+                    segment.change_suffix(SWAP_SUFFIX)
+                self._sync_names()
+            oldest.change_suffix(SWAP_SUFFIX)
             yield self._after_changes(partial(log.disk.sync_dir, log.directory))
             # If the log was closed, the next recovery completes the swap. After any other abort it is withdrawn.
             self._raise_if_aborted()
             admit()
-            self._pending = None
+            self._pending = []
             index = log.segments.index(old[0])
-            log.set_segments([*log.segments[:index], new, *log.segments[index + len(old) :]])
+            log.set_segments([*log.segments[:index], *new, *log.segments[index + len(old) :]])
             retired_paths: list[str] = []
             for segment in old:
                 log.changes.add(partial(_collect, segment.retire(), retired_paths))
             yield self._after_changes(partial(_sync_and_remove, log, retired_paths))
-            # Truncation or deletion may have removed the new segment in the meantime.
-            if new in log.segments and not log.failed:
-                new.change_suffix("")
-                log.dirty_directories.add(log.directory)
+            for segment in new:
+                # Truncation or deletion may have removed the new segment in the meantime.
+                if segment in log.segments and not log.failed:
+                    segment.change_suffix("")
+                    log.dirty_directories.add(log.directory)
         except OSError as error:
             # It is unknown which renames reached the disk. Recovery will complete or undo the swap.
             if not log.failed:

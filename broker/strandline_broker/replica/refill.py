@@ -7,9 +7,9 @@ includes the damage and reaches `removed_below`, so the rest of the log lacks no
     log start              damage      removed below
         |--------- from the bucket ---------|---- kept ----|
 
-The partition keeps serving. All replacements are written first, and then swapped in from the newest to the oldest, so a
-value never returns before its tombstone. A replacement indexes its abort markers, because an older segment may still have
-the aborted records. The whole log then counts as dirty.
+The partition keeps serving. All replacements are written first, and then swapped in together, also across a crash. A mix
+of old and new segments could have a value without its tombstone, or aborted records without their marker. The whole log
+then counts as dirty.
 """
 
 from __future__ import annotations
@@ -88,23 +88,22 @@ class Refill(SegmentSwap):
 
     async def _replace(self, segments: list[Segment]) -> None:
         log = self.log
-        waiting: list[tuple[Segment, Segment]] = []
+        replacements: list[Segment] = []
         try:
             for old in segments:
                 new = self._replacement(old.base_offset)
-                waiting.append((old, new))
+                replacements.append(new)
                 new.size, new.next_offset = await self._write(old), old.next_offset
             await self._in_thread(
                 partial(self._record_history, min(segments[-1].next_offset, self._bucket_end))
             )
-            while waiting:
-                self._raise_if_aborted()
-                old, new = waiting.pop()
-                await drive(self._swap([old], new, log.compaction.count_removal), self._executor)
+            self._raise_if_aborted()
+            await drive(self._swap(segments, replacements, log.compaction.count_removal), self._executor)
             log.sync_soon()
         finally:
-            if not log.failed:
-                paths = [path for _, new in waiting for path in new.paths()]
+            # `_running` withdraws the replacements of a swap that has begun.
+            if not log.failed and not self._pending:
+                paths = [path for new in replacements if new.suffix == CLEANED_SUFFIX for path in new.paths()]
                 log.changes.add(partial(remove_files, log, paths), background=True)
 
     async def _in_thread(self, job: Callable[[], T]) -> T:

@@ -1,6 +1,8 @@
 """The only replica of a compacted log is repaired from a copy in the bucket that was cleaned differently."""
 
 import asyncio
+from functools import partial
+from unittest.mock import AsyncMock
 
 import pytest
 from tests.harness.compacted_trio import table
@@ -9,9 +11,12 @@ from tests.harness.doubles.faulty_store import FaultyStore
 from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.in_process import run, until
 from tests.harness.tiered_trio import Away
+from tests.harness.trio import TOPIC
 
 from strandline_broker.log import cleaner
-from strandline_broker.log.swap import SegmentSwap
+from strandline_broker.log.log import Log
+from strandline_broker.log.segment import Segment
+from strandline_broker.replica.refill import Refill
 from strandline_broker.tiering import archiver
 
 EXPECTED = {b"<kept>": b"1", b"changed": b"2", b"paid": b"2"}
@@ -110,28 +115,56 @@ def test_records_that_are_not_uploaded_stay_in_the_repaired_segment(tmp_path):
     run(scenario())
 
 
+def segment_files(topic, broker_id):
+    """Return the contents of the topic's segment files by path."""
+    return {
+        path: bytes(inode.data)
+        for path, inode in files(topic.three, broker_id).items()
+        if path.startswith(f"{TOPIC}-") and path.endswith(".log")
+    }
+
+
+async def crash_during_swap(topic, monkeypatch, renamed_segments):
+    """Let the scrub start a repair, and crash when that many replacements have durable `.swap` names."""
+    change_suffix, renamed, broker_id = Segment.change_suffix, [], topic.leader_id
+
+    def interrupted(segment, suffix):
+        renamed.append(segment)
+        if len(renamed) > renamed_segments:
+            segment._changes.add(partial(segment.disk.sync_dir, segment.directory))
+            segment._changes.add(fail)
+        change_suffix(segment, suffix)
+
+    def fail():
+        monkeypatch.setattr(Log, "reopen", lambda *_: None)
+        raise OSError("interrupted by the test")
+
+    log = topic.leader.log
+    monkeypatch.setattr(Segment, "change_suffix", interrupted)
+    await topic.three.leader().scrub.scrub()
+    await until(lambda: log.failed)
+    await topic.three.crash(broker_id)
+
+
 @pytest.mark.usefixtures("separate_segments")
-@pytest.mark.parametrize("finished_swaps", [0, 1, 2])
-def test_a_crash_between_two_swaps_repeats_the_repair(tmp_path, monkeypatch, finished_swaps):
+@pytest.mark.parametrize("renamed_segments", [0, 1, 2])
+def test_a_crash_during_the_swap_keeps_all_old_segments_and_repeats_the_repair(
+    tmp_path, monkeypatch, renamed_segments
+):
     async def scenario():
         async with table(tmp_path, MemoryStore(), replicas=1) as topic:
             await fill(topic)
             await topic.clean(rounds=4)
-            swap, swaps, broker_id = SegmentSwap._swap, [], topic.leader_id
-
-            def interrupted(self, *arguments):
-                swaps.append(self)
-                if len(swaps) > finished_swaps:
-                    raise OSError("interrupted by the test")
-                return swap(self, *arguments)
-
+            broker_id = topic.leader_id
+            flip_in(topic.three, broker_id, b"<kept>")
+            before = segment_files(topic, broker_id)
             with monkeypatch.context() as patch:
-                patch.setattr(SegmentSwap, "_swap", interrupted)
-                await damage(topic)
-                await until(lambda: len(swaps) > finished_swaps)
-                await topic.three.crash(broker_id)
-            broker = await topic.three.start(broker_id)
-            await topic.serving(1)
+                await crash_during_swap(topic, patch, renamed_segments)
+            with monkeypatch.context() as patch:
+                patch.setattr(Refill, "run", AsyncMock(return_value=False))
+                broker = await topic.three.start(broker_id)
+                await topic.serving(1)
+                assert segment_files(topic, broker_id) == before
             await broker.scrub.scrub()
             await assert_repaired(topic)
 
@@ -157,26 +190,17 @@ def test_the_log_is_unchanged_if_the_bucket_lacks_the_tombstone(tmp_path):
 
 
 @pytest.mark.usefixtures("separate_segments")
-def test_aborted_records_stay_hidden_if_only_the_segment_of_their_marker_is_replaced(tmp_path, monkeypatch):
-    swap = SegmentSwap._swap
-
-    def all_but_the_first_segment(self, old, *arguments):
-        if old[0].base_offset == 0:
-            raise OSError("interrupted by the test")
-        return swap(self, old, *arguments)
-
+def test_aborted_records_stay_hidden_if_the_segment_of_their_marker_is_lost(tmp_path):
     async def scenario():
         async with table(tmp_path, MemoryStore(), replicas=1) as topic:
             await fill(topic)
             broker_id, segment = topic.leader_id, topic.leader.log.segments[2]
             await topic.three.stop(broker_id)
             topic.three.made.disk(broker_id).remove(segment.path)
-            with monkeypatch.context() as patch:
-                patch.setattr(SegmentSwap, "_swap", all_but_the_first_segment)
-                broker = await topic.three.start(broker_id)
-                await topic.serving(1)
-                await broker.scrub.scrub()
-                await asyncio.sleep(5)
+            broker = await topic.three.start(broker_id)
+            await topic.serving(1)
+            await broker.scrub.scrub()
+            await until(lambda: repairs(broker) and not damage_reports(broker))
             assert topic.view() == EXPECTED
             await topic.clean(rounds=4)
             assert topic.view() == EXPECTED
