@@ -209,6 +209,11 @@ class PartitionHandle(Protocol):
         ...
 
     @property
+    def awaits_repair(self) -> bool:
+        """Whether the true last stable offset is unknown until damaged batches are repaired."""
+        ...
+
+    @property
     def log_end_offset(self) -> int:
         """Offset of the next record."""
         ...

@@ -446,6 +446,19 @@ class Log:
         """The damaged ranges above the log start that the producer state lacks until `replay_producers`."""
         return [gap for gap in self.producers.replay_gaps if gap.end_offset > self.start_offset]
 
+    @property
+    def awaits_repair(self) -> bool:
+        """Whether idempotent writes and `read_committed` reads must wait for the repair of `replay_gaps`."""
+        return self.producers.awaits_gaps and bool(self.replay_gaps)
+
+    def damage_in(self, gap: ReplayGap) -> list[DamagedRange]:
+        """Return the known damage in a gap. There is none before a verification has found it, and after its repair."""
+        return [
+            damaged
+            for _, damaged in self.damage
+            if damaged.first_offset < gap.end_offset and gap.first_offset < damaged.end_offset
+        ]
+
     def report_damage(self, offset: int) -> None:
         """Have the segment that contains `offset` verified and repaired, because a reader has found it corrupt."""
         self.active.forget_shared_read()
@@ -453,6 +466,7 @@ class Log:
 
     def report_replay_gaps(self) -> None:
         """Have the ranges that a replay has skipped verified, repaired and replayed."""
+        self.producers.end_deleted_gaps(self.start_offset)
         for gap in self.replay_gaps:
             self.report_damage(gap.first_offset)
             self.watcher.damage_changed(self)
@@ -1183,7 +1197,7 @@ class Log:
 
     @property
     def first_unstable_offset(self) -> int:
-        """First offset of the oldest transaction without a committed marker; `transactions.ALL_SETTLED` for none."""
+        """First offset of the oldest transaction without a committed marker, or of an awaited gap; else `ALL_SETTLED`."""
         return self.producers.first_unstable_offset
 
     def has_aborted_transactions(self, offset: int) -> bool:
@@ -1206,7 +1220,9 @@ class Log:
         Complete for an `end` that is not beyond the last stable offset. Raises KafkaError(KAFKA_STORAGE_ERROR).
         """
         for gap in self.replay_gaps:
-            if max(start, gap.undecided_from) < min(end, gap.first_offset):
+            # Repaired batches can be read before they are replayed.
+            undecided_end = gap.first_offset if self.damage_in(gap) else gap.end_offset
+            if max(start, gap.undecided_from) < min(end, undecided_end):
                 raise self._storage_error(
                     f"the outcome of a transaction is unknown until offset {gap.first_offset} is repaired"
                 )

@@ -171,6 +171,7 @@ class ProducerState:
     """
 
     __slots__ = (
+        "_awaited_from",
         "_entries",
         "_transactions",
         "_undo",
@@ -193,11 +194,13 @@ class ProducerState:
         self.map_end_offset = 0
         """The offset up to which this state reflects the log, for snapshots."""
         self.first_unstable_offset = ALL_SETTLED
-        """First offset of the oldest transaction that is not settled; `ALL_SETTLED` if there is none."""
+        """First offset of the oldest unsettled transaction or awaited gap; `ALL_SETTLED` if there is neither."""
         self.committed_end = LONG_MAX
         """The last high watermark reported to the log. The actual high watermark may be higher."""
         self.replay_gaps: tuple[ReplayGap, ...] = ()
         """The ranges whose batches this state lacks, in order."""
+        # The first offset of the oldest gap whose repair is awaited, or `ALL_SETTLED`. A transaction may begin there.
+        self._awaited_from = ALL_SETTLED
         # Most logs never have a transaction.
         self._transactions: Transactions | None = None
         self._verifying: OrderedDict[int, Verification] = OrderedDict()
@@ -342,7 +345,13 @@ class ProducerState:
         self.committed_end = high_watermark
         if self._transactions is not None:
             self._transactions.settle(high_watermark)
-            self.first_unstable_offset = self._transactions.first_unstable_offset
+            # Like `_update_unstable_offset`, without the cost of a call for each new high watermark.
+            unstable = self._transactions.first_unstable_offset
+            self.first_unstable_offset = unstable if unstable < self._awaited_from else self._awaited_from
+
+    def _update_unstable_offset(self) -> None:
+        unstable = self._transactions.first_unstable_offset if self._transactions is not None else ALL_SETTLED
+        self.first_unstable_offset = min(unstable, self._awaited_from)
 
     def take_aborted(self) -> list[AbortedTransaction]:
         """Return the transactions that were aborted since the last call."""
@@ -445,9 +454,21 @@ class ProducerState:
         oldest = self.oldest_open_transaction
         undecided_from = oldest.txn_first_offset if oldest is not None else first_offset
         self.replay_gaps += (ReplayGap(first_offset, end_offset, undecided_from),)
+        self._awaited_from = min(self._awaited_from, first_offset)
+        self._update_unstable_offset()
+
+    @property
+    def awaits_gaps(self) -> bool:
+        """Whether the state waits for the repair of a gap, which holds back `first_unstable_offset`."""
+        return self._awaited_from != ALL_SETTLED
+
+    def give_up_gaps(self) -> None:
+        """Stop waiting for the current gaps. The state stays incomplete."""
+        self._awaited_from = ALL_SETTLED
+        self._update_unstable_offset()
 
     def end_deleted_gaps(self, start_offset: int) -> None:
-        """Forget the transactions whose markers may have been in a gap that is now below the log start.
+        """Stop waiting for the gaps below the log start, and forget the transactions whose markers may have been there.
 
         No repair will find such a marker, so the transaction would hold back the last stable offset forever. Its outcome
         does not matter to this log, which has none of its records.
@@ -458,7 +479,10 @@ class ProducerState:
                     if entry.batches and entry.last_offset < gap.first_offset:
                         self._transactions.forget(entry.txn_first_offset)
                         self._entries[entry.producer_id] = entry._replace(txn_first_offset=NO_OFFSET)
-                self.first_unstable_offset = self._transactions.first_unstable_offset
+        if self.awaits_gaps:
+            remaining = [gap.first_offset for gap in self.replay_gaps if gap.end_offset > start_offset]
+            self._awaited_from = min(remaining, default=ALL_SETTLED)
+        self._update_unstable_offset()
 
     def settled_entries(self) -> list[ProducerEntry]:
         """Return the entries as `undo` would leave them."""
@@ -483,7 +507,7 @@ class ProducerState:
         self._undo.clear()
         if self._transactions is not None:
             self._transactions.undo()
-            self.first_unstable_offset = self._transactions.first_unstable_offset
+            self._update_unstable_offset()
 
     def expire(self, now_ms: int) -> int:
         """Remove producers that were idle for `expiration_ms` and have no open transaction. Return their number."""
@@ -521,7 +545,7 @@ class ProducerState:
         self._entries = {entry.producer_id: entry for entry in entries}
         self.map_end_offset = map_end_offset
         self._transactions = None
-        self.first_unstable_offset = ALL_SETTLED
+        self.first_unstable_offset = self._awaited_from = ALL_SETTLED
         open_here = [entry for entry in self._entries.values() if entry.txn_first_offset != NO_OFFSET]
         for entry in sorted(open_here, key=lambda entry: entry.txn_first_offset):
             self._begin(entry.producer_id, entry.txn_first_offset)
@@ -614,7 +638,8 @@ def replay(producers: ProducerState, segments: list[Segment], start_offset: int,
         gaps = [
             (damaged.first_offset, damaged.end_offset)
             for damaged in segment.damage
-            if damaged.end_offset > start_offset and damaged.first_offset < end_offset
+            if damaged.end_offset > max(start_offset, damaged.first_offset)
+            and damaged.first_offset < end_offset
         ]
         replayed_end = max(start_offset, segment.base_offset)
         try:

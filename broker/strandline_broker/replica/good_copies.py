@@ -84,6 +84,8 @@ class Source:
     ) -> None:
         self.broker_id = broker_id
         self.name = f"broker {broker_id}" if broker_id >= 0 else "the bucket"
+        self.is_unavailable = False
+        """Whether the last read has returned `Missing.UNAVAILABLE`."""
         self._partition = partition
         self._connect = connect
         self._connection: PeerConnection | None = None
@@ -96,6 +98,11 @@ class Source:
 
     async def read(self, offset: int) -> list[bytes] | Missing:
         """Return the verified batches from `offset` on, as far as one read goes."""
+        result = await self._read(offset)
+        self.is_unavailable = result is Missing.UNAVAILABLE
+        return result
+
+    async def _read(self, offset: int) -> list[bytes] | Missing:
         try:
             async with asyncio.timeout(_READ_TIMEOUT_S if self.broker_id >= 0 else _BUCKET_TIMEOUT_S):
                 data = await (self._fetch(offset) if self.broker_id >= 0 else self._read_bucket(offset))

@@ -116,10 +116,6 @@ NEW_LEADER_MS = 10_000
 It starts with the first batch of a leader epoch, and with the first batch after a retriable rejection. The batches that a
 client had in flight after a rejected batch have a gap, and the client retries them in order. On a sequence error librdkafka
 would bump its epoch for all partitions and resend batches that may have been written, which creates duplicates."""
-REPAIR_WAIT_MS = 10_000
-"""How long a new leader rejects idempotent batches while `Log.replay_gaps` may hide the batches that they repeat.
-
-The wait is limited, because a good copy may not exist."""
 _RETRIED_IN_ORDER = frozenset(
     {ErrorCode.KAFKA_STORAGE_ERROR, ErrorCode.NOT_ENOUGH_REPLICAS, ErrorCode.REQUEST_TIMED_OUT}
 )
@@ -146,7 +142,6 @@ class Partition:
         "_notified_stable_offset",
         "_on_store_update",
         "_on_synced",
-        "_repair_wait_since_ms",
         "_size_at_high_watermark",
         "_size_at_stable_offset",
         "_staged",
@@ -233,8 +228,8 @@ class Partition:
         # Aliases that save an attribute lookup for every batch.
         self._until_synced = self.pending_appends.until_synced
         self._until_committed = self.pending_appends.until_committed
-        # See `NEW_LEADER_MS` and `REPAIR_WAIT_MS`; -1 until each period starts.
-        self._gap_grace_since_ms = self._repair_wait_since_ms = -1
+        # See `NEW_LEADER_MS`; -1 until that period starts. Only while it is -1 does `stage` check `awaits_repair`.
+        self._gap_grace_since_ms = -1
         self._coordinator_errors: dict[ErrorCode, str] = {}
         self.fetch_waiters: dict[FetchWaiter, None] = {}
         """Fetches that wait for the high watermark to advance. All waiter dicts are used as ordered sets."""
@@ -299,7 +294,7 @@ class Partition:
         self.leader_epoch = epoch
         self.is_leader = True
         self.recovery = recovery
-        self._gap_grace_since_ms = self._repair_wait_since_ms = -1
+        self._gap_grace_since_ms = -1
         self.log.epochs.assign(epoch, self.log.end_offset)
         if self.tier is not None:
             self.log.time_next_append()
@@ -544,11 +539,8 @@ class Partition:
         return len(self._staged) == 1
 
     def _admit_first_batch(self, records: memoryview, now_ms: int) -> None:
-        """Start `NEW_LEADER_MS`, unless `REPAIR_WAIT_MS` applies. Raises KafkaError(KAFKA_STORAGE_ERROR)."""
-        has_gaps = bool(self.log.replay_gaps)
-        if has_gaps and self._repair_wait_since_ms < 0:
-            self._repair_wait_since_ms = now_ms
-        if not (has_gaps and 0 <= now_ms - self._repair_wait_since_ms < REPAIR_WAIT_MS):
+        """Start `NEW_LEADER_MS`, unless the log awaits a repair. Raises KafkaError(KAFKA_STORAGE_ERROR)."""
+        if not self.log.awaits_repair:
             self._gap_grace_since_ms = now_ms
         elif len(records) >= HEADER_SIZE and read_header(records).producer_id >= 0:
             raise KafkaError(
@@ -855,6 +847,7 @@ class Partition:
         """Limit the high watermark to the new log end, and settle the transactions whose markers were replayed."""
         self.high_watermark = min(self.high_watermark, self.log.end_offset)
         self.log.producers.settle_transactions(self.high_watermark)
+        self.note_producers_changed()
 
     @property
     def replicated_end(self) -> int:
@@ -928,7 +921,7 @@ class Partition:
         """The first offset that `read_committed` consumers must not see yet.
 
         This is the first offset of the oldest transaction without a committed marker, but at least the log start offset.
-        If there is no such transaction, it is the high watermark.
+        If there is no such transaction, it is the high watermark. An awaited replay gap counts as a transaction.
         """
         high_watermark = self.high_watermark
         unstable = self.log.producers.first_unstable_offset
@@ -1050,6 +1043,18 @@ class Partition:
     def producers(self) -> Iterable[ProducerEntry]:
         """The producer state of this partition."""
         return self.log.producers
+
+    @property
+    def awaits_repair(self) -> bool:
+        """Whether idempotent writes and `read_committed` reads wait at a replay gap (`replica.gap_wait`)."""
+        return self.log.awaits_repair
+
+    def note_producers_changed(self) -> None:
+        """Handle a change of the replay gaps, which can start or end a wait and move the last stable offset either way."""
+        if self.log.awaits_repair:
+            self._gap_grace_since_ms = -1
+        self._notified_stable_offset = min(self._notified_stable_offset, self.last_stable_offset)
+        self._wake_stable()
 
     # -- the log start offset ------------------------------------------------------------------------------------------
 

@@ -14,7 +14,8 @@ The first of these steps that applies is taken:
 | the same, in the only in-sync replica of a compacted log | a prefix of the log is replaced from the bucket (`refill.py`) |
 | the same, in the only replica of another log | the records up to the end of the segment are left to the bucket |
 
-The first two never shorten a log, so replicas that are damaged in different places repair each other.
+The first two never shorten a log, so replicas that are damaged in different places repair each other. `gap_wait.py`
+decides what waits for a repair.
 """
 
 from __future__ import annotations
@@ -35,6 +36,7 @@ from strandline_broker.log.scan import CorruptBatch
 from strandline_broker.log.transactions import ALL_SETTLED
 from strandline_broker.log.verify import verify_range, verify_segment
 from strandline_broker.problems import Kind, Tier
+from strandline_broker.replica.gap_wait import GapWaits, describe_wait
 from strandline_broker.replica.good_copies import (
     Missing,
     Source,
@@ -72,6 +74,8 @@ logger = logging.getLogger(__name__)
 
 RETRY_FIRST_S: Final = 0.5
 RETRY_MAX_S: Final = 30.0
+WAITING_RETRY_MAX_S: Final = 1.0
+"""Replaces `RETRY_MAX_S` while clients wait for a copy to appear, because such an attempt reads little."""
 ATTEMPTS_UNTIL_LOST: Final = 4
 """A loss is reported after this many attempts in a row, because the other replicas may be repairing their copies."""
 RECHECK_S: Final = 10.0
@@ -94,6 +98,13 @@ class _Attempts:
     refill_at: float = 0.0
     """The earliest time of the next refill."""
     refill_problem: str = ""
+    has_found_copy: bool = False
+    """Whether the last attempt has found a good copy. It may then have read the whole log."""
+
+    @property
+    def lost(self) -> list[DamagedRange]:
+        """The ranges of which no good copy exists."""
+        return [damaged for damaged, count in self.without_copy.items() if count >= ATTEMPTS_UNTIL_LOST]
 
 
 class Repairs(DamageWatcher):
@@ -124,6 +135,7 @@ class Repairs(DamageWatcher):
         self._verified_at: dict[tuple[Log, int], float] = {}
         self._damaged: dict[Log, _Attempts] = {}
         self._repeated_reads = RepeatedReads(executor, self._wake.set)
+        self._gap_waits = GapWaits(view, problems)
 
     def read_again(self, log: Log, offset: int) -> None:
         """See `DamageWatcher`."""
@@ -181,24 +193,16 @@ class Repairs(DamageWatcher):
 
     async def _repair_log(self, log: Log, attempts: _Attempts) -> None:
         partition = self._replicas.partition_of(log)
-        if partition is not None and not log.failed:
-            sources = self._sources(partition)
-            try:
-                for segment, damaged in log.damage:
-                    if _is_current(log, segment, damaged):
-                        await self._repair_range(partition, segment, damaged, sources, attempts)
-                # Damage can also end without a patch, for example if a second read returns the correct bytes.
-                if log.replay_gaps and not (log.damage or log.failed):
-                    log.replay_producers(log.replay_gaps[0].first_offset, partition.high_watermark)
-                    log.report_replay_gaps()
-            except (OSError, KafkaError) as error:
-                logger.error("%r: the repair failed and will be retried: %s", partition, error)
-            finally:
-                for source in sources:
-                    source.close()
-            log.producers.end_deleted_gaps(log.start_offset)
+        unavailable: list[str] = []
+        if partition is not None:
+            if not log.failed:
+                unavailable = await self._attempt(partition, attempts)
+            self._gap_waits.update(partition, attempts.lost, unavailable)
+            partition.note_producers_changed()
         if partition is not None and log.damage:
-            self._report(partition, attempts)
+            if log.awaits_repair and not attempts.has_found_copy:
+                attempts.retry_at = min(attempts.retry_at, self._loop.time() + WAITING_RETRY_MAX_S)
+            self._report(partition, attempts, unavailable)
             return
         if partition is not None and log.replay_gaps and not log.failed:
             attempts.partition_id = _id_of(partition)
@@ -208,6 +212,27 @@ class Repairs(DamageWatcher):
         del self._damaged[log]
         if attempts.partition_id is not None:
             self._problems.clear(Kind.REPLICA_DAMAGED, attempts.partition_id)
+
+    async def _attempt(self, partition: Partition, attempts: _Attempts) -> list[str]:
+        """Try once to repair all damage and replay gaps. Return the names of the sources that have not responded."""
+        log, sources = partition.log, self._sources(partition)
+        attempts.has_found_copy = False
+        try:
+            for segment, damaged in log.damage:
+                if _is_current(log, segment, damaged):
+                    await self._repair_range(partition, segment, damaged, sources, attempts)
+            # Damage can also end without a patch, for example if a second read returns the correct bytes.
+            if not log.failed and any(not log.damage_in(gap) for gap in log.replay_gaps):
+                self._replay(log, log.replay_gaps[0].first_offset)
+                log.report_replay_gaps()
+        except (OSError, KafkaError) as error:
+            logger.error("%r: the repair failed and will be retried: %s", partition, error)
+        finally:
+            for source in sources:
+                source.close()
+        if not log.failed:
+            log.producers.end_deleted_gaps(log.start_offset)
+        return [source.name for source in sources if source.is_unavailable]
 
     def _sources(self, partition: Partition) -> list[Source]:
         """Return the other replicas, in-sync ones first. A follower reaches the bucket through its leader."""
@@ -250,6 +275,7 @@ class Repairs(DamageWatcher):
         for first in range(1, len(sources) + 1):
             if isinstance(found, Missing):
                 break
+            attempts.has_found_copy = True
             if (batches := fitted(found.batches, data)) is not None:
                 await self._patch(log, segment, damaged, batches, found.sources)
                 return
@@ -285,10 +311,18 @@ class Repairs(DamageWatcher):
             and not log.staged
             and (has_producers or log.replay_gaps or log.first_unstable_offset != ALL_SETTLED)
         ):
-            log.replay_producers(damaged.first_offset, self._replicas.high_watermark_of(log))
+            self._replay(log, damaged.first_offset)
         await verify_range(
             log, 0 if has_producers else segment.base_offset, segment.next_offset, self._executor
         )
+
+    def _replay(self, log: Log, offset: int) -> None:
+        """Derive the producer state again from `offset` on. Raises DiskError, which leaves a replay gap."""
+        try:
+            log.replay_producers(offset, self._replicas.high_watermark_of(log))
+        finally:
+            if (partition := self._replicas.partition_of(log)) is not None:
+                partition.note_producers_changed()
 
     def _drop_uncommitted(self, partition: Partition, damaged: DamagedRange) -> None:
         """Step down and truncate, as after a failed sync. Producers with `acks=all` send the records again."""
@@ -326,7 +360,7 @@ class Repairs(DamageWatcher):
             attempts.refill_problem = ""
             self.repaired(log, f"{damaged.records} from {bucket.name}")
             if replayed and not (log.staged or log.failed):
-                log.replay_producers(min(replayed), self._replicas.high_watermark_of(log))
+                self._replay(log, min(replayed))
 
     async def _copy_again(self, partition: Partition, damaged: DamagedRange, sources: list[Source]) -> None:
         """Discard the log, once an in-sync replica has proved to have a good copy of all of it."""
@@ -377,10 +411,10 @@ class Repairs(DamageWatcher):
             return False
         return True
 
-    def _report(self, partition: Partition, attempts: _Attempts) -> None:
+    def _report(self, partition: Partition, attempts: _Attempts, unavailable: list[str]) -> None:
         ranges = [damaged for _, damaged in partition.log.damage]
         attempts.without_copy = {key: count for key, count in attempts.without_copy.items() if key in ranges}
-        lost = [damaged for damaged, count in attempts.without_copy.items() if count >= ATTEMPTS_UNTIL_LOST]
+        lost = attempts.lost
         first = (lost or ranges)[0]
         cause, next_step = f"{first.records} are damaged ({first.reason})", ""
         if lost:
@@ -395,6 +429,11 @@ class Repairs(DamageWatcher):
                 )
         elif attempts.refill_problem:
             cause += f", and the repair from the bucket has failed: {attempts.refill_problem}"
+        if partition.awaits_repair and not partition.is_leader:  # a leader's wait is a problem of its own
+            wait, next_step = describe_wait(partition, unavailable)
+            cause += f"; {wait}"
+        elif partition.log.replay_gaps and not partition.awaits_repair:
+            cause += "; producers and consumers continue without the producer state of the damaged batches"
         if attempts.partition_id is None:
             logger.error("%r: %s", partition, cause)
         attempts.partition_id = _id_of(partition)

@@ -2,18 +2,25 @@
 
 import asyncio
 import errno
+import re
 
 import pytest
-from tests.harness.damage import damage_reports, flip_in, repairs, segment_with
+from tests.harness.damage import damage_reports, flip_in, losses, repairs, segment_with
+from tests.harness.doubles.faulty_store import FaultyStore
+from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.in_process import run, until
 from tests.harness.raw_client import PRODUCE_V, batch, produce, row
+from tests.harness.tiered_trio import Away
 from tests.harness.trio import TOPIC, trio
 from tests.harness.txn.cluster import FIRST, SECOND, Producer, create, read_committed
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.log import producers
+from strandline_broker.problems import Kind
 from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.batch import Record, build_batch
+from strandline_cluster.model import ANNOTATION_ACCEPT, CLUSTER
+from strandline_cluster.patches import swap_annotation
 
 MAGIC_POSITION = 16
 
@@ -103,7 +110,7 @@ def test_a_damaged_marker_that_is_deleted_leaves_no_open_transaction(tmp_path):
 
 
 @pytest.mark.parametrize("is_repaired", [True, False])
-def test_idempotent_producers_wait_briefly_for_the_repair(tmp_path, is_repaired):
+def test_the_only_copy_gives_up_within_seconds_unless_it_is_repaired(tmp_path, is_repaired):
     async def scenario():
         async with trio(tmp_path) as three:
             await three.made.create_topic(TOPIC, replicas=1, config={"retention.ms": "-1"})
@@ -124,7 +131,97 @@ def test_idempotent_producers_wait_briefly_for_the_repair(tmp_path, is_repaired)
                 await until(lambda: not damage_reports(broker))
                 assert (await send(three, FIRST, 0)).base_offset == 0
             else:
-                await asyncio.sleep(11)
+                await asyncio.sleep(5)
+                assert losses(three) == ["records 0 to 0"]
+                assert not waits(broker)
             assert (await send(three, SECOND, 1)).base_offset == 2
+
+    run(scenario())
+
+
+def waits(broker):
+    return [problem for problem in broker.problems if problem.kind is Kind.PARTITION_UNAVAILABLE]
+
+
+async def restart_damaged_and_alone(three, write):
+    """Let a leader recover with damage in the record FIRST, while its follower is down. Return it and the follower's id."""
+    await three.made.create_topic(TOPIC, replicas=2, config={"retention.ms": "-1"})
+    leader_id = (await three.in_sync(2)).config.broker_id
+    (follower_id,) = set(three.isr()) - {leader_id}
+    await write()
+    await three.stop(follower_id)
+    await asyncio.sleep(6)  # for the checkpoint of the recovery point
+    await three.crash(leader_id)
+    flip_in(three, leader_id, FIRST)
+    leader = await three.start(leader_id)
+    await until(lambda: waits(leader))
+    return leader, follower_id
+
+
+async def committed_end(three):
+    """Return the error code and the offset with which ListOffsets responds to a `read_committed` consumer."""
+    partitions = [{"partition_index": 0, "current_leader_epoch": -1, "timestamp": -1}]
+    request = {"replica_id": -1, "isolation_level": 1, "topics": [{"name": TOPIC, "partitions": partitions}]}
+    async with three.client(three.leader()) as client:
+        result = (await client.ask(ApiKey.LIST_OFFSETS, 7, request)).topics[0].partitions[0]
+    return result.error_code, result.offset
+
+
+def test_a_retry_of_a_damaged_batch_waits_for_a_replica_that_is_down(tmp_path):
+    async def scenario():
+        async with trio(tmp_path) as three:
+            leader, follower_id = await restart_damaged_and_alone(three, lambda: send(three, FIRST, 0))
+            for _ in range(3):
+                assert (await send(three, FIRST, 0)).error_code == ErrorCode.KAFKA_STORAGE_ERROR
+                await asyncio.sleep(11)
+            assert await three.write(b"not idempotent") == [ErrorCode.NONE]
+            assert await committed_end(three) == (ErrorCode.OFFSET_NOT_AVAILABLE, -1)
+            (wait,) = waits(leader)
+            assert f"because broker {follower_id} may have a good copy" in wait.cause
+            await three.start(follower_id)
+            await until(lambda: not waits(leader))
+            await three.in_sync(2)
+            assert (await send(three, FIRST, 0)).base_offset == 0
+            assert await committed_end(three) == (ErrorCode.NONE, 2)
+            assert not losses(three)
+
+    run(scenario())
+
+
+def test_an_administrator_ends_the_wait(tmp_path):
+    async def scenario():
+        async with trio(tmp_path) as three:
+            leader, _ = await restart_damaged_and_alone(three, lambda: send(three, FIRST, 0))
+            incident = re.search(rf"{ANNOTATION_ACCEPT}=([\w-]+)", waits(leader)[0].next_step)[1]
+            for name, code in (("gap-other", ErrorCode.KAFKA_STORAGE_ERROR), (incident, ErrorCode.NONE)):
+                cluster = await three.made.store.get(CLUSTER, "test")
+                await swap_annotation(three.made.store, CLUSTER, cluster, ANNOTATION_ACCEPT, name)
+                await asyncio.sleep(15)  # an attempt waits for the follower's response
+                assert (await send(three, SECOND, 1)).error_code == code
+            assert not waits(leader)
+            assert "continue without the producer state" in damage_reports(leader)[0]
+            assert await committed_end(three) == (ErrorCode.NONE, 2)
+
+    run(scenario())
+
+
+def test_the_only_replica_waits_until_the_bucket_has_responded(tmp_path):
+    async def scenario():
+        store = FaultyStore(MemoryStore())
+        async with trio(tmp_path, bucket=store) as three:
+            await three.made.create_topic(TOPIC, replicas=1, config={"retention.ms": "-1"})
+            broker_id = (await three.in_sync(1)).config.broker_id
+            await send(three, FIRST, 0)
+            await asyncio.sleep(6)  # for the checkpoint of the recovery point
+            await three.crash(broker_id)
+            flip_in(three, broker_id, FIRST)
+            store.plan = Away()
+            broker = await three.start(broker_id)
+            await asyncio.sleep(15)
+            assert any("because the bucket may have a good copy" in wait.cause for wait in waits(broker))
+            assert not losses(three)
+            store.plan = None
+            await until(lambda: losses(three) and not waits(broker))
+            assert (await send(three, SECOND, 1)).base_offset == 1
 
     run(scenario())

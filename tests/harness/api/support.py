@@ -91,6 +91,7 @@ class FakePartition:
 
     leader_epoch: int = 3
     leader_epoch_start_offset: int = 0
+    awaits_repair: bool = False
     log_start_offset: int = 0
     local_log_start_offset: int = 0
     highest_tiered_offset: int = -1

@@ -184,7 +184,7 @@ async def _row_read(
     found, error = _NOT_FOUND, ErrorCode.NONE
     try:
         partition = _partition(broker, request, topic, part, occurrences)
-        end = _visible_end(partition, request)
+        end = _visible_end(partition, request, part.timestamp)
         async with asyncio.timeout(timeout_s), in_bucket:
             at = (
                 await partition.max_timestamp(end)
@@ -209,7 +209,7 @@ def _row(
     found, error = _NOT_FOUND, ErrorCode.NONE
     try:
         partition = _partition(broker, request, topic, part, occurrences)
-        found = _look_up(partition, part.timestamp, _visible_end(partition, request))
+        found = _look_up(partition, part.timestamp, _visible_end(partition, request, part.timestamp))
     except KafkaError as rejection:
         error = rejection.code
     return _result_row(request, part, found, error)
@@ -239,11 +239,14 @@ def _result_row(request: Request, part: Any, found: OffsetAt, error: ErrorCode) 
     }
 
 
-def _visible_end(partition: PartitionHandle, request: Request) -> int:
-    """Return the first offset that is hidden from the requester."""
+def _visible_end(partition: PartitionHandle, request: Request, timestamp: int) -> int:
+    """Return the first offset that is hidden from the requester. Raises KafkaError(OFFSET_NOT_AVAILABLE)."""
     if request.body.replica_id != _CONSUMER and request.connection.listener.internal:
         return partition.log_end_offset
     if getattr(request.body, "isolation_level", 0) == _READ_COMMITTED:
+        # A client would take the offset of the damage for the end of the partition.
+        if partition.awaits_repair and (timestamp == LATEST or _reads_records(timestamp)):
+            raise KafkaError(ErrorCode.OFFSET_NOT_AVAILABLE, "the leader is repairing damaged batches")
         return partition.last_stable_offset
     return partition.high_watermark
 

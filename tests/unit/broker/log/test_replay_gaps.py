@@ -9,12 +9,16 @@ from tests.harness.log.support import NOW_MS
 from strandline_broker.errors import KafkaError
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import Log
+from strandline_broker.log.transactions import ALL_SETTLED
 from strandline_broker.tiering.points.cuts import PartitionCuts
 from strandline_broker.wire.batch import Record, build_batch, iter_batches
 
 
 def damaged_log(offset, *outcomes):
-    """Write transactions of one record, damage `offset` and recover. Return the log and a function that repairs it."""
+    """Write transactions of one record, damage `offset` and recover. Return the log and a function that repairs it.
+
+    With the outcome None, the transaction stays open.
+    """
     disk = SimDisk()
     log = Log.open(disk, "t-0", LogConfig(), now_ms=NOW_MS, clean=False)
     producer = {"producer_id": 7, "producer_epoch": 0}
@@ -24,9 +28,10 @@ def damaged_log(offset, *outcomes):
         )
         verification = log.producers.verify(7, 0, sequence, bumps_epoch=False)
         log.stage(memoryview(bytearray(batch)), 0, NOW_MS, None, verification)
-        log.stage_marker(
-            0, NOW_MS, coordinator_epoch=0, committed=committed, transaction_version=1, **producer
-        )
+        if committed is not None:
+            log.stage_marker(
+                0, NOW_MS, coordinator_epoch=0, committed=committed, transaction_version=1, **producer
+            )
         log.commit()
     log.sync()
     inode = dict(disk.files())[log.active.path]
@@ -35,10 +40,11 @@ def damaged_log(offset, *outcomes):
     inode.flip(position + header.size - 2)
     log = Log.open(disk, "t-0", LogConfig(), now_ms=NOW_MS, clean=False, recovery_point=log.end_offset)
 
-    def repair():
+    def repair(*, replay=True):
         ((segment, damaged),) = log.damage
         segment.patch(damaged, intact[damaged.start : damaged.end])
-        log.replay_producers(offset, log.end_offset)
+        if replay:
+            log.replay_producers(offset, log.end_offset)
 
     return log, repair
 
@@ -57,6 +63,32 @@ def test_the_index_is_correct_as_soon_as_the_producers_are_replayed(offset):
     log, repair = damaged_log(offset, True, False)
     repair()
     assert log.aborted_transactions(0, 4) == [(7, 2, 3, 4)]
+
+
+def test_the_damaged_start_of_an_open_transaction_holds_back_the_stable_offset():
+    log, repair = damaged_log(2, True, None)
+    log.producers.settle_transactions(log.end_offset)
+    assert (log.awaits_repair, log.first_unstable_offset) == (True, 2)
+    repair()
+    assert (log.awaits_repair, log.first_unstable_offset) == (False, 2)
+
+
+def test_a_deleted_gap_is_not_awaited():
+    log, _ = damaged_log(0, True)
+    log.advance_start(1)
+    log.report_replay_gaps()
+    assert (log.awaits_repair, log.first_unstable_offset) == (False, ALL_SETTLED)
+
+
+def test_a_batch_that_is_repaired_after_the_wait_stays_hidden_until_its_replay():
+    log, repair = damaged_log(2, True, False)
+    log.producers.settle_transactions(log.end_offset)
+    log.producers.give_up_gaps()
+    assert log.first_unstable_offset == ALL_SETTLED
+    assert log.aborted_transactions(0, 4) == []
+    repair(replay=False)
+    with pytest.raises(KafkaError, match="until offset 2 is repaired"):
+        log.aborted_transactions(0, 4)
 
 
 def test_an_incomplete_state_gets_no_snapshot():
