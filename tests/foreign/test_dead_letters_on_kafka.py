@@ -1,4 +1,7 @@
-"""One Java program gets the same dead letters from Apache Kafka and from Strandline, except for the message's text."""
+"""One Java program gets the same dead letters from Apache Kafka and from Strandline.
+
+The message's text differs, and Strandline adds its own headers and those of the job.
+"""
 
 import re
 
@@ -18,6 +21,7 @@ class KafkaWithDeadLetters(SmallKafka):
 
 def results(command, server):
     output = re.sub(r"(__dlq\.errors\.message=)[^\t\n]+", r"\1...", run([*command, server]).decode())
+    output = re.sub(r"\t(__dlq\.strandline\.[\w.]+|trace)=[^\t\n]*", "", output)
     return sorted(line for line in output.splitlines() if line.startswith(("letter ", "default ")))
 
 

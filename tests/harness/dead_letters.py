@@ -32,8 +32,9 @@ def letters_in(leader: Partition) -> list[Letter]:
         data = chunk.read()
         _, header = next(iter_batches(data))
         for record in iter_records(data[: header.size]):
-            assert [name for name, _ in record.headers] == HEADERS
-            topic, index, offset, group, count, message = (value.decode() for _, value in record.headers)
+            names, values = zip(*record.headers[: len(HEADERS)], strict=True)
+            assert list(names) == HEADERS
+            topic, index, offset, group, count, message = (value.decode() for value in values)
             letters.append(
                 Letter(topic, int(index), int(offset), group, int(count), message, record.key, record.value)
             )

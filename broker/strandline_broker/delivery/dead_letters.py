@@ -210,8 +210,16 @@ class DeadLetterWriter:
         env, source = self._env, self._leader.partition
         delivery_limit, _ = env.limits(self._group_id)
         builder = LetterBuilder(
-            self._group_id, source.topic, source.index, delivery_limit, env.clock.now_ms(), target.max_batch_bytes, pause
-        )  # fmt: skip
+            group_id=self._group_id,
+            topic=source.topic,
+            topic_id=self._leader.key.topic_id,
+            partition=source.index,
+            leader_epoch=source.leader_epoch,
+            delivery_limit=delivery_limit,
+            now_ms=env.clock.now_ms(),
+            max_batch_bytes=target.max_batch_bytes,
+            pause=pause,
+        )
         if not target.has_payloads:
             return await in_thread(partial(builder.without_payloads, delivery_counts, target.omission))
         try:

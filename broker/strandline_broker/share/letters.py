@@ -1,25 +1,73 @@
 """Builds dead letters. Pure.
 
 A *letter* is a record that names a record which a share group has rejected or delivered too often. It may have that
-record's key and value, the *payload*, but never its headers or its timestamp.
+record's key, value and headers, the *payload*, but never its timestamp. A letter that would be too large for its topic
+keeps the parts of the payload that fit.
 
-Source: Apache Kafka 4.4; KIP-1191.
+The broker's headers come first, and their names start with `__dlq.`. A record's own headers with that prefix are not
+copied, so a producer cannot choose what a letter reports.
+
+Source: Apache Kafka 4.4; KIP-1191. Kafka 4.4 copies no headers, and has no `__dlq.strandline.*` headers.
 """
 
 from __future__ import annotations
 
+import base64
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from enum import StrEnum
 from typing import Final, NamedTuple
+from uuid import UUID
 
 from strandline_broker.errors import DecodeError
 from strandline_broker.wire.batch import HEADER_SIZE, Record, build_batch, iter_records, read_header
+from strandline_broker.wire.primitives import encode_varint
 
 BATCH_BYTES: Final = 1 << 20
 """The preferred size of a batch of letters. Once payloads of this size are decoded, further batches wait."""
-_FRAMING_BYTES: Final = 40
-"""An upper limit for the lengths, deltas and attributes in an encoded letter."""
+_FRAMING_BYTES: Final = 28
+"""An upper limit for the lengths, deltas and attributes in an encoded letter, without those of its headers."""
 RECORDS_PER_PAUSE: Final = 64
+RESERVED_PREFIX: Final = "__dlq."
+
+Headers = tuple[tuple[str, bytes | None], ...]
+
+
+class Header(StrEnum):
+    """The headers that the broker gives each letter, in their order."""
+
+    TOPIC = "__dlq.errors.topic"
+    PARTITION = "__dlq.errors.partition"
+    OFFSET = "__dlq.errors.offset"
+    GROUP = "__dlq.errors.group"
+    DELIVERY_COUNT = "__dlq.errors.delivery.count"
+    MESSAGE = "__dlq.errors.message"
+    TOPIC_ID = "__dlq.strandline.topic.id"
+    """Tells the record's topic from a later one of the same name."""
+    LEADER_EPOCH = "__dlq.strandline.leader.epoch"
+    """The epoch of the leader that wrote the letter. A record of a higher epoch has replaced the failed record."""
+    COPIED = "__dlq.strandline.copied"
+    """The parts that the letter has, separated by commas. It tells a null value from an omitted one."""
+
+
+class Part(StrEnum):
+    """A part of a payload."""
+
+    KEY = "key"
+    VALUE = "value"
+    HEADERS = "headers"
+
+
+_CHOICES: Final = (
+    (Part.KEY, Part.VALUE, Part.HEADERS),
+    (Part.KEY, Part.VALUE),
+    (Part.KEY, Part.HEADERS),
+    (Part.VALUE, Part.HEADERS),
+    (Part.KEY,),
+    (Part.VALUE,),
+    (Part.HEADERS,),
+)
+"""A letter has the first of these sets of parts that fits."""
 
 
 class SourceBatches(NamedTuple):
@@ -42,7 +90,9 @@ class LetterBuilder:
 
     group_id: str
     topic: str
+    topic_id: UUID
     partition: int
+    leader_epoch: int
     delivery_limit: int
     now_ms: int
     max_batch_bytes: int
@@ -63,7 +113,7 @@ class LetterBuilder:
                 break
             for offset, letter in self._copy(batch, delivery_counts):
                 copied[offset] = letter
-                copied_bytes += _size(letter)
+                copied_bytes += encoded_size(letter)
         letters = {
             offset: copied.get(offset) or self._letter(offset, count, "the record is no longer in the log")
             for offset, count in delivery_counts.items()
@@ -79,50 +129,82 @@ class LetterBuilder:
                     self.pause()
                 if (count := delivery_counts.get(record.offset)) is None:
                     continue
-                letter = self._letter(record.offset, count)._replace(key=record.key, value=record.value)
-                if HEADER_SIZE + _size(letter) > self.max_batch_bytes:
-                    letter = self._letter(record.offset, count, "they are too large for this topic")
-                yield record.offset, letter
+                yield record.offset, self._largest_letter(record, count)
         except DecodeError:
             # The checksum is correct, so no repair or retry would help.
             header = read_header(batch)
             for offset, count in delivery_counts.items():
                 if header.base_offset <= offset < header.next_offset:
-                    yield offset, self._letter(offset, count, "their batch is malformed or too large")
+                    yield offset, self._letter(offset, count, "its batch is malformed or too large")
 
-    def _letter(self, offset: int, delivery_count: int, omission: str = "") -> Record:
+    def _largest_letter(self, record: Record, delivery_count: int) -> Record:
+        """Return the letter with as much of the record's payload as the topic accepts."""
+        headers = own_headers(record.headers)
+        omission = "the record is too large for this topic"
+        for parts in _CHOICES:
+            letter = self._letter(record.offset, delivery_count, omission, parts)
+            letter = letter._replace(
+                key=record.key if Part.KEY in parts else None,
+                value=record.value if Part.VALUE in parts else None,
+                headers=letter.headers + headers if Part.HEADERS in parts else letter.headers,
+            )
+            if HEADER_SIZE + encoded_size(letter) <= self.max_batch_bytes:
+                return letter
+            self.pause()
+        return self._letter(record.offset, delivery_count, omission)
+
+    def _letter(self, offset: int, delivery_count: int, omission: str, parts: Sequence[Part] = ()) -> Record:
+        """Return a letter with only the broker's headers. `omission` is the reason if it is to lack some parts."""
         # The stored state has no cause, so the delivery count decides.
         is_exhausted = delivery_count >= self.delivery_limit
         message = (
             "The record reached the delivery limit." if is_exhausted else "A consumer rejected the record."
         )
-        if omission:
-            message += f" Its key and value are omitted, because {omission}."
+        omitted = [part for part in Part if part not in parts]
+        if omission and omitted:
+            names = " and ".join(omitted) if parts else "key, value and headers"
+            message += f" The letter omits its {names}, because {omission}."
         fields = {
-            "topic": self.topic,
-            "partition": self.partition,
-            "offset": offset,
-            "group": self.group_id,
-            "delivery.count": delivery_count,
-            "message": message,
+            Header.TOPIC: self.topic,
+            Header.PARTITION: self.partition,
+            Header.OFFSET: offset,
+            Header.GROUP: self.group_id,
+            Header.DELIVERY_COUNT: delivery_count,
+            Header.MESSAGE: message,
+            Header.TOPIC_ID: topic_id_text(self.topic_id),
+            Header.LEADER_EPOCH: self.leader_epoch,
+            Header.COPIED: ",".join(parts),
         }
-        headers = tuple((f"__dlq.errors.{name}", str(value).encode()) for name, value in fields.items())
+        headers = tuple((name.value, str(value).encode()) for name, value in fields.items())
         return Record(timestamp=self.now_ms, headers=headers)
 
     def _batches(self, letters: Mapping[int, Record]) -> Iterator[LetterBatch]:
         batch: dict[int, Record] = {}
         batch_bytes = HEADER_SIZE
         for offset, letter in letters.items():
-            if batch and batch_bytes + _size(letter) > min(self.max_batch_bytes, BATCH_BYTES):
+            if batch and batch_bytes + encoded_size(letter) > min(self.max_batch_bytes, BATCH_BYTES):
                 yield LetterBatch(list(batch), build_batch(batch.values()))
                 batch, batch_bytes = {}, HEADER_SIZE
                 self.pause()
             batch[offset] = letter
-            batch_bytes += _size(letter)
+            batch_bytes += encoded_size(letter)
         yield LetterBatch(list(batch), build_batch(batch.values()))
 
 
-def _size(letter: Record) -> int:
-    """Return an upper limit for the encoded size of a letter."""
-    header_bytes = sum(len(name) + len(value or b"") for name, value in letter.headers)
-    return _FRAMING_BYTES + header_bytes + len(letter.key or b"") + len(letter.value or b"")
+def own_headers(headers: Headers) -> Headers:
+    """Return the headers of a record or a letter without those that are reserved for the broker."""
+    return tuple((name, value) for name, value in headers if not name.startswith(RESERVED_PREFIX))
+
+
+def topic_id_text(topic_id: UUID) -> str:
+    """Return a topic id as Kafka's tools print it."""
+    return base64.urlsafe_b64encode(topic_id.bytes).decode().rstrip("=")
+
+
+def encoded_size(record: Record) -> int:
+    """Return an upper limit for the size of a record in a batch whose records have one timestamp."""
+    size = _FRAMING_BYTES + len(record.key or b"") + len(record.value or b"")
+    for name, value in record.headers:
+        for length in (len(name.encode(errors="surrogateescape")), len(value or b"")):
+            size += len(encode_varint(length)) + length
+    return size

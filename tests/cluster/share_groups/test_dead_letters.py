@@ -279,7 +279,7 @@ def test_a_stalled_partition_does_not_delay_other_writes_to_its_leader(tmp_path)
 
 
 @pytest.mark.parametrize("compression", ["producer", "gzip"])
-def test_deleted_and_large_records_get_only_headers_and_a_batch_is_decoded_once(
+def test_deleted_and_large_records_get_no_value_and_a_batch_is_decoded_once(
     tmp_path, monkeypatch, compression
 ):
     decoded = []
@@ -639,8 +639,11 @@ def test_the_largest_letter_fits_into_a_request_to_another_broker(tmp_path):
             q = await at_leader(three)
             worker = await configured_worker(q, CONSENT | large)
             assert q.broker.replicas.find(TARGET, 0) is None
-            builder = letter_format.LetterBuilder("g", TOPIC, 0, 5, 0, MAX_LETTER_BYTES, lambda: None)
-            size = MAX_LETTER_BYTES - HEADER_SIZE - letter_format._size(builder._letter(0, 1))
+            builder = letter_format.LetterBuilder(
+                "g", TOPIC, q.keys[0].topic_id, 0, 0, 5, 0, MAX_LETTER_BYTES, lambda: None
+            )
+            empty_letter = builder._largest_letter(Record(offset=0), 1)
+            size = MAX_LETTER_BYTES - HEADER_SIZE - letter_format.encoded_size(empty_letter)
             await q.produce(1, value=bytes(size))
             await reject_all(worker)
             assert [len(letter.value) for letter in await letters(*three.brokers.values())] == [size]
