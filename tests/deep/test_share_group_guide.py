@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import json
-import shutil
 
 import pytest
 from confluent_kafka import AcknowledgeType, ShareConsumer
 from tests.harness import search
 from tests.harness.dev_cluster import DevCluster
-from tests.harness.pages import code_blocks, commands, run
+from tests.harness.pages import commands, run
 from tests.harness.waiting import wait_for
 
 pytestmark = [
@@ -18,8 +17,6 @@ pytestmark = [
 ]
 
 PAGE = "docs/guides/share-groups.md"
-OLD_BINARY_LETTER = '{"valueBase64": "/w==", "timestamp": 1000}'
-LETTER_WITH_ONLY_HEADERS = '{"value": null, "headers": {"__dlq.errors.offset": "7"}}'
 
 
 def reject_one_job(bootstrap: str) -> None:
@@ -35,10 +32,8 @@ def reject_one_job(bootstrap: str) -> None:
         worker.commit_sync()
 
 
-@pytest.mark.skipif(shutil.which("jq") is None, reason="the guide's commands need jq")
 def test_each_failed_job_is_queued_again_once(tmp_path):
-    *setup, read_letters, _describe = commands(PAGE)
-    (requeue,) = code_blocks(PAGE, "sh")
+    *setup, read_letters, requeue, _describe = commands(PAGE)
 
     def output(line: str) -> str:
         result = run(tmp_path, line)
@@ -51,13 +46,9 @@ def test_each_failed_job_is_queued_again_once(tmp_path):
             assert command.matches(output(command.line)), command
         reject_one_job(cluster.bootstrap)
         wait_for(lambda: read_letters.matches(output(read_letters.line)))
-        assert output(requeue) == "1 record written to emails\n"
+        assert requeue.matches(output(requeue.line))
+        assert output(requeue.line) == "0 jobs written to emails\n"
+        original, again = map(json.loads, output("strandline consume emails --json").splitlines())
 
-        for letter in (OLD_BINARY_LETTER, LETTER_WITH_ONLY_HEADERS):
-            output(f"echo '{letter}' | strandline produce dlq.mailers --json")
-        assert output(requeue) == "1 record written to emails\n"
-        original, text, binary = map(json.loads, output("strandline consume emails --json").splitlines())
-
-    assert (text["value"], text["headers"]) == (original["value"], [])
-    assert binary["valueBase64"] == "/w=="
-    assert binary["timestamp"] > original["timestamp"]
+    assert (again["value"], again["headers"]) == (original["value"], [])
+    assert again["timestamp"] > original["timestamp"]

@@ -24,6 +24,7 @@ from strandline_cli.client.connection import (
     result_of,
 )
 from strandline_cli.client.denials import needs, user_of
+from strandline_cli.commands.group_requeue import requeue
 from strandline_cli.commands.group_reset import reset
 from strandline_cli.commands.lag_table import print_recovery, print_with_losses
 from strandline_cli.commands.words import Commands
@@ -284,6 +285,7 @@ def _warn_about_absent_configs(admin: AdminClient, names: Sequence[str], removed
 
 
 groups.add_command(reset)
+groups.add_command(requeue)
 
 
 @groups.command()

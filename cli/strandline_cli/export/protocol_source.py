@@ -71,7 +71,7 @@ async def open_cluster(endpoint: Endpoint) -> AsyncIterator[ProtocolSource]:
         yield ProtocolSource(connections, endpoint)
 
 
-class _Retries:
+class Retries:
     """Decides whether to try again after attempts that have made no progress."""
 
     def __init__(self) -> None:
@@ -103,7 +103,9 @@ class _Retries:
 class ProtocolSource:
     """A `Source` for one topic."""
 
-    def __init__(self, connections: Connections, endpoint: Endpoint) -> None:
+    def __init__(self, connections: Connections, endpoint: Endpoint, round_bytes: int | None = None) -> None:
+        """`round_bytes` lowers the size of a round, for a caller that needs only a few records."""
+        self._round_bytes = round_bytes or _ROUND_BYTES
         self._router = TopicRouter(SIDE, connections, _VERSIONS)
         self._endpoint = endpoint
 
@@ -209,7 +211,7 @@ class ProtocolSource:
             raise CommandError(f"{topic} was deleted and created again; read the topic again")
 
     async def _retry(self, topic: str, attempt: Callable[[], Awaitable[T]]) -> T:
-        retries = _Retries()
+        retries = Retries()
         while True:
             try:
                 return await attempt()
@@ -231,7 +233,7 @@ class ProtocolSource:
     async def read(self, snapshot: Snapshot, ranges: Mapping[int, range]) -> AsyncGenerator[Slice]:
         """See `Source`."""
         unread = {partition: offsets for partition, offsets in ranges.items() if offsets}
-        retries = _Retries()
+        retries = Retries()
         needs_metadata = True
         while unread:
             if needs_metadata:
@@ -266,7 +268,7 @@ class ProtocolSource:
             {partition: unread[partition] for _, partition in keys[:_PARTITIONS_PER_FETCH]}
             for keys in itertools.islice(keys_by_leader.values(), _LEADERS_PER_ROUND)
         ]
-        max_bytes = _ROUND_BYTES // len(fetches)
+        max_bytes = self._round_bytes // len(fetches)
         responses = await asyncio.gather(
             *(
                 self._fetch(snapshot.topic, broker, wanted, max_bytes)
@@ -321,7 +323,7 @@ class ProtocolSource:
         snapshot: Snapshot,
         unread: Mapping[int, range],
         errors: Mapping[int, RequestError],
-        retries: _Retries,
+        retries: Retries,
     ) -> None:
         """Handle a round without records. An empty response never means that the offsets have no records."""
         partition = next(iter(errors or unread))

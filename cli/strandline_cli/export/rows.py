@@ -17,15 +17,11 @@ from strandline_broker.wire.batch import (
     HEADER_SIZE,
     NO_PRODUCER_ID,
     NO_TIMESTAMP,
-    BatchHeader,
-    crc_ok,
-    iter_batches,
-    iter_records,
-    read_end_txn_marker,
 )
 from strandline_broker.wire.compression import decompress
 from strandline_broker.wire.scanner import RecordIndex, Scanner
 from strandline_cli.client.gaps import Cause, Gap, MissingRecordsError
+from strandline_cli.export.committed import committed_batches
 from strandline_cli.export.model import Slice
 
 CHUNK_BYTES: Final = 16 << 20
@@ -102,39 +98,6 @@ def convert_slices(topic: str, slices: Iterable[Slice], chunk_bytes: int) -> Ite
             yield chunk.rows
     for chunk in builder.flush():
         yield chunk.rows
-
-
-def committed_batches(slice_: Slice) -> Iterator[tuple[BatchHeader, memoryview]]:
-    """Yield the batches that overlap the slice's offsets, except markers and aborted batches. Raises DecodeError."""
-    data = memoryview(slice_.data)
-    start, stop = slice_.offsets.start, slice_.offsets.stop
-    # A transaction that ended before the slice has no marker here, so it would hide its producer's later batches.
-    upcoming = sorted((abort for abort in slice_.aborts if abort.last_offset >= start), reverse=True)
-    aborted_until: dict[int, int] = {}  # by producer id
-    for position, header in iter_batches(data):
-        if header.base_offset >= stop:
-            return
-        if header.last_offset < start:
-            continue
-        batch = data[position : position + header.size]
-        if not crc_ok(batch):
-            raise DecodeError(f"the batch at offset {header.base_offset} fails its checksum")
-        while upcoming and upcoming[-1].first_offset <= header.last_offset:
-            abort = upcoming.pop()
-            aborted_until[abort.producer_id] = abort.last_offset
-        if header.is_control:
-            if header.producer_id in aborted_until and _is_abort_marker(batch):
-                del aborted_until[header.producer_id]
-        elif not header.is_transactional or header.base_offset > aborted_until.get(header.producer_id, -1):
-            yield header, batch
-
-
-def _is_abort_marker(batch: memoryview) -> bool:
-    for record in iter_records(batch):
-        if (marker := read_end_txn_marker(record)) is not None:
-            is_commit, _ = marker
-            return not is_commit
-    return False
 
 
 class _ChunkBuilder:

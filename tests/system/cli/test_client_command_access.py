@@ -293,3 +293,57 @@ def test_a_table_needs_read_on_its_topic_and_only_warns_about_its_group(setup: S
     denied, allowed = write_as("writer"), write_as("reader")
     assert (denied.exit_code, "AccessDenied: cannot read plain" in denied.stderr) == (1, True)
     assert (allowed.exit_code, "needs the permission Read on that group" in allowed.stderr) == (0, True)
+
+
+def test_requeue_works_with_its_own_permissions_and_reports_an_incomplete_result(setup: Setup) -> None:
+    def requeue(*options: str, user: str = "fixer"):
+        return invoke(
+            "groups",
+            "requeue",
+            "workers",
+            "--topic",
+            "jobs",
+            *options,
+            "--properties",
+            setup.properties(user),
+        )
+
+    def write_letter(offset: int, group: str = "workers") -> None:
+        fields = {"topic": "jobs", "partition": "0", "offset": str(offset), "group": group}
+        headers = {f"__dlq.errors.{name}": value for name, value in fields.items()}
+        setup.run("produce dlq.jobs --json", json.dumps({"value": None, "headers": headers}))
+
+    setup.run("topics create jobs dlq.jobs --config errors.deadletterqueue.group.enable=true")
+    setup.run("groups alter workers --config errors.deadletterqueue.topic.name=dlq.jobs")
+    acls = [
+        {"resource": {"type": "topic", "name": "jobs"}, "operations": ["Read", "Write"]},
+        {"resource": {"type": "topic", "name": "dlq.jobs"}, "operations": ["Read"]},
+        {"resource": {"type": "group", "name": "workers"}, "operations": ["DescribeConfigs"]},
+        {"resource": {"type": "group", "name": "workers.requeue.jobs"}, "operations": ["Read"]},
+    ]
+    spec = {"authentication": {"type": "tls"}, "authorization": {"type": "simple", "acls": acls}}
+    user = manifest("User", "fixer", clusterRef={"name": "dev"}, username="CN=fixer,O=a=b", **spec)
+    strandline("apply", "--data-dir", setup.cluster.data_dir, "-f", "-", stdin=user)
+    setup.run("produce jobs --json", '{"key": "k", "value": "v", "headers": {"type": "mail"}}')
+    setup.commit("archive", "jobs", 1)
+    write_letter(0)
+    write_letter(0, "others")
+    wait_for(lambda: requeue("--dry-run").exit_code == 0)
+
+    preview = setup.run("groups requeue workers --topic jobs --dry-run")
+    assert preview.stdout == "1 job written to jobs, 1 letter skipped (dry run)\n"
+    assert "jobs has 1 other group, which will get the jobs again too: archive" in preview.stderr
+    assert "letter 1 of dlq.jobs-0: skipped: it names the group others" in preview.stderr
+
+    write_letter(50)
+    denials = setup.denials()
+    result = requeue("-o", "json")
+    report = json.loads(result.stdout)
+    assert (result.exit_code, report["complete"], report["requeued"], report["gone"]) == (1, False, 1, 1)
+    assert [(row["outcome"], row["offset"]) for row in report["letters"]] == [("skipped", 1), ("gone", 2)]
+    assert "groups that you cannot describe" in result.stderr
+    original, again = map(json.loads, setup.run("consume jobs --json").stdout.splitlines())
+    assert all(again[part] == original[part] for part in ("key", "value", "headers"))
+    result = requeue()
+    assert (result.exit_code, result.stdout) == (0, "0 jobs written to jobs\n")
+    assert set(setup.denials()) <= set(denials)

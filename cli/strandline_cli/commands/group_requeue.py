@@ -1,0 +1,222 @@
+"""`strandline groups requeue`: writes the jobs of a share group's dead letters to their queue again."""
+
+from __future__ import annotations
+
+import contextlib
+import random
+import shlex
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from strandline_cli.client.admin.all_groups import AllGroups, connect
+from strandline_cli.client.admin.group_configs import describe_configs
+from strandline_cli.client.admin.topics import describe_settings
+from strandline_cli.client.connection import (
+    Target,
+    check_name,
+    cluster_options,
+    find_topic,
+    is_permitted_on_cluster,
+    names_of,
+    permitted_topics,
+)
+from strandline_cli.client.denials import advice, needs
+from strandline_cli.errors import CommandError
+from strandline_cli.output import dry_run_option, output_option, plural, print_object, printable, warn
+from strandline_cli.progress_line import ProgressLine
+from strandline_cli.requeue.report import MAX_LISTED, Finding, Outcome, Report
+from strandline_cli.text import note
+from strandline_cluster.group_config import DEAD_LETTER_TOPIC
+from strandline_cluster.topic_config import is_compacted
+
+if TYPE_CHECKING:
+    from confluent_kafka.admin import AdminClient
+
+    from strandline_cli.requeue.run import Request
+
+_MAX_NAMED_GROUPS: Final = 10
+_PROGRESS_INTERVAL_S: Final = 0.25
+_LABELS: Final = {
+    Outcome.SKIPPED: "skipped",
+    Outcome.GONE: "gone",
+    Outcome.WITHOUT_HEADERS: "requeued without the job's headers",
+    Outcome.BLOCKED: "blocked",
+}
+
+
+@click.command()
+@click.argument("group", shell_complete=names_of("groups"))
+@click.option(
+    "--topic",
+    "-t",
+    "queue",
+    required=True,
+    metavar="QUEUE",
+    shell_complete=names_of("topics"),
+    help="The topic in which the jobs failed. No other topic is written.",
+)
+@dry_run_option
+@output_option
+@cluster_options
+@needs(group="Read", topic="Write")
+def requeue(group: str, queue: str, dry_run: bool, output: str, target: Target) -> None:
+    """Write the jobs of a share group's dead letters to their queue again, at least once.
+
+    Each job keeps its partition, key, value and headers. If its letter lacks some of them, the job is read from QUEUE.
+    Letters of other groups or topics are skipped. Every group that reads QUEUE gets the jobs again.
+
+    The consumer group GROUP.requeue.QUEUE stores the progress, so the next run handles only newer letters. The exit
+    code is 1 if a job is gone, lacks its headers, or cannot be read or written now.
+    """
+    from strandline_cli.requeue.run import Request
+
+    group, queue = group.removeprefix("group/"), queue.removeprefix("topic/")
+    check_name("group", group)
+    check_name("topic", queue)
+    admin, cluster = connect(target)
+    request = Request(group, queue, _letter_topic(admin, group), dry_run)
+    if queue == request.letter_topic:
+        raise click.UsageError(f"{queue} has the letters; give --topic the topic that the workers read")
+    _check_queue(admin, queue)
+    _warn_about_other_readers(admin, cluster, request)
+
+    def print_finding(finding: Finding) -> None:
+        # A topic that many groups share can have any number of their letters.
+        if finding.outcome is not Outcome.SKIPPED or report.counts[Outcome.SKIPPED] <= MAX_LISTED:
+            warn(f"{_name_letters(request, finding)}: {_LABELS[finding.outcome]}: {finding.message}")
+
+    report = Report(print_finding)
+    failure = _run(request, target, report)
+    _print_report(request, report, failure, output)
+    if failure or not report.is_complete:
+        raise click.ClickException(failure or _explain_incomplete(request, report))
+
+
+def _letter_topic(admin: AdminClient, group: str) -> str:
+    configs, omitted = describe_configs(admin, [group], check_permission=False)
+    if group in omitted:
+        raise click.ClickException(f"the configs of the group {group} are unknown, because {omitted[group]}")
+    if not (topic := configs[group].get(DEAD_LETTER_TOPIC)):
+        raise click.ClickException(
+            f"the group {group} does not set {DEAD_LETTER_TOPIC}; see: strandline groups describe {shlex.quote(group)}"
+        )
+    return topic
+
+
+def _check_queue(admin: AdminClient, queue: str) -> None:
+    """Raise ClickException unless the user may write to the queue, and warn if the queue is compacted."""
+    find_topic(admin, queue)
+    if not permitted_topics(admin, [queue], "WRITE"):
+        raise click.ClickException(f"cannot write to {queue}: {advice('TOPIC_AUTHORIZATION_FAILED')}")
+    settings = describe_settings(admin, queue) or ()
+    if is_compacted({setting.name: setting.value or "" for setting in settings}):
+        warn(f"{queue} is compacted, so each job replaces any newer record with its key")
+
+
+def _warn_about_other_readers(admin: AdminClient, cluster: AllGroups, request: Request) -> None:
+    listings = [listing for name, listing in cluster.listings().items() if name != request.group]
+    progress = cluster.topic_progress(cluster.describe(listings, skip_failed=True), [request.queue])
+    if readers := sorted(name for name, topics in progress.items() if request.queue in topics):
+        names = ", ".join(readers[:_MAX_NAMED_GROUPS]) + (", ..." if len(readers) > _MAX_NAMED_GROUPS else "")
+        warn(
+            f"{request.queue} has {plural(len(readers), 'other group')}, which will get the jobs again too: {names}"
+        )
+    if len(progress) < len(listings) or not is_permitted_on_cluster(admin, "DESCRIBE"):
+        note(f"groups that you cannot describe may read {request.queue}, and would get the jobs again too")
+
+
+def _run(request: Request, target: Target, report: Report) -> str | None:
+    """Fill in the report. Return why the run ended early, if it did."""
+    import asyncio
+
+    from strandline_broker.seams.clock import SystemClock
+    from strandline_broker.seams.local_network import LocalNetwork
+    from strandline_cli.client.protocol.connections import Connections
+    from strandline_cli.client.protocol.endpoint import Endpoint
+    from strandline_cli.export.protocol_source import SIDE
+    from strandline_cli.requeue import run
+
+    endpoint, clock, line = Endpoint(target.addresses, target.settings), SystemClock(), ProgressLine()
+
+    async def show_progress() -> None:
+        while line.is_enabled:
+            if line.is_due():
+                line.show(plural(report.requeued, "job"))
+            await asyncio.sleep(_PROGRESS_INTERVAL_S)
+
+    async def connect_and_run() -> None:
+        connections = Connections(SIDE, lambda: endpoint, LocalNetwork(), clock, random.SystemRandom())
+        display = asyncio.create_task(show_progress())
+        try:
+            with contextlib.closing(connections):
+                await run.requeue(request, connections, endpoint, clock, report)
+        finally:
+            display.cancel()
+            line.clear()
+
+    try:
+        asyncio.run(connect_and_run())
+    except KeyboardInterrupt:
+        return "interrupted; run the command again to continue"
+    except CommandError as error:
+        return error.message
+    return None
+
+
+def _name_letters(request: Request, finding: Finding) -> str:
+    first, last = finding.offsets[0], finding.offsets[-1]
+    offsets = f"letter {first}" if first == last else f"letters {first} to {last}"
+    return f"{offsets} of {request.letter_topic}-{finding.partition}"
+
+
+def _print_report(request: Request, report: Report, failure: str | None, output: str) -> None:
+    from strandline_cli.requeue.progress import progress_group
+
+    result: dict[str, Any] = {
+        "group": request.group,
+        "topic": request.queue,
+        "deadLetterTopic": request.letter_topic,
+        "progressGroup": progress_group(request.group, request.queue),
+        "dryRun": request.is_dry_run,
+        "complete": report.is_complete and not failure,
+        "requeued": report.requeued,
+        **{outcome.value: report.counts[outcome] for outcome in Outcome},
+        "letters": [
+            {
+                "outcome": finding.outcome.value,
+                "partition": finding.partition,
+                "offset": finding.offsets.start,
+                "count": len(finding.offsets),
+                "message": finding.message,
+            }
+            for finding in report.findings
+        ],
+    }
+    if print_object(output, result, [f"group/{request.group}"]):
+        return
+    text = f"{plural(report.requeued, 'job')} written to {request.queue}"
+    if skipped := report.counts[Outcome.SKIPPED]:
+        text += f", {plural(skipped, 'letter')} skipped"
+    click.echo(printable(f"{text} (dry run)" if request.is_dry_run else text))
+
+
+def _explain_incomplete(request: Request, report: Report) -> str:
+    from strandline_cli.requeue.progress import progress_group
+
+    lines = []
+    if gone := report.counts[Outcome.GONE]:
+        lines.append(f"no job can be recovered for {plural(gone, 'letter')}; see the warnings")
+    if without_headers := report.counts[Outcome.WITHOUT_HEADERS]:
+        lines.append(f"the headers of {plural(without_headers, 'job')} cannot be recovered")
+    name = shlex.quote(progress_group(request.group, request.queue))
+    for finding in report.findings:
+        if finding.outcome is Outcome.BLOCKED:
+            reset = (
+                f"--topic {request.letter_topic} --partition {finding.partition} --to {finding.offsets.stop}"
+            )
+            lines.append(
+                f"the run stopped at {_name_letters(request, finding)}; remove the cause and run the command again, or "
+                f"give up that job with: strandline groups reset {name} {reset}"
+            )
+    return "\n".join(lines)

@@ -1,0 +1,146 @@
+"""Reads the job of an incomplete letter from its queue.
+
+A letter names its job by an offset, which may have another record by now, because the queue was created again or its log
+was truncated. A record therefore counts as the job only if it agrees with everything that the letter reports.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from contextlib import aclosing
+from typing import Final, NamedTuple
+
+from strandline_broker.errors import DecodeError
+from strandline_broker.share.letters import own_headers, topic_id_text
+from strandline_broker.wire.batch import BatchHeader, Record, iter_batches, iter_records
+from strandline_cli.client import gaps
+from strandline_cli.client.gaps import Cause, MissingRecordsError
+from strandline_cli.errors import CommandError
+from strandline_cli.export.committed import committed_batches
+from strandline_cli.export.model import Slice, Snapshot, Source
+from strandline_cli.requeue.letters import Letter
+
+FETCH_BYTES: Final = 256 << 10
+"""The size of a read from the queue. Failed jobs may be far apart, so larger reads would mostly be wasted."""
+_MAX_CACHED_BYTES: Final = 32 << 20
+_GONE: Final = {
+    Cause.DELETED: "it was deleted by retention or DeleteRecords",
+    Cause.COMPACTED: "it was compacted, or left out by a restore or a mirror",
+    Cause.TRUNCATED: "the log was truncated by an unclean election or a restore",
+}
+
+
+class JobGoneError(Exception):
+    """The queue will never return the job. The text is the reason."""
+
+
+class _Batch(NamedTuple):
+    """A decoded batch of the queue."""
+
+    partition: int
+    header: BatchHeader
+    records: dict[int, Record]
+    """By offset."""
+
+
+class _Fetched(NamedTuple):
+    """The result of one read from a partition of the queue."""
+
+    slice_: Slice
+    batches: list[tuple[BatchHeader, memoryview]]
+    """The committed batches of the slice, in order."""
+
+
+class JobReader:
+    """Reads single jobs. It keeps the last read of each partition, because consecutive letters often name nearby jobs.
+
+    It first accesses a partition when a letter needs it, so complete letters need no permission to read the queue.
+    """
+
+    def __init__(self, source: Source, queue: str) -> None:
+        self._source = source
+        self._queue = queue
+        self._snapshots: dict[int, Snapshot] = {}
+        """By partition."""
+        self._fetched: dict[int, _Fetched] = {}
+        """By partition."""
+        self._last_batch: _Batch | None = None
+
+    async def read(self, letter: Letter, partition_count: int) -> Record:
+        """Return a letter's job. Raises JobGoneError, or CommandError if a later attempt may succeed."""
+        if letter.partition >= partition_count:
+            raise JobGoneError("the queue has no such partition")
+        if letter.partition not in self._snapshots:
+            self._snapshots[letter.partition] = await self._source.take_snapshot(
+                self._queue, [letter.partition]
+            )
+        snapshot = self._snapshots[letter.partition]
+        if letter.origin is not None and letter.origin.topic_id != topic_id_text(snapshot.topic_id):
+            raise JobGoneError("it was in another topic of this name")
+        try:
+            batch = self._decode(await self._fetch(snapshot, letter), letter.offset)
+        except DecodeError as error:
+            raise CommandError(f"{self._queue}-{letter.partition}: {error}; see: strandline status") from None
+        except MissingRecordsError as error:
+            if error.gap.cause is Cause.UNAVAILABLE or letter.offset not in error.gap.offsets:
+                raise
+            raise JobGoneError(_GONE[error.gap.cause]) from None
+        if (job := batch.records.get(letter.offset)) is None:
+            raise JobGoneError(_GONE[Cause.COMPACTED])
+        _check_identity(letter, batch.header, job)
+        return job._replace(headers=own_headers(job.headers))
+
+    async def _fetch(self, snapshot: Snapshot, letter: Letter) -> _Fetched:
+        """Return batches that cover the letter's offset. Raises CommandError and DecodeError."""
+        partition, offset = letter.partition, letter.offset
+        if (cached := self._fetched.get(partition)) is not None and offset in cached.slice_.offsets:
+            return cached
+        state = snapshot.partitions[partition]
+        if (gap := gaps.first_gap(range(offset, offset + 1), state.extent)) is not None:
+            raise MissingRecordsError(self._queue, partition, gap, "find the cause with: strandline status")
+        if offset >= state.stable_end:
+            raise CommandError(
+                f"an open transaction hides offset {offset} of {self._queue}-{partition}; "
+                "see: strandline transactions"
+            )
+        async with aclosing(
+            self._source.read(snapshot, {partition: range(offset, state.stable_end)})
+        ) as slices:
+            slice_ = await anext(slices)
+        if sum(len(kept.slice_.data) for kept in self._fetched.values()) > _MAX_CACHED_BYTES:
+            self._fetched.clear()
+        self._fetched[partition] = _Fetched(slice_, list(committed_batches(slice_)))
+        return self._fetched[partition]
+
+    def _decode(self, fetched: _Fetched, offset: int) -> _Batch:
+        """Return the committed batch that spans an offset. Raises JobGoneError and DecodeError."""
+        last, partition = self._last_batch, fetched.slice_.partition
+        if last is not None and last.partition == partition and _spans(last.header, offset):
+            return last
+        index = bisect_right(fetched.batches, offset, key=lambda batch: batch[0].next_offset)
+        if index < len(fetched.batches):
+            header, data = fetched.batches[index]
+            if _spans(header, offset):
+                self._last_batch = _Batch(
+                    partition, header, {record.offset: record for record in iter_records(data)}
+                )
+                return self._last_batch
+        if any(_spans(header, offset) for _, header in iter_batches(fetched.slice_.data)):
+            raise JobGoneError("its offset has an aborted record or a transaction marker")
+        raise JobGoneError(_GONE[Cause.COMPACTED])
+
+
+def _spans(header: BatchHeader, offset: int) -> bool:
+    return header.base_offset <= offset < header.next_offset
+
+
+def _check_identity(letter: Letter, header: BatchHeader, job: Record) -> None:
+    """Raise JobGoneError if the record at the letter's offset may be another one than the job that failed."""
+    if letter.origin is not None:
+        if header.leader_epoch > letter.origin.leader_epoch:
+            raise JobGoneError(_GONE[Cause.TRUNCATED])
+    elif letter.lacks_only_headers:
+        if (job.key, job.value) != (letter.payload.key, letter.payload.value):
+            raise JobGoneError("its offset now has another record")
+    elif job.timestamp > letter.payload.timestamp:
+        raise JobGoneError("the record at its offset is newer than the letter")

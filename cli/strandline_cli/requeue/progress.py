@@ -1,0 +1,80 @@
+"""Stores which letters are handled, as the committed offsets of a consumer group without members.
+
+Each queue of a share group has its own *progress group*, because a run skips the letters of the other queues.
+
+If the dead-letter topic is truncated, new letters take offsets that count as handled. A commit's metadata therefore has
+the topic id and the leader epoch, and the next run continues no later than where that epoch ends (KIP-320).
+"""
+
+from __future__ import annotations
+
+import re
+
+from strandline_broker.errors import ErrorCode
+from strandline_cli.client.protocol.connections import Connections
+from strandline_cli.client.protocol.errors import RequestError
+from strandline_cli.export.model import Snapshot
+from strandline_cli.mirror import calls
+from strandline_cli.mirror.calls import Committed
+from strandline_cli.mirror.cluster import Cluster
+from strandline_cli.mirror.errors import Side
+from strandline_cli.requeue.requests import failure, retry
+
+
+def progress_group(group: str, queue: str) -> str:
+    """Return the name of a progress group. It starts with the share group's name, and so with its tenant's prefix."""
+    return f"{group}.requeue.{queue}"
+
+
+class Progress:
+    """The offsets of one progress group in the dead-letter topic of `snapshot`. All coroutines raise CommandError."""
+
+    def __init__(self, connections: Connections, name: str, snapshot: Snapshot) -> None:
+        self._cluster = Cluster(Side.TARGET, connections, snapshot.cluster_id)
+        self._name = name
+        self._snapshot = snapshot
+
+    async def load(self) -> dict[int, int]:
+        """Return the first letter that is not handled, for each partition that has a committed offset."""
+
+        async def attempt() -> dict[int, int]:
+            await self._refresh()
+            keys = {(self._snapshot.topic, partition) for partition in self._snapshot.partitions}
+            commits = await calls.fetch_offsets(self._cluster, self._name, only=keys)
+            return {
+                partition: await self._validate(partition, commit)
+                for (_, partition), commit in commits.items()
+            }
+
+        try:
+            return await retry(attempt, self._refresh)
+        except RequestError as error:
+            raise failure(f"read the offsets of the group {self._name}", error) from None
+
+    async def _validate(self, partition: int, commit: Committed) -> int:
+        """Return the committed offset, or an earlier one if the log was truncated below it."""
+        snapshot, offset = self._snapshot, commit.offset
+        # An offset that a user has reset, or that a mirror has copied, has no epoch of this topic.
+        if match := re.fullmatch(rf"{snapshot.topic_id}:([0-9]{{1,9}})", commit.metadata):
+            epoch_end = await calls.read_epoch_end(self._cluster, (snapshot.topic, partition), int(match[1]))
+            if epoch_end.end_offset >= 0:
+                offset = min(offset, epoch_end.end_offset)
+        # Without an epoch, the place of a truncation is unknown. Another run may have committed since the snapshot.
+        if offset > await calls.list_offset(self._cluster, (snapshot.topic, partition), calls.LATEST):
+            return snapshot.partitions[partition].extent.log_start
+        return offset
+
+    async def commit(self, partition: int, offset: int) -> None:
+        """Store that the letters below `offset` are handled."""
+        snapshot = self._snapshot
+        metadata = f"{snapshot.topic_id}:{snapshot.partitions[partition].leader_epoch}"
+        offsets = {(snapshot.topic, partition): Committed(offset, metadata)}
+        try:
+            await retry(lambda: calls.commit_offsets(self._cluster, self._name, offsets), self._refresh)
+        except RequestError as error:
+            has_members = error.code is ErrorCode.UNKNOWN_MEMBER_ID
+            advice = "stop its consumers" if has_members else "see: strandline groups describe"
+            raise failure(f"commit the offsets of the group {self._name}", error, advice) from None
+
+    async def _refresh(self) -> None:
+        await self._cluster.refresh([self._snapshot.topic], bool)

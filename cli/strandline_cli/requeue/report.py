@@ -1,0 +1,59 @@
+"""The result of a requeue: the number of jobs written, and the letters that did not simply return their job."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from enum import StrEnum
+from typing import Final, NamedTuple
+
+MAX_LISTED: Final = 1000
+"""The most findings of each outcome that a report keeps."""
+
+
+class Outcome(StrEnum):
+    """What happened to a letter. Every outcome except SKIPPED makes the result incomplete."""
+
+    SKIPPED = "skipped"
+    """The record is not a letter of this group and queue."""
+    GONE = "gone"
+    """Neither the letter nor the queue has the job, or the letter itself is lost."""
+    WITHOUT_HEADERS = "withoutHeaders"
+    """The job is written with the key and the value of its letter, because the queue no longer has its headers."""
+    BLOCKED = "blocked"
+    """The run stopped at this letter in its partition. The next run starts with it."""
+
+
+class Finding(NamedTuple):
+    """An outcome for consecutive `offsets` in a partition of the dead-letter topic."""
+
+    outcome: Outcome
+    partition: int
+    offsets: range
+    message: str
+
+
+@dataclass(slots=True)
+class Report:
+    """Grows during a run, so that it is also correct after an interruption."""
+
+    on_finding: Callable[[Finding], None]
+    """Gets every finding before the progress passes its letter."""
+    requeued: int = 0
+    """The jobs that the queue has acknowledged, or that a dry run would write."""
+    counts: Counter[Outcome] = field(default_factory=Counter)
+    """The number of letters with each outcome."""
+    findings: list[Finding] = field(default_factory=list)
+
+    def add(self, finding: Finding) -> None:
+        """Count a finding, and keep it unless there are too many."""
+        if self.counts[finding.outcome] < MAX_LISTED:
+            self.findings.append(finding)
+        self.counts[finding.outcome] += len(finding.offsets)
+        self.on_finding(finding)
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether every letter of the group and the queue has returned its whole job."""
+        return self.counts.keys() <= {Outcome.SKIPPED}

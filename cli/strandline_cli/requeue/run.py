@@ -1,0 +1,252 @@
+"""Runs one requeue.
+
+A run handles the letters that exist at its start, so a job that fails again meanwhile waits for the next run. It handles
+each partition of the dead-letter topic in order, and commits an offset only after the queue has acknowledged the jobs of
+all earlier letters. The progress passes a job that is gone, but never one that a later run may be able to write.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from collections.abc import Iterator
+from contextlib import aclosing
+from typing import Final, NamedTuple
+
+from strandline_broker.errors import DecodeError
+from strandline_broker.seams.clock import Clock
+from strandline_broker.share.letters import encoded_size
+from strandline_broker.wire.batch import NO_PRODUCER_ID, Record, iter_records
+from strandline_cli.client import gaps
+from strandline_cli.client.gaps import Cause, MissingRecordsError
+from strandline_cli.client.protocol.connections import Connections
+from strandline_cli.client.protocol.endpoint import Endpoint
+from strandline_cli.errors import CommandError
+from strandline_cli.export.committed import committed_batches
+from strandline_cli.export.model import Slice, Snapshot
+from strandline_cli.export.protocol_source import ProtocolSource
+from strandline_cli.requeue.jobs import FETCH_BYTES, JobGoneError, JobReader
+from strandline_cli.requeue.letters import Letter, MalformedLetterError, parse_letter
+from strandline_cli.requeue.progress import Progress, progress_group
+from strandline_cli.requeue.report import Finding, Outcome, Report
+from strandline_cli.requeue.writer import JobWriter
+from strandline_cli.text import note
+
+LETTERS_PER_COMMIT: Final = 500
+"""The most letters whose jobs a killed run leaves to be written again."""
+_BYTES_PER_COMMIT: Final = 512 << 10
+_MAX_NAME_CHARACTERS: Final = 300
+
+
+class Request(NamedTuple):
+    """What to requeue."""
+
+    group: str
+    queue: str
+    letter_topic: str
+    is_dry_run: bool = False
+
+
+class _BlockedError(Exception):
+    """The next letter cannot be handled now. The text is the cause and the next step."""
+
+
+class _Job(NamedTuple):
+    """A job that is not written yet."""
+
+    letter_offset: int
+    partition: int
+    """In the queue."""
+    record: Record
+    warning: str = ""
+    """Why the job lacks its headers, if it does."""
+
+
+class _Clients(NamedTuple):
+    """What the partitions of a run share."""
+
+    letters: ProtocolSource
+    snapshot: Snapshot
+    """Of the dead-letter topic."""
+    jobs: JobReader
+    writer: JobWriter
+    progress: Progress
+
+
+async def requeue(
+    request: Request, connections: Connections, endpoint: Endpoint, clock: Clock, report: Report
+) -> None:
+    """Write the jobs, and fill in `report`. Raises CommandError. A cancelled run first finishes its current write."""
+    letters, writer = ProtocolSource(connections, endpoint), JobWriter(connections, request.queue, clock)
+    snapshot = await letters.take_snapshot(request.letter_topic, None)
+    await writer.open()
+    queue = ProtocolSource(connections, endpoint, FETCH_BYTES)
+    name = progress_group(request.group, request.queue)
+    clients = _Clients(
+        letters, snapshot, JobReader(queue, request.queue), writer, Progress(connections, name, snapshot)
+    )
+    stored = await clients.progress.load()
+    if not stored:
+        note(f"the group {name} has no offsets, so this run starts with the oldest letter")
+    starts = {number: state.extent.log_start for number, state in snapshot.partitions.items()} | stored
+    if not request.is_dry_run:
+        # This finds a missing permission before any job is written, and renews the retention of the offsets.
+        for partition, start in starts.items():
+            await clients.progress.commit(partition, start)
+    for partition, start in starts.items():
+        await _PartitionRun(request, clients, report, partition, start).run()
+
+
+class _PartitionRun:
+    """Handles the letters of one partition of the dead-letter topic."""
+
+    def __init__(
+        self, request: Request, clients: _Clients, report: Report, partition: int, start: int
+    ) -> None:
+        self._request = request
+        self._clients = clients
+        self._report = report
+        self._partition = partition
+        self._committed = start
+        self._position = start
+        """Every letter below this offset is finished, or has its job in `_pending`."""
+        self._pending: list[_Job] = []
+        self._pending_bytes = 0
+        self._blocker = ""
+        """Why the run stops at `_position`, once it does."""
+
+    async def run(self) -> None:
+        """Handle the letters up to the end of the snapshot, or to the first that is blocked. Raises CommandError."""
+        try:
+            await self._read_letters()
+        except _BlockedError as error:
+            self._blocker = str(error)
+        await self._flush()
+        if self._blocker:
+            self._add_finding(Outcome.BLOCKED, self._position, self._blocker)
+
+    async def _read_letters(self) -> None:
+        """Handle the unread letters. Raises _BlockedError, and CommandError if a commit fails."""
+        state = self._clients.snapshot.partitions[self._partition]
+        while not self._blocker and (unread := range(self._position, state.stable_end)):
+            if (slice_ := await self._fetch(unread)) is not None:
+                await self._handle_slice(slice_)
+        if not self._blocker and self._position < state.extent.end:
+            raise _BlockedError("an open transaction hides it; see: strandline transactions")
+
+    async def _fetch(self, unread: range) -> Slice | None:
+        """Return the next letters, or None after passing letters that were deleted. Raises _BlockedError."""
+        snapshot = self._clients.snapshot
+        try:
+            if (gap := gaps.first_gap(unread, snapshot.partitions[self._partition].extent)) is not None:
+                raise MissingRecordsError(snapshot.topic, self._partition, gap, "see: strandline status")
+            async with aclosing(self._clients.letters.read(snapshot, {self._partition: unread})) as slices:
+                return await anext(slices)
+        except CommandError as error:
+            if not isinstance(error, MissingRecordsError) or error.gap.cause is not Cause.DELETED:
+                raise _BlockedError(error.message) from None
+            self._pass_lost_letters(error.gap.offsets, "deleted by retention or DeleteRecords")
+            return None
+
+    async def _handle_slice(self, slice_: Slice) -> None:
+        for record in self._records_in(slice_):
+            await self._handle_record(record)
+            self._position = record.offset + 1
+            if (
+                self._position - self._committed >= LETTERS_PER_COMMIT
+                or self._pending_bytes >= _BYTES_PER_COMMIT
+            ):
+                await self._flush()
+            if self._blocker:
+                return
+        self._position = slice_.offsets.stop
+
+    def _records_in(self, slice_: Slice) -> Iterator[Record]:
+        """Yield the committed records of a slice. Raises _BlockedError."""
+        try:
+            for header, batch in committed_batches(slice_):
+                if header.record_count == 0 and header.producer_id == NO_PRODUCER_ID:
+                    offsets = range(max(header.base_offset, self._position), header.next_offset)
+                    self._pass_lost_letters(offsets, "left out by a restore or a mirror")
+                yield from (record for record in iter_records(batch) if record.offset in slice_.offsets)
+        except DecodeError as error:
+            raise _BlockedError(f"it cannot be decoded: {error}") from None
+
+    async def _handle_record(self, record: Record) -> None:
+        """Add a letter's job to the pending ones, or report why there is none. Raises _BlockedError."""
+        try:
+            letter = parse_letter(record)
+        except MalformedLetterError as error:
+            self._add_finding(Outcome.SKIPPED, record.offset, f"it is not a dead letter, because {error}")
+            return
+        if (letter.group, letter.topic) != (self._request.group, self._request.queue):
+            group, topic = letter.group[:_MAX_NAME_CHARACTERS], letter.topic[:_MAX_NAME_CHARACTERS]
+            self._add_finding(
+                Outcome.SKIPPED, record.offset, f"it names the group {group} and the topic {topic}"
+            )
+        elif (job := await self._find_job(letter, record.offset)) is not None:
+            self._pending.append(job)
+            self._pending_bytes += encoded_size(job.record)
+
+    async def _find_job(self, letter: Letter, letter_offset: int) -> _Job | None:
+        """Return a letter's job, or report that it is gone. Raises _BlockedError."""
+        partition_count = self._clients.writer.partition_count
+        # A queue that was created again may have fewer partitions.
+        partition = letter.partition % partition_count
+        if letter.is_complete:
+            return _Job(letter_offset, partition, letter.payload)
+        try:
+            return _Job(letter_offset, partition, await self._clients.jobs.read(letter, partition_count))
+        except CommandError as error:
+            raise _BlockedError(f"it is incomplete, and its job cannot be read: {error.message}") from None
+        except JobGoneError as error:
+            place = f"offset {letter.offset} of {letter.topic}-{letter.partition}"
+            message = f"the queue lacks the job at {place}, because {error}"
+        if letter.lacks_only_headers:
+            return _Job(letter_offset, partition, letter.payload, message)
+        self._add_finding(Outcome.GONE, letter_offset, message)
+        return None
+
+    async def _flush(self) -> None:
+        """Write the pending jobs and commit. A cancellation waits for both, so that Ctrl-C repeats no job."""
+        step = asyncio.create_task(self._write_and_commit())
+        try:
+            await asyncio.shield(step)
+        except asyncio.CancelledError:
+            await step
+            raise
+
+    async def _write_and_commit(self) -> None:
+        try:
+            while self._pending:
+                await self._write_next_jobs()
+        except CommandError as error:
+            self._blocker, self._position = error.message, self._pending[0].letter_offset
+        self._pending, self._pending_bytes = [], 0
+        if self._position != self._committed and not self._request.is_dry_run:
+            await self._clients.progress.commit(self._partition, self._position)
+        self._committed = self._position
+
+    async def _write_next_jobs(self) -> None:
+        """Write the first pending jobs that go to one partition. Keeping their order makes one offset an exact progress."""
+        partition = self._pending[0].partition
+        jobs = list(itertools.takewhile(lambda job: job.partition == partition, self._pending))
+        if self._request.is_dry_run:
+            self._finish_jobs(len(jobs))
+        else:
+            await self._clients.writer.write(partition, [job.record for job in jobs], self._finish_jobs)
+
+    def _finish_jobs(self, count: int) -> None:
+        for job in self._pending[:count]:
+            if job.warning:
+                self._add_finding(Outcome.WITHOUT_HEADERS, job.letter_offset, job.warning)
+        del self._pending[:count]
+        self._report.requeued += count
+
+    def _pass_lost_letters(self, offsets: range, cause: str) -> None:
+        message = f"{cause} before any run could read the jobs"
+        self._report.add(Finding(Outcome.GONE, self._partition, offsets, message))
+        self._position = offsets.stop
+
+    def _add_finding(self, outcome: Outcome, offset: int, message: str) -> None:
+        self._report.add(Finding(outcome, self._partition, range(offset, offset + 1), message))

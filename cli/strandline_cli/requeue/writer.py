@@ -1,0 +1,96 @@
+"""Appends jobs to their queue with `acks=all`. A retry after a lost response writes its jobs twice.
+
+librdkafka's binding cannot carry every header name that a job may have, so this module builds the batches itself.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from strandline_broker.errors import ErrorCode
+from strandline_broker.seams.clock import Clock
+from strandline_broker.wire.apis import ApiKey
+from strandline_broker.wire.batch import NEXT_OFFSET, Record, build_batch
+from strandline_broker.wire.compression import Compression
+from strandline_cli.client.protocol.connections import Connections
+from strandline_cli.client.protocol.errors import RequestError, check
+from strandline_cli.client.protocol.topic_router import TopicRouter
+from strandline_cli.export.protocol_source import SIDE
+from strandline_cli.requeue.requests import failure, retry
+
+_VERSIONS: Final = {ApiKey.METADATA: range(8, 13), ApiKey.PRODUCE: range(7, 12)}
+_COMMIT_TIMEOUT_MS: Final = 20_000
+_TIMEOUT_S: Final = 30.0
+_TOO_LARGE: Final = frozenset({ErrorCode.MESSAGE_TOO_LARGE, ErrorCode.RECORD_LIST_TOO_LARGE})
+
+
+class JobWriter:
+    """Writes to one queue. Call `open` first. All coroutines raise CommandError."""
+
+    def __init__(self, connections: Connections, queue: str, clock: Clock) -> None:
+        self._router = TopicRouter(SIDE, connections, _VERSIONS)
+        self._queue = queue
+        self._clock = clock
+        self.partition_count = 0
+
+    async def open(self) -> None:
+        """Read the queue's metadata."""
+        try:
+            await retry(self._refresh, self._refresh)
+        except RequestError as error:
+            raise failure(f"find {self._queue}", error) from None
+
+    async def _refresh(self) -> None:
+        await self._router.refresh([self._queue], bool)
+        if self._queue in self._router.topic_errors:
+            raise self._router.topic_errors[self._queue]
+        if self._queue not in self._router.topics:
+            raise RequestError(SIDE, "the topic does not exist", ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
+        self.partition_count = len(self._router.topics[self._queue].leaders)
+
+    async def write(self, partition: int, jobs: Sequence[Record], on_written: Callable[[int], None]) -> None:
+        """Write jobs in their order. `on_written` gets the number of jobs in each acknowledged batch."""
+        try:
+            await self._write_or_split(partition, jobs, on_written)
+        except RequestError as error:
+            advice = "raise its max.message.bytes" if error.code in _TOO_LARGE else "check its settings"
+            raise failure(f"write to {self._queue}-{partition}", error, advice) from None
+
+    async def _write_or_split(
+        self, partition: int, jobs: Sequence[Record], on_written: Callable[[int], None]
+    ) -> None:
+        """Write one batch. If the leader rejects its contents, halve it, so that the jobs before the cause get through."""
+        try:
+            await self._produce(partition, jobs, Compression.NONE)
+        except RequestError as error:
+            is_too_large = error.code in _TOO_LARGE
+            if len(jobs) > 1 and (is_too_large or error.code is ErrorCode.INVALID_RECORD):
+                middle = len(jobs) // 2
+                await self._write_or_split(partition, jobs[:middle], on_written)
+                await self._write_or_split(partition, jobs[middle:], on_written)
+                return
+            if not is_too_large:
+                raise
+            # The job's producer may have compressed it to fit.
+            await self._produce(partition, jobs, Compression.ZSTD)
+        on_written(len(jobs))
+
+    async def _produce(self, partition: int, jobs: Sequence[Record], compression: Compression) -> None:
+        # With its old timestamp, retention could delete a job before a worker gets it.
+        now_ms = self._clock.now_ms()
+        records = [job._replace(offset=NEXT_OFFSET, timestamp=now_ms) for job in jobs]
+        row = {"index": partition, "records": build_batch(records, compression=compression)}
+        body = {
+            "transactional_id": None,
+            "acks": -1,
+            "timeout": _COMMIT_TIMEOUT_MS,
+            "topic_data": [{"name": self._queue, "partition_data": [row]}],
+        }
+
+        async def attempt() -> None:
+            leader = self._router.leader((self._queue, partition))
+            response = await self._router.send(ApiKey.PRODUCE, body, leader.broker, _TIMEOUT_S)
+            check(SIDE, response.responses[0].partition_responses[0])
+
+        await retry(attempt, self._refresh)
