@@ -234,7 +234,7 @@ def test_settings_acls_users_and_tenants_have_views(console: Page) -> None:
     expect(rows(console, "Tenants")).to_contain_text("shopshop.2 of 1012retentionMs 1 day")
 
 
-def test_a_user_without_read_sees_no_records(page: Page, cluster: DevCluster) -> None:
+def test_a_user_without_read_sees_no_records(cluster: DevCluster, page: Page) -> None:
     properties = cluster.data_dir / "users" / "viewer.properties"
     command = [
         Path(sys.executable).with_name("strandline"),
