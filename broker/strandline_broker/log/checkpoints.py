@@ -29,6 +29,8 @@ HIGH_WATERMARKS = "replication-offset-checkpoint"
 CLEANER_OFFSETS = "cleaner-offset-checkpoint"
 
 TopicPartition = tuple[str, int]
+AbortsBySegment = dict[int, int]
+"""The number of entries in each transaction index, by the base offset of its segment."""
 Holds = tuple[tuple[int, int], ...]
 """Ranges of offsets, each as [start, end)."""
 
@@ -107,6 +109,18 @@ def decode_holds(data: bytes) -> Holds:
     if not has_checksum(data):
         raise CorruptCheckpoint("the file is incomplete")
     return tuple((start, end) for start, end in _decode_rows(data, 2))
+
+
+def encode_abort_counts(counts: AbortsBySegment) -> bytes:
+    """Encode an `abort-counts` file. Kafka does not read it, so it has a checksum even without entries."""
+    return with_checksum(b"0\n%d\n" % len(counts) + b"".join(b"%d %d\n" % row for row in counts.items()))
+
+
+def decode_abort_counts(data: bytes) -> AbortsBySegment:
+    """Decode an `abort-counts` file. Raises CorruptCheckpoint."""
+    if not has_checksum(data):
+        raise CorruptCheckpoint("the file is incomplete")
+    return {row[0]: row[1] for row in _decode_rows(data, 2)}
 
 
 def encode_single_offset(offset: int) -> bytes:

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from strandline_broker.log.config import LONG_MAX
 from strandline_broker.log.names import LOG_SUFFIX, split_name
 from strandline_broker.log.small_files import (
+    ABORT_COUNTS,
     COMPACTION,
     EPOCHS,
     HOLDS,
@@ -27,7 +28,7 @@ from strandline_broker.log.small_files import (
 
 if TYPE_CHECKING:
     from strandline_broker.log.append_times import StoredTimes
-    from strandline_broker.log.checkpoints import Holds
+    from strandline_broker.log.checkpoints import AbortsBySegment, Holds
     from strandline_broker.log.compaction_history import StoredHistory
     from strandline_broker.log.small_files import Reading
     from strandline_broker.seams.disk import Disk
@@ -66,6 +67,7 @@ class Evidence:
     epochs: Reading[list[tuple[int, int]]]
     compaction: Reading[StoredHistory]
     times: Reading[StoredTimes]
+    abort_counts: Reading[AbortsBySegment]
 
     @property
     def first_epoch_start(self) -> int | None:
@@ -105,6 +107,7 @@ def read_evidence(disk: Disk, directory: str, last_run: LastRun) -> Evidence:
         epochs=EPOCHS.read(disk, directory),
         compaction=COMPACTION.read(disk, directory),
         times=TIMES.read(disk, directory),
+        abort_counts=ABORT_COUNTS.read(disk, directory),
     )
 
 

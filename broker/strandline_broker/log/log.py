@@ -38,6 +38,7 @@ from typing import TYPE_CHECKING, Final, NoReturn, Protocol, TypeVar
 from crc32c import crc32c
 
 from strandline_broker.errors import DecodeError, ErrorCode, KafkaError
+from strandline_broker.log.abort_counts import AbortCounts
 from strandline_broker.log.append_times import AppendTimes
 from strandline_broker.log.boundaries import Boundaries
 from strandline_broker.log.changes import ATTEMPTS, FileChanges, attempt
@@ -70,7 +71,7 @@ from strandline_broker.log.segment import (
     Segment,
     TornAppend,
 )
-from strandline_broker.log.transactions import ALL_SETTLED
+from strandline_broker.log.transactions import ALL_SETTLED, DamagedIndex
 from strandline_broker.log.validate import validate_client_batch
 from strandline_broker.seams.disk import DiskError, FileSlice, is_out_of_descriptors
 from strandline_broker.wire.batch import (
@@ -190,6 +191,7 @@ class Log:
         "_staged_bytes",
         "_unnamed_bases",
         "_unsynced_rolls",
+        "abort_counts",
         "active",
         "append_times",
         "boundaries",
@@ -344,6 +346,8 @@ class Log:
         self._late_roll: Segment | None = None
         self.dirty_directories: set[str] = {self.directory} if loaded.names_dirty else set()
         self._active_dirty = False
+        self.abort_counts = AbortCounts(self.disk, self.changes, self.directory, loaded.evidence.abort_counts)
+        self.record_abort_counts()
         # Hold no file until the first append, because most partitions of a large broker are idle.
         self.active.release()
 
@@ -989,6 +993,12 @@ class Log:
             index = segment.transactions
             if index is not None and index.is_dirty and (file := index.flush()) is not None:
                 self._companions.append(file)
+        self.record_abort_counts()
+
+    def record_abort_counts(self) -> None:
+        """Record the sizes of the transaction indexes, unless a replay gap may hide entries that the file still counts."""
+        if not (self.is_offline_for_caller or self.replay_gaps):
+            self.abort_counts.update(self.segments)
 
     def transaction_check(self) -> Callable[[], None]:
         """Return a job that raises DiskError if an earlier step has failed to write a transaction index."""
@@ -1235,6 +1245,8 @@ class Log:
                     if complete:
                         break
         except OSError as error:
+            if isinstance(error, DamagedIndex):
+                self.report_damage(segment.base_offset)  # the verification rebuilds the index
             raise self._storage_error(error) from error
         return found
 
@@ -1337,6 +1349,7 @@ class Log:
         while self.snapshots and self.snapshots[-1] > end:
             self._remove_snapshot(self.snapshots.pop())
         self._load_producers()
+        self.record_abort_counts()
         self._active_dirty = True
         self.dirty_directories.add(self.directory)
         self.sync()

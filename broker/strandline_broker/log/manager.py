@@ -59,11 +59,11 @@ from strandline_broker.log.names import (
     renamed_directory,
 )
 from strandline_broker.log.producers import DEFAULT_EXPIRATION_MS, MAX_ALL_PRODUCERS, evict_excess_producers
-from strandline_broker.log.retention import apply_retention, obsolete_segments
+from strandline_broker.log.retention import apply_retention, obsolete_segments, retention_blocker
 from strandline_broker.log.shared_sync import SYNC_TOGETHER_FROM_LOGS, sync_together
 from strandline_broker.log.small_files import LOCAL_START
 from strandline_broker.log.spares import Spares
-from strandline_broker.problems import Problems
+from strandline_broker.problems import Kind, Problems
 
 if TYPE_CHECKING:
     from strandline_broker.seams.clock import Clock
@@ -723,10 +723,26 @@ class LogManager:
                 apply_retention(log, now_ms, high_watermark_of(log), self.retention_delay_ms(log))
             except KafkaError as error:
                 logger.error("retention failed for %s: %s", log.directory, error)
+            self._report_retention(log)
             log.producers.expire(now_ms)
             if log.wants_sync and not log.failed:
                 unsynced.append(log)
         return unsynced
+
+    def _report_retention(self, log: Log) -> None:
+        """Report that an unreadable segment stops the retention of a log, or clear that problem."""
+        name = log.directory.rpartition("/")[2]
+        key = parse_log_directory(name) or parse_hidden_directory(name)
+        if key is None or key not in self._topic_ids:
+            return
+        partition_id = (self._topic_ids[key], key[1])
+        if (cause := retention_blocker(log)) is None:
+            self.problems.clear(Kind.REPLICA_DAMAGED, partition_id, key="retention")
+        else:
+            next_step = "delete the segment's records with kafka-delete-records.sh, or replace the volume"
+            self.problems.report(
+                Kind.REPLICA_DAMAGED, cause, partition_id, key="retention", next_step=next_step
+            )
 
     def follow_clock(self) -> None:
         """Keep the age of records if the wall clock was set back since the last call.

@@ -35,6 +35,8 @@ APPEND_TIMES = "append-times"
 """Strandline's own: when records were appended, by the broker's clock."""
 COMPACTION_HISTORY = "compaction-history"
 """Strandline's own: what compaction has removed from the log. Only compacted logs have this file."""
+ABORT_COUNTS = "abort-counts"
+"""Strandline's own: the number of entries in each transaction index. Only logs that have had an abort have this file."""
 SPARE_PREFIX = "spare-segment-"
 """Strandline's own: an empty file in the data directory that will become a segment."""
 

@@ -449,6 +449,14 @@ class ProducerState:
             producer_id, epoch, batches, timestamp, coordinator_epoch, NO_OFFSET
         )
 
+    def add_earlier_gaps(self, gaps: Iterable[ReplayGap]) -> None:
+        """Record the gaps of another replay of the same log, which began at an earlier snapshot."""
+        by_offset = {gap.first_offset: gap for gap in (*self.replay_gaps, *gaps)}
+        for gap in by_offset.values():
+            self.note_gap(gap.first_offset, gap.end_offset)
+        # Only the replay that met a gap knows which transactions were open there.
+        self.replay_gaps = tuple(sorted(by_offset.values()))
+
     def note_gap(self, first_offset: int, end_offset: int) -> None:
         """Record that a replay skips the damaged offsets `[first_offset, end_offset)`."""
         oldest = self.oldest_open_transaction

@@ -32,6 +32,7 @@ from itertools import groupby, pairwise
 from operator import attrgetter
 from typing import TYPE_CHECKING
 
+from strandline_broker.log.abort_counts import first_incomplete
 from strandline_broker.log.config import LONG_MAX
 from strandline_broker.log.damage import DamagedRange, Expected, flipped_batch, scan_segment
 from strandline_broker.log.epoch_check import is_contradicted
@@ -54,7 +55,7 @@ from strandline_broker.log.names import (
 from strandline_broker.log.producers import ProducerState, load_producers
 from strandline_broker.log.scan import CorruptBatch, iter_verified
 from strandline_broker.log.segment import MAX_RELATIVE_OFFSET, Segment
-from strandline_broker.log.small_files import EPOCHS, FileState
+from strandline_broker.log.small_files import ABORT_COUNTS, EPOCHS, FileState
 from strandline_broker.wire.batch import HEADER_SIZE, read_header
 
 if TYPE_CHECKING:
@@ -64,7 +65,6 @@ if TYPE_CHECKING:
     from strandline_broker.log.config import LogConfig
     from strandline_broker.log.evidence import Decision, Evidence, LastRun
     from strandline_broker.log.files import FileCache
-    from strandline_broker.log.transactions import AbortedTransaction
     from strandline_broker.seams.disk import Disk, File
     from strandline_broker.wire.batch import BatchHeader
 
@@ -176,7 +176,7 @@ class _Loader:
         self.transaction_indexes: set[int] = set()
         """Base offsets of the segments that have a transaction index."""
         self.first_unindexed = LONG_MAX
-        """Base offset of the first segment that should have an offset index and has none."""
+        """Base offset of the first segment that lacks its offset index, or entries of its transaction index."""
 
     def load(self, producers: ProducerState, *, names_changed: bool, names_synced: bool) -> LoadedLog:
         self.names_changed = names_changed
@@ -221,7 +221,7 @@ class _Loader:
             self.now_ms,
             self._remove_snapshot,
         )
-        self._load_transactions(producers.take_aborted())
+        self._load_transactions(producers)
         if is_new or self.names_changed:
             self._sync_names()
         if self.report.lost_synced:
@@ -323,20 +323,28 @@ class _Loader:
 
     # -- aborted transactions --------------------------------------------------------------------------------
 
-    def _load_transactions(self, replayed: list[AbortedTransaction]) -> None:
+    def _load_transactions(self, producers: ProducerState) -> None:
         """Load the indexes of aborted transactions. Raises DiskError.
 
-        `replayed` are the transactions whose abort markers follow the newest producer snapshot. The index files are
-        complete below that snapshot and in segments that needed no validation. Later entries are discarded.
+        `producers` has the transactions whose abort markers follow the newest producer snapshot. The index files are
+        complete below that snapshot and in segments that needed no validation, unless `abort-counts` contradicts them.
+        Later entries are discarded.
         """
         covered = max(self.snapshots[-1] if self.snapshots else 0, self.checked_from)
         for number, segment in enumerate(self.segments):
             if segment.base_offset in self.transaction_indexes and not segment.load_transactions():
                 self._rebuild_transactions(number)
+        has_lost_entries = self._find_lost_entries()
+        for segment in self.segments:
             if segment.transactions is not None and segment.next_offset > covered:
                 segment.transactions.truncate_to(covered)
         bases = [segment.base_offset for segment in self.segments]
-        unproven = self._replay_unproven_aborts()
+        earlier = self._replay_unproven_aborts()
+        unproven, replayed = earlier.take_aborted(), producers.take_aborted()
+        if has_lost_entries:
+            # A damaged batch may be the marker of a lost entry, so consumers must wait for its repair.
+            producers.add_earlier_gaps(earlier.replay_gaps)
+            producers.end_deleted_gaps(self.start_offset)
         by_marker = {transaction.last_offset: transaction for transaction in unproven + replayed}
         aborted = [by_marker[offset] for offset in sorted(by_marker)]
         for number, found in groupby(
@@ -353,27 +361,40 @@ class _Loader:
                     file.datasync()
                 self.names_changed = True
 
-    def _replay_unproven_aborts(self) -> list[AbortedTransaction]:
-        """Return the transactions that were aborted before the last snapshot, and that the indexes may lack.
+    def _find_lost_entries(self) -> bool:
+        """Return whether `abort-counts` shows that an index is incomplete, and extend the replay to its segment."""
+        recorded = self.evidence.abort_counts
+        segment = first_incomplete(self.segments, recorded)
+        if segment is None:
+            return False
+        if recorded.value is None:
+            logger.warning("%s: %s", self.directory, ABORT_COUNTS.describe_loss(recorded))
+        else:
+            logger.warning("%s: the transaction index is missing or incomplete, rebuilding it", segment.path)
+        self.first_unindexed = min(self.first_unindexed, segment.base_offset)
+        return True
+
+    def _replay_unproven_aborts(self) -> ProducerState:
+        """Replay the batches before the last snapshot whose aborts the indexes may lack, and return the resulting state.
 
         A snapshot and the index entries before it are synced together. Only a recovery point above the snapshot proves that
         sync. Without it, a power loss may have kept the snapshot and lost the entries since the previous one.
 
-        A missing transaction index looks like a segment without aborts. If the offset index is missing too, an
-        administrator has probably removed all indexes of the segment to have them rebuilt.
+        The log of an earlier version has no `abort-counts`. If an offset index is missing, an administrator has probably
+        removed all indexes of that segment to have them rebuilt, so the segment is replayed too.
         """
+        producers = ProducerState()
         if not self.snapshots:
-            return []
+            return producers
         is_synced = self.report.clean or self.snapshots[-1] < self.report.recovery_point
         if is_synced and self.first_unindexed >= self.snapshots[-1]:
-            return []
+            return producers
         first_offset = self.segments[0].base_offset
         earlier = [offset for offset in self.snapshots[:-1] if first_offset <= offset <= self.first_unindexed]
-        producers = ProducerState()
         load_producers(
             producers, self.segments, earlier, first_offset, self.snapshots[-1], self.now_ms, lambda _: None
         )
-        return producers.take_aborted()
+        return producers
 
     def _rebuild_transactions(self, number: int) -> None:
         """Rebuild the corrupt transaction index of a segment by replaying its batches."""

@@ -37,6 +37,7 @@ from strandline_broker.log.config import LONG_MAX
 from strandline_broker.log.record_times import is_older, read_hidden_times
 from strandline_broker.log.scan import CorruptBatch
 from strandline_broker.log.sealing import seal_if_released
+from strandline_broker.seams.disk import is_out_of_descriptors
 from strandline_broker.wire.batch import NO_TIMESTAMP
 
 if TYPE_CHECKING:
@@ -139,6 +140,19 @@ def _has_readable_time(segment: Segment) -> bool:
         logger.error("retention cannot read the time of %s: %s", segment.path, error)
         return False
     return True
+
+
+def retention_blocker(log: Log) -> str | None:
+    """Return why `retention.ms` cannot delete the oldest segment of an untiered log, if the disk is the cause."""
+    if log.tier is not None or not log.config.delete or log.config.retention_ms < 0:
+        return None
+    oldest = log.segments[0]
+    try:
+        _ = oldest.max_timestamp
+    except OSError as error:
+        if not is_out_of_descriptors(error):
+            return f"retention has stopped, because the time of segment {oldest.base_offset} cannot be read: {error}"
+    return None
 
 
 def _local_copy_time_ms(segment: Segment) -> int:

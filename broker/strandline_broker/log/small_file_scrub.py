@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from strandline_broker.log.names import SNAPSHOT_SUFFIX, file_name
 from strandline_broker.log.producers import CorruptSnapshot, decode, snapshot_path
 from strandline_broker.log.small_files import (
+    ABORT_COUNTS,
     COMPACTION,
     EPOCHS,
     HOLDS,
@@ -97,6 +98,8 @@ def _expected(log: Log, topic_id: UUID) -> dict[SmallFile[Any], _Expected]:
     write_topic_id = partial(TOPIC_ID.write, log.disk, log.directory, topic_id)
     # The cleaner's thread writes the history outside the log's steps.
     history = log.compaction.stored if log.cleaning is None else None
+    counts = log.abort_counts
+    write_counts = log.record_abort_counts if counts.is_unwritten else counts.store_again
     return {
         TOPIC_ID: _Expected(topic_id, is_needed=True, rewrite=step(write_topic_id)),
         EPOCHS: _Expected(log.stored_epochs, is_needed=False, rewrite=log.store_epochs_again),
@@ -104,6 +107,7 @@ def _expected(log: Log, topic_id: UUID) -> dict[SmallFile[Any], _Expected]:
         TIER_START: boundary(TIER_START, is_needed=log.tier is not None),
         HOLDS: boundary(HOLDS, is_needed=log.tier is not None),
         COMPACTION: _Expected(history, is_needed=False, rewrite=step(log.compaction.store)),
+        ABORT_COUNTS: _Expected(counts.stored, is_needed=counts.is_unwritten, rewrite=write_counts),
         TIMES: _Expected(log.append_times.stored, is_needed=False, rewrite=log.append_times.store),
     }
 

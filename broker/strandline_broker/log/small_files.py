@@ -129,6 +129,13 @@ COMPACTION: Final = SmallFile(
     if_damaged="the whole log counts as compacted",
     if_missing="the log counts as compacted up to the cleaner's checkpoint",
 )
+ABORT_COUNTS: Final = SmallFile(
+    names.ABORT_COUNTS,
+    checkpoints.encode_abort_counts,
+    checkpoints.decode_abort_counts,
+    if_damaged="the transaction indexes are completed from the batches",
+    if_missing="the transaction indexes count as complete until the scrub verifies them",
+)
 TIMES: Final = SmallFile(
     names.APPEND_TIMES,
     append_times.encode_times,
@@ -145,5 +152,6 @@ SMALL_FILES: Final[tuple[SmallFile[Any], ...]] = (
     TIER_START,
     HOLDS,
     COMPACTION,
+    ABORT_COUNTS,
     TIMES,
 )

@@ -199,6 +199,7 @@ class SegmentSwap:
                 if segment in log.segments and not log.failed:
                     segment.change_suffix("")
                     log.dirty_directories.add(log.directory)
+            log.record_abort_counts()
         except OSError as error:
             # It is unknown which renames reached the disk. Recovery will complete or undo the swap.
             if not log.failed:

@@ -19,7 +19,7 @@ last field is the log's last stable offset once the marker is settled. Every abo
 this entry or an earlier one, so a search can stop there.
 
 New entries are buffered in memory and written in blocks, at the latest before a producer snapshot. After a crash,
-`recovery.py` restores missing entries by replaying the log from that snapshot.
+`recovery.py` restores missing entries by replaying the log from that snapshot. `abort_counts.py` detects a lost file.
 
 Source: Kafka `ProducerStateManager` (`ongoingTxns`, `unreplicatedTxns`), `AbortedTxn`, `TransactionIndex`.
 """
@@ -73,8 +73,15 @@ def decode_aborted(data: Buffer) -> list[AbortedTransaction]:
     for version, *fields in _ENTRY.iter_unpack(data):
         if version != 0:
             raise DecodeError(f"unknown transaction index version {version}")
+        if not any(fields):
+            # A write to a removed file creates the file again, with zeros in place of the earlier entries.
+            raise DecodeError("the transaction index has lost entries")
         entries.append(AbortedTransaction(*fields))
     return entries
+
+
+class DamagedIndex(DiskError):  # noqa: N818 # named for the condition
+    """The file of a transaction index is missing, too short or invalid. A verification of its segment rebuilds it."""
 
 
 class TransactionIndex(IndexFile[AbortedTransaction]):
@@ -92,6 +99,11 @@ class TransactionIndex(IndexFile[AbortedTransaction]):
     def is_dirty(self) -> bool:
         """Whether the index needs a `flush`."""
         return self._has_changed or self.write_failed
+
+    @property
+    def flushed_count(self) -> int:
+        """The number of entries that the file has once the queued writes have finished."""
+        return self._stored if self.is_dirty else len(self)
 
     def _encode(self, entries: Sequence[AbortedTransaction]) -> bytes:
         return encode_aborted(entries)
@@ -112,18 +124,29 @@ class TransactionIndex(IndexFile[AbortedTransaction]):
         found: list[AbortedTransaction] = []
         if start < stored:
             size = (stored - start) * _ENTRY.size
-            data = self._files.read(self.path, size, start * _ENTRY.size)
+            data = self._read_file(size, start * _ENTRY.size)
             if len(data) != size:
-                raise DiskError(errno.EIO, "the index file was truncated unexpectedly", self.path)
+                raise DamagedIndex(errno.EIO, "the index file was removed or truncated", self.path)
             try:
                 found = decode_aborted(data)
             except DecodeError as error:
-                raise DiskError(errno.EIO, str(error), self.path) from error
+                raise DamagedIndex(errno.EIO, str(error), self.path) from error
         return found + self._tail[max(start - self._stored, 0) : max(end - self._stored, 0)]
 
+    def _read_file(self, size: int, position: int) -> bytes:
+        """Read up to `size` bytes. A removed file has none. Raises DiskError."""
+        try:
+            return self._files.read(self.path, size, position)
+        except FileNotFoundError:
+            return b""
+
+    def reopen(self) -> None:
+        """Make the next read open the file by its name, because a cached descriptor still reads a removed file."""
+        self._files.evict(self.path)
+
     def unchecked_entries(self) -> list[AbortedTransaction]:
-        """Return all entries for a verification. An entry of an unknown version matches no marker. Raises DiskError."""
-        data = self._files.read(self.path, self._stored * _ENTRY.size, 0) if self._stored else b""
+        """Return all entries for a verification. A lost or invalid entry matches no marker. Raises DiskError."""
+        data = self._read_file(self._stored * _ENTRY.size, 0) if self._stored else b""
         rows = _ENTRY.iter_unpack(data.ljust(self._stored * _ENTRY.size, b"\xff"))
         return [AbortedTransaction(row[1] if row[0] == 0 else -1, *row[2:]) for row in rows] + self._tail
 

@@ -117,6 +117,8 @@ async def check_segment(
         segment.require_cached(0, 0)
         return SegmentCheck(log, segment, seen, file or segment.file)
 
+    if segment.transactions is not None:
+        segment.transactions.reopen()
     check = await log.files.cold_reads.run(begin)
     if check is None:
         return False

@@ -73,6 +73,20 @@ class Volume:
         self.log.sync()
         self.remember()
 
+    def abort(self):
+        """Append an aborted transaction, which takes two offsets, and write its index."""
+        epoch, producer_id = self.log.last_epoch, self.log.end_offset
+        batch = make_batch(producer=(producer_id, 0, 0), transactional=True)
+        verification = self.log.producers.verify(producer_id, 0, 0, bumps_epoch=False)
+        self.log.stage(memoryview(batch), epoch, NOW_MS, None, verification)
+        self.log.stage_marker(
+            epoch, NOW_MS, producer_id=producer_id, producer_epoch=0, coordinator_epoch=0, committed=False,
+            transaction_version=1,
+        )  # fmt: skip
+        self.log.commit()
+        self.log.flush_transactions()
+        self.remember()
+
     def remember(self):
         for file, contents in self.contents.items():
             path = f"t-0/{file.name}"
@@ -97,7 +111,7 @@ class Volume:
     def stop(self, how):
         """Return the disk after a clean stop or a power failure."""
         if how == "clean":
-            assert self.logs.close()
+            assert self.logs.close({("t", 0): END})
         self.remember()
         return self.disk.crash(random.Random(0))
 
@@ -117,7 +131,9 @@ def tiered():
     volume = Volume()
     volume.log.start_tiering()
     volume.log.compaction.reset(1)
-    volume.fill(END)
+    for abort_offset in (4, 10):
+        volume.fill(abort_offset)
+        volume.abort()
     volume.offload(3)
     volume.checkpoint()
     volume.log.compaction.reset(2)

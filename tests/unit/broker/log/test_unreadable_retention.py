@@ -47,6 +47,15 @@ def test_other_logs_expire(logs, apply):
     assert not logs.is_retention_due(LATER_MS, end_of)
 
 
+def test_the_segment_is_reported_until_its_records_are_deleted(logs):
+    logs.sweep(LATER_MS, end_of)
+    (problem,) = logs.problems
+    assert problem.cause.startswith("retention has stopped, because the time of segment 0 cannot be read")
+    logs.logs["t", 0].advance_start(1)
+    logs.sweep(LATER_MS, end_of)
+    assert not list(logs.problems)
+
+
 def test_deleting_its_records_removes_the_segment(logs):
     log = logs.logs["t", 0]
     log.advance_start(1)
