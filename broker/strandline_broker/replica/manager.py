@@ -878,8 +878,7 @@ class ReplicaManager:
         recovery = recovery_of(
             state,
             has_bucket=self._has_bucket,
-            is_tiered=partition.tier is not None
-            or self._is_uploaded(topic.topic_name, partition.log.config, recovering=state.recovering),
+            may_have_uploads=partition.tier is not None or topic.topic_name not in INTERNAL_TOPICS,
             has_group_offsets=topic.topic_name in SNAPSHOT_TOPICS,
         )
         if begins and recovery is not Recovery.LOG and not partition.log.changes.blocks_appends:

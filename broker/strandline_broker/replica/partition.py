@@ -95,17 +95,17 @@ _RECOVERING_LOG = Recovery.LOG
 
 
 def recovery_of(
-    state: PartitionState, *, has_bucket: bool, is_tiered: bool, has_group_offsets: bool
+    state: PartitionState, *, has_bucket: bool, may_have_uploads: bool, has_group_offsets: bool
 ) -> Recovery:
     """Return the recovery that the leader of `state` must perform first.
 
-    `is_tiered` means that the partition has or should have records in the bucket. `has_group_offsets` means that it
-    belongs to `__consumer_offsets` or `__share_group_state`. Other partitions, and brokers without a bucket, have nothing
-    to recover.
+    `may_have_uploads` means that the bucket may have records of the partition, even if its uploads are switched off now.
+    `has_group_offsets` means that it belongs to `__consumer_offsets` or `__share_group_state`. Other partitions, and
+    brokers without a bucket, have nothing to recover.
     """
     if not state.recovering or not has_bucket:
         return Recovery.NONE
-    if is_tiered:
+    if may_have_uploads:
         return Recovery.LOG
     return Recovery.OFFSETS if has_group_offsets else Recovery.NONE
 

@@ -27,7 +27,7 @@ from strandline_broker.replica.partition import Recovery
 from strandline_broker.replica.remote import RemoteCorrupt, RemoteError
 from strandline_broker.replica.tier import Renewal
 from strandline_broker.tiering.compacted import is_refresh_due, rewrite_start
-from strandline_broker.tiering.divergence import last_common_batch_differs, load_offloaded
+from strandline_broker.tiering.divergence import has_reused_offsets, last_common_batch_differs, load_offloaded
 from strandline_broker.tiering.download import LeadershipEndedError, LogDownload
 from strandline_broker.tiering.gate import UNDISPUTED, Ownership
 from strandline_broker.tiering.repair import BucketRepair
@@ -811,6 +811,8 @@ class Archiver:
         """Compare the last common batch, if there is a sign that the manifest has another history than the log."""
         log = self.partition.log
         is_shorter = log.end_offset < manifest.upload_from
+        if not (self.state.recovering or is_shorter) and has_reused_offsets(log, manifest):
+            return True
         is_suspect = (
             is_shorter or self._distrusts_epochs or self._precedes_takeover(manifest.name.leader_epoch)
         )

@@ -42,6 +42,11 @@ class ArchiverInterface(Protocol):
         ...
 
     @property
+    def should_copy(self) -> bool:
+        """Whether the topic's configuration sends new segments to the bucket."""
+        ...
+
+    @property
     def local_epochs(self) -> History:
         """The leader epochs of the local log."""
         ...

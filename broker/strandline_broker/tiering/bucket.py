@@ -34,6 +34,7 @@ from strandline_broker.tiering.archiver import Archiver
 from strandline_broker.tiering.bucket_log import BucketReader
 from strandline_broker.tiering.cluster_recorder import ClusterRecorder
 from strandline_broker.tiering.compacted import bytes_from, expired_below
+from strandline_broker.tiering.earlier_uploads import Listings, UploadSearch
 from strandline_broker.tiering.gate import BucketGate
 from strandline_broker.tiering.inventory_writer import InventoryWriter
 from strandline_broker.tiering.offset_snapshots import OffsetSnapshots
@@ -239,6 +240,8 @@ class Tiering:
         self._loop = asyncio.get_running_loop()
         self._executor = threads.pool("tiering")
         self._archivers: dict[TopicIdPartition, Archiver] = {}
+        self._searches: dict[TopicIdPartition, UploadSearch] = {}
+        self._listings = Listings(clock, rng)
         # The last epoch of each partition in which something may have been written to the bucket. It guards invariant 4, so
         # an entry is removed only when its topic is purged and can never be written again.
         self._last_written_epoch: dict[TopicIdPartition, int] = {}
@@ -381,6 +384,21 @@ class Tiering:
         for key, partition in led.items():
             if key not in self._archivers:
                 self._begin(key, partition, distrusts_epochs=key in contested)
+        self._update_searches(replicas, keys)
+
+    def _update_searches(self, replicas: ReplicaManager, keys: Collection[TopicIdPartition] | None) -> None:
+        """Keep a search for earlier uploads for each recovering leader that has no tier."""
+        led = {key: partition for key, partition in replicas.led(keys) if partition.is_leader}
+        for key in list(self._searches) if keys is None else keys:
+            search, partition = self._searches.get(key), led.get(key)
+            if search is not None and (partition is None or not search.belongs_to(partition)):
+                self._searches.pop(key).task.cancel()
+        for key, partition in led.items():
+            if partition.recovery is Recovery.LOG and partition.tier is None and key not in self._searches:
+                bucket_keys = PartitionKeys(self.cluster_id, partition.topic, *key)
+                bucket = BucketEffects(self.store, bucket_keys, partition.leader_epoch, self._new_id)
+                on_found = partial(self._begin, key, partition)
+                self._searches[key] = UploadSearch(partition, bucket, self._listings, on_found)
 
     def _begin(self, key: TopicIdPartition, partition: Partition, *, distrusts_epochs: bool = False) -> None:
         leadership = partition.leadership
@@ -428,7 +446,10 @@ class Tiering:
         for archiver in self._archivers.values():
             self._close(archiver)
         self._archivers.clear()
-        await asyncio.gather(*self._closing, return_exceptions=True)
+        searches = [search.task for search in self._searches.values()]
+        for task in searches:
+            task.cancel()
+        await asyncio.gather(*self._closing, *searches, return_exceptions=True)
         await self.reader.close()
         await self.store.close()
         self._executor.shutdown()

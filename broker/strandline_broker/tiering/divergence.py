@@ -46,6 +46,16 @@ async def last_common_batch_differs(log: Log, remote: RemoteLog) -> bool:
     return bool(stored) and _differ(local, read_header(stored, 0), offset)
 
 
+def has_reused_offsets(log: Log, manifest: Manifest) -> bool:
+    """Whether the log has records below the start of an empty manifest that are newer than that manifest.
+
+    Retention has left nothing else to compare, and adopting the manifest's log start would delete these records.
+    """
+    if manifest.parts or manifest.log_start <= log.start_offset:
+        return False
+    return log.epochs.epoch_of(manifest.log_start - 1) > manifest.name.leader_epoch
+
+
 def _differ(local: BatchHeader, stored: BatchHeader, offset: int) -> bool:
     if max(local.base_offset, stored.base_offset) > offset:
         return False  # a cleaner has removed the batch from one copy

@@ -47,6 +47,9 @@ MAX_HOLDS = 16
 """The number of ranges that followers receive. The first one extends over all earlier damage."""
 MAX_LOGGED = 3
 """The number of damaged objects, and of lost ranges, that are logged at a time."""
+_SWITCH_UPLOADS_ON = (
+    "switch the topic's uploads on, because the repair of a compacted log also uploads its newer records"
+)
 
 
 @dataclass(slots=True)
@@ -280,7 +283,9 @@ class BucketRepair:
         lost_until = self.losses[-1].end_offset if self.losses else 0
         pending = [damage for damage in self._sorted() if damage.part.end_offset > lost_until]
         if pending:
-            problems.report(Kind.OBJECT_DAMAGED, self._describe(pending[0]), self._id)
+            awaits_uploads = self._needs_rewrite(pending[0].part) and not self._archiver.should_copy
+            next_step = _SWITCH_UPLOADS_ON if awaits_uploads else ""
+            problems.report(Kind.OBJECT_DAMAGED, self._describe(pending[0]), self._id, next_step=next_step)
         else:
             problems.clear(Kind.OBJECT_DAMAGED, self._id)
             self._review_at += LOST_REVIEW_INTERVAL_S

@@ -203,8 +203,8 @@ def _elect(world: World, slice_: PartitionSet, state: PartitionState) -> transit
         flush_replicated=world.cluster is not None and world.cluster.flush_replicated,
         # This applies even if the Cluster shows no bucket. A broker without one reports at once that it has nothing to
         # restore. Share groups cannot continue without their state, so lost start offsets come from the bucket too.
-        tierable=slice_.topic_name == SHARE_GROUP_STATE
-        or (slice_.tierable and slice_.topic_name not in INTERNAL_TOPICS),
+        # A topic whose uploads are switched off may have earlier ones.
+        tierable=slice_.topic_name == SHARE_GROUP_STATE or slice_.topic_name not in INTERNAL_TOPICS,
     )
 
 

@@ -597,3 +597,26 @@ def test_a_log_that_starts_inside_a_batch_is_copied_and_restored(tmp_path, is_up
     run(lost())
     if is_uploaded:
         assert_restores_to(tmp_path, bucket, {b"b": b"1"})
+
+
+def test_a_lost_object_names_the_setting_that_delays_its_repair(tmp_path):
+    async def scenario():
+        bucket = MemoryStore()
+        async with table(tmp_path, bucket, replicas=1) as topic:
+
+            def reports():
+                problems = topic.three.leader().tiering.problems
+                return [problem for problem in problems if problem.kind is Kind.OBJECT_DAMAGED]
+
+            await topic.put(b"key", b"1")
+            await topic.upload()
+            await topic.configure(CONFIG | UPLOADS_OFF)
+            await bucket.delete(topic.segment_keys())
+            topic.archiver.scrub()
+            await until(reports)
+            assert reports()[0].next_step.startswith("switch the topic's uploads on")
+            await topic.configure(CONFIG)
+            await until(lambda: not reports())
+            assert topic.segment_keys()
+
+    run(scenario())

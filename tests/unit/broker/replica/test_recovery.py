@@ -57,7 +57,7 @@ def test_the_required_kind_of_recovery(
 ) -> None:
     state = state_of((0, 1), recovering=recovering)
     found = recovery_of(
-        state, has_bucket=has_bucket, is_tiered=is_tiered, has_group_offsets=has_group_offsets
+        state, has_bucket=has_bucket, may_have_uploads=is_tiered, has_group_offsets=has_group_offsets
     )
     assert found is expected
 

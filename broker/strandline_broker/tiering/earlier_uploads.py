@@ -1,0 +1,122 @@
+"""Finds the earlier uploads of a recovering partition whose topic has `remote.storage.enable=false` (design 7.3).
+
+A replica knows from its own files that its partition was once tiered. An empty replica does not, and after an unclean
+election it would use the uploaded offsets again. Such a leader therefore lists the partition's manifests before it serves:
+
+| result | the leader |
+|---|---|
+| a manifest | becomes tiered, and recovers its log from the bucket |
+| no manifest | serves, and stays untiered |
+| no response from the bucket for `WAIT_S` | serves, because an untiered topic must not depend on the bucket |
+
+In the last case the search continues until the leadership ends. If it finds a manifest, the partition becomes tiered then.
+Its archiver recovers a log that is still a prefix of the bucket's, and reports any other log as diverging.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from typing import TYPE_CHECKING, Final
+
+from strandline_broker.errors import KafkaError
+from strandline_broker.replica.compaction import adopt_incomplete_log, prepare_adoption
+from strandline_broker.tiering.archiver import FIRST_RETRY_S, LONGEST_RETRY_S
+from strandline_cluster.backoff import Backoff
+from strandline_tiered.keys import ManifestName
+from strandline_tiered.protocol_messages import Listed, ListManifests
+
+if TYPE_CHECKING:
+    import random
+    from collections.abc import Callable
+
+    from strandline_broker.replica.partition import Partition
+    from strandline_broker.seams.clock import Clock
+    from strandline_tiered.effects import BucketEffects
+
+logger = logging.getLogger(__name__)
+
+WAIT_S: Final = 3.0
+"""How long a leader waits while the bucket responds to none of this broker's searches."""
+LISTINGS_AT_ONCE: Final = 16
+
+
+class Listings:
+    """Limits the concurrent listings of all searches of a broker."""
+
+    def __init__(self, clock: Clock, rng: random.Random) -> None:
+        self._clock = clock
+        self._rng = rng
+        self._slots = asyncio.Semaphore(LISTINGS_AT_ONCE)
+        self._responded_at = float("-inf")
+
+    async def has_manifest(self, bucket: BucketEffects) -> bool:
+        """Return whether a partition has a manifest. Retries until the bucket responds."""
+        backoff = Backoff(self._rng, first_s=FIRST_RETRY_S, cap_s=LONGEST_RETRY_S)
+        while True:
+            async with self._slots:
+                event = await bucket.execute(ListManifests())
+            if isinstance(event, Listed):
+                self._responded_at = self._clock.monotonic()
+                return any(isinstance(name, ManifestName) for name in event.names)
+            await asyncio.sleep(backoff.next_s())
+
+    async def wait_while_responsive(self, listing: asyncio.Task[bool]) -> None:
+        """Wait for a listing, for as long as the bucket responds to others. A long queue is thus no outage."""
+        await asyncio.wait([listing], timeout=WAIT_S)
+        while not listing.done() and self._clock.monotonic() < self._responded_at + WAIT_S:
+            await asyncio.wait([listing], timeout=WAIT_S)
+
+
+class UploadSearch:
+    """The search of one leadership, which starts at once. `on_found` is called when the partition has become tiered."""
+
+    def __init__(
+        self, partition: Partition, bucket: BucketEffects, listings: Listings, on_found: Callable[[], None]
+    ) -> None:
+        self._partition = partition
+        self._leadership = partition.leadership
+        self._bucket = bucket
+        self._listings = listings
+        self._on_found = on_found
+        self.task = asyncio.create_task(self._run())
+
+    def belongs_to(self, partition: Partition) -> bool:
+        """Whether the search belongs to the partition's current leadership, and the partition is still untiered."""
+        is_same = partition is self._partition and partition.leadership is self._leadership
+        return is_same and partition.tier is None
+
+    @property
+    def _is_needed(self) -> bool:
+        return self.belongs_to(self._partition) and not self._partition.log.failed
+
+    async def _run(self) -> None:
+        listing = asyncio.create_task(self._listings.has_manifest(self._bucket))
+        try:
+            await self._listings.wait_while_responsive(listing)
+            if not listing.done():
+                logger.warning(
+                    "%r: serving before the bucket has shown whether it has earlier uploads: %s",
+                    self._partition,
+                    self._bucket.last_failure or "no response",
+                )
+            if not (listing.done() and listing.result()):
+                await self._serve()
+            if await listing and self._is_needed:
+                logger.warning("%r: comparing the log with its earlier uploads", self._partition)
+                self._partition.start_tiering()
+                self._on_found()
+        except KafkaError as error:
+            logger.error("%r cannot recover, because its log has failed: %s", self._partition, error)
+        finally:
+            listing.cancel()
+
+    async def _serve(self) -> None:
+        """End the recovery with the local log, as a leader without a bucket does when it is elected."""
+        partition = self._partition
+        if self._is_needed:
+            prepare_adoption(partition.log)
+            await partition.log.changes.wait()
+        if self._is_needed:
+            adopt_incomplete_log(partition.log, partition.leader_epoch)
+            partition.recovered()
