@@ -67,6 +67,8 @@ class Kind(StrEnum):
     """A listener's certificate is not valid for the host that the listener advertises."""
     BUCKET_IS_NEWER = "BucketIsNewer"
     """Another copy of this cluster has written to the bucket, so this cluster leaves the bucket unchanged."""
+    BUCKET_CONTESTED = "BucketContested"
+    """This cluster has taken the bucket from a running copy of itself, so it removes no objects."""
     SUPERSEDED = "Superseded"
     """Another cluster was restored from this cluster's bucket and has replaced this cluster."""
 

@@ -23,12 +23,16 @@ class BucketConflict(NamedTuple):
     - `rejects_writes`: the bucket was already newer when the brokers started, so the volumes may be old too.
     - `pending_epoch`: while an accepted takeover is unfinished, the leader epoch that every partition must reach.
     - `takeover_epoch`: that epoch of the last finished takeover. Objects of lower epochs may be another cluster's.
+    - `contest`: the token of the last contest that this cluster has written. It outlasts its incident.
+    - `was_displaced`: the last finished takeover took the bucket back from a clone, whose deletions it undoes.
     """
 
     incident: str = ""
     rejects_writes: bool = False
     pending_epoch: int = 0
     takeover_epoch: int = 0
+    contest: str = ""
+    was_displaced: bool = False
 
 
 @lru_cache(maxsize=16)

@@ -508,6 +508,12 @@ class Reason(StrEnum):
         Effect.NEEDS_ACTION,
         Listing.STATUS_PROBLEMS,
     )
+    BUCKET_CONTESTED = (
+        "BucketContested",
+        "Stop one of the two clusters, and accept the incident on the other.",
+        Effect.WARNING,
+        Listing.STATUS_PROBLEMS,
+    )
     SUPERSEDED = (
         "Superseded",
         "Send all clients to one of the two clusters, and delete the other.",

@@ -27,6 +27,7 @@ from strandline_tiered.keys import (
     PageName,
     ParsedKey,
     SegmentName,
+    parse_contest_key,
     parse_inventory_key,
     parse_key,
     parse_point_key,
@@ -62,6 +63,13 @@ MAX_LATE_S = 8.0
 """The maximum delay with which an abandoned request takes effect."""
 RETRIES = RetryPolicy(deadline_s=8.0, attempt_timeout_s=2.0, longest_wait_s=2.0)
 """The retry policy of `open_store`, scaled to the duration of a schedule."""
+_CLUSTER_KEY_PARSERS = (
+    parse_record_key,
+    parse_point_key,
+    parse_stamp_key,
+    parse_contest_key,
+    parse_inventory_key,
+)
 _KINDS = {SegmentName: "segment", ManifestName: "manifest", ClaimName: "claim", PageName: "page"}
 
 REQUESTS = ("put segment", "put manifest", "put claim", "put page", "list", "get", "delete")
@@ -211,9 +219,7 @@ class Bucket:
         parsed = parse_key(key)
         if parsed is not None:
             tell(parsed)
-        elif not (
-            parse_record_key(key) or parse_point_key(key) or parse_stamp_key(key) or parse_inventory_key(key)
-        ):
+        elif not any(parse(key) for parse in _CLUSTER_KEY_PARSERS):
             self.journal.violation("unknown key", key)
 
     def trap_for(self, operation: str, key: str) -> Trap | None:

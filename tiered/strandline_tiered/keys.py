@@ -8,6 +8,7 @@ between typed names and keys. Keys are relative to the object store, which adds 
     <cluster id>/points/<epoch>-<sequence>.point
     <cluster id>/points/<epoch>-<sequence>/<broker id>.part
     <cluster id>/stamps/<number>-<token>
+    <cluster id>/stamps/contested-<token>
     <cluster id>/topics/<topic>-<topic id>/topic/<epoch>-<sequence>.topic
     <cluster id>/topics/<topic>-<topic id>/<partition>/<base offset>-<epoch>-<uuid>.seg
     <cluster id>/topics/<topic>-<topic id>/<partition>/manifests/<epoch>-<sequence>.manifest
@@ -61,6 +62,7 @@ _INVENTORY_PATTERN = re.compile(
 )
 _POINT_PATTERN = re.compile(rf"{_UUID}/points/{_VERSIONED}(?:\.point|/(?:{_PARTITION})\.part)")
 _STAMP_PATTERN = re.compile(rf"{_UUID}/stamps/(?P<number>[0-9]{{1,19}})-(?P<token>[0-9a-f]+)")
+_CONTEST_PATTERN = re.compile(rf"{_UUID}/stamps/contested-(?P<token>[0-9a-f]{{8}})")
 _PREFIX_PATTERN = re.compile(
     rf"(?P<cluster>{_UUID})/topics/(?P<topic>{_TOPIC})-(?P<id>{_UUID})/(?:(?P<partition>{_PARTITION})/)?"
 )
@@ -350,6 +352,17 @@ def parse_stamp_key(key: str) -> tuple[int, str] | None:
     """Return the number and the token of a stamp, or None for any other key."""
     match = _STAMP_PATTERN.fullmatch(key)
     return (int(match["number"]), match["token"]) if match is not None else None
+
+
+def contest_key(cluster_id: UUID, token: str) -> str:
+    """Return the key of a contest, which is an empty object that sorts after all stamps (design 11.7)."""
+    return f"{stamps_prefix(cluster_id)}contested-{token}"
+
+
+def parse_contest_key(key: str) -> str | None:
+    """Return the token of a contest, or None for any other key."""
+    match = _CONTEST_PATTERN.fullmatch(key)
+    return match["token"] if match is not None else None
 
 
 def parse_key(key: str) -> ParsedKey | None:

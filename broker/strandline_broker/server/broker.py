@@ -633,7 +633,7 @@ class Broker:
         self._start_disk_checks()
         self.tasks.keep(self.replication.keeper.run)
         if self.tiering is not None and self.points is not None and self._bucket_stamps is not None:
-            self.tasks.keep(self._bucket_stamps.run)
+            self._bucket_stamps.start(self.tasks, self._registration.announce_wait_over)
             self.tasks.keep(self.tiering.run)
             self.tasks.keep(self._record_bucket)
             self.keeper = BucketKeeper(

@@ -200,6 +200,11 @@ class Registration:
             with contextlib.suppress(LeaseLost):
                 await self.keeper.update(stuck_transactions=summary)
 
+    async def announce_wait_over(self) -> None:
+        """Publish that removals from the bucket no longer wait, so that a broker that restarts need not wait either."""
+        with contextlib.suppress(LeaseLost):
+            await self.keeper.update(has_waited=True)
+
     async def retire(self, view: ClusterView, replicas: ReplicaManager) -> None:
         """Retire whenever this broker is leaving the cluster and has no partitions left. Runs until cancelled.
 

@@ -285,7 +285,7 @@ class Archiver:
         base = log.active.base_offset
         # A sealed segment waits for the last stable offset, which can pass it long after the high watermark.
         stable = min(self.partition.last_stable_offset, base)
-        may_delete = bool(self.state.condemned) and self._ownership.may_delete_records
+        may_delete = bool(self.state.condemned) and self._may_delete
         summary = (
             base,
             stable,
@@ -301,6 +301,11 @@ class Archiver:
             self._poll_without_manifest()
         self._scrub.poll()
         self.repair.poll()
+
+    @property
+    def _may_delete(self) -> bool:
+        """Whether condemned objects may go now. The gate would defer them, but could not check the pins again."""
+        return self._ownership.may_delete_records and self._ownership.may_remove_objects
 
     def set_pins(self, pins: Pins) -> None:
         """Replace the pins, and delete the objects that they no longer protect."""
@@ -535,7 +540,7 @@ class Archiver:
             self.clock.now_ms(),
             max_uploads,
             may_mark_compacted=self._protects_compacted(),
-            deletable=self.pins.deletable if self._ownership.may_delete_records else frozenset(),
+            deletable=self.pins.deletable if self._may_delete else frozenset(),
         )
 
     # -- effects -------------------------------------------------------------------------------------------------------
@@ -809,6 +814,8 @@ class Archiver:
 
     async def _records_differ(self, manifest: Manifest) -> bool:
         """Compare the last common batch, if there is a sign that the manifest has another history than the log."""
+        if await self._is_deletion_by_clone(manifest):
+            return True
         log = self.partition.log
         is_shorter = log.end_offset < manifest.upload_from
         if not (self.state.recovering or is_shorter) and has_reused_offsets(log, manifest):
@@ -825,6 +832,20 @@ class Archiver:
         except RemoteCorrupt:
             # A damaged object must not replace the local records. A log that is long enough repairs the object.
             return is_shorter
+
+    async def _is_deletion_by_clone(self, manifest: Manifest) -> bool:
+        """Whether a clone's manifest omits records that this cluster still has. Raises ObjectStoreError.
+
+        That counts as a divergence, so the takeover keeps the log and its offloaded records.
+        """
+        log_start = self.partition.log_start_offset
+        if manifest.log_start <= log_start or self.state.recovering or not self._may_write:
+            return False
+        await self._ownership.admit_write(recheck=True)  # the cluster may not have noticed the clone yet
+        if not (self._ownership.was_displaced and self._precedes_takeover(manifest.name.leader_epoch)):
+            return False
+        offloaded = await load_offloaded(self.uploader.store, self.keys, self.partition.log, log_start)
+        return offloaded is not None and offloaded.log_start < manifest.log_start
 
     async def _serve_offloaded(self) -> None:
         """Let consumers read the offloaded records although the protocol has adopted no manifest."""

@@ -759,6 +759,7 @@ class BucketKeeper:
             interval_s=config.tiering_scrub_interval_ms / 1000,
             clock=clock,
             rng=rng,
+            ownership=tiering.store.ownership,
         )
         self._tiering = tiering
         self._view = view

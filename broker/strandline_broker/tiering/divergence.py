@@ -28,6 +28,8 @@ if TYPE_CHECKING:
 
 _MAX_MANIFESTS = 8
 """How many of the newest manifests are tried. Each takeover of the bucket leaves about one."""
+_MAX_EPOCHS = 64
+"""Of how many epochs the last manifest is tried too. A clone that may remove nothing leaves all of its manifests."""
 
 
 async def last_common_batch_differs(log: Log, remote: RemoteLog) -> bool:
@@ -75,21 +77,47 @@ async def load_offloaded(
 ) -> Manifest | None:
     """Return an unwritten manifest of the records from `log_start` to the start of the local log.
 
-    It is the beginning of the newest manifest that agrees with the log, or None if none does. Raises ObjectStoreError.
+    It is the beginning of the newest manifest that agrees with the log, or None if none does. If that manifest omits
+    records, an older one is preferred whose objects still exist, because a clone may have written the newer one. Raises
+    ObjectStoreError.
     """
     start = log.start_offset
     if start <= log_start:
         return empty_manifest(keys.topic_id, keys.partition, log_start)
     listed = [keys.parse(info.key) async for info in store.list(f"{keys.prefix}{MANIFESTS}")]
-    names = sorted((name for name in listed if isinstance(name, ManifestName)), reverse=True)
-    for name in names[:_MAX_MANIFESTS]:
+    best: Manifest | None = None
+    for name in _candidates(sorted(name for name in listed if isinstance(name, ManifestName))):
         with contextlib.suppress(NoSuchObject, FormatError):
             manifest = await _cut(store, keys, decode_manifest(await store.get(keys.key(name))), start)
             last = manifest.end_offset - 1
             agrees = epoch_at(manifest.epochs, last) == epoch_at(history_of(log.epochs.entries), last)
-            if start <= manifest.end_offset <= log.end_offset and (agrees or not manifest.parts):
-                return manifest
-    return None
+            if not (start <= manifest.end_offset <= log.end_offset and (agrees or not manifest.parts)):
+                continue
+            if best is None or (
+                manifest.log_start < best.log_start and await _has_object(store, keys, manifest, log_start)
+            ):
+                best = manifest
+            if best.log_start <= log_start:
+                break
+    return best
+
+
+def _candidates(names: list[ManifestName]) -> list[ManifestName]:
+    """Return the manifests to try, newest first. `names` is sorted."""
+    last_by_epoch = {name.leader_epoch: name for name in names}
+    return sorted({*names[-_MAX_MANIFESTS:], *list(last_by_epoch.values())[-_MAX_EPOCHS:]}, reverse=True)
+
+
+async def _has_object(store: ObjectStore, keys: PartitionKeys, manifest: Manifest, offset: int) -> bool:
+    """Whether the manifest's first object from `offset` on exists. Deletions remove the oldest objects first."""
+    part = manifest.first_from(max(offset, manifest.log_start))
+    if part is None:
+        return False
+    try:
+        await store.head(part.key(keys))
+    except NoSuchObject:
+        return False
+    return True
 
 
 async def _cut(store: ObjectStore, keys: PartitionKeys, manifest: Manifest, offset: int) -> Manifest:

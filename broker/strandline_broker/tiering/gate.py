@@ -2,13 +2,18 @@
 
 `stamps.BucketStamps` decides that (design 11.7). To the writers, a shut gate looks like a bucket that denies writes, so
 they need no code of their own for it.
+
+An owner may still have to wait before it removes objects (`removals`). The gate then defers each deletion. Every writer
+tolerates that, because any request to the bucket may land late.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from itertools import islice
+from typing import TYPE_CHECKING, Final
 
 from strandline_tiered.keys import PageName, SegmentName, parse_key
+from strandline_tiered.newest_objects import MAX_DELETE
 from strandline_tiered.object_store import Rejected
 
 if TYPE_CHECKING:
@@ -16,6 +21,9 @@ if TYPE_CHECKING:
     from uuid import UUID
 
     from strandline_tiered.object_store import Content, ObjectInfo, ObjectStore
+
+MAX_DEFERRED: Final = 10_000
+"""The limit of deferred deletions. Further objects are left to the next collection, sweep or scrub that lists them."""
 
 
 class GateShut(Rejected):
@@ -41,8 +49,18 @@ class Ownership:
 
     @property
     def may_delete_records(self) -> bool:
-        """Whether retention and collection may remove records from the bucket."""
+        """Whether retention may raise log start offsets, and the objects of records may be given up."""
         return True
+
+    @property
+    def may_remove_objects(self) -> bool:
+        """Whether no other copy of the cluster is known or suspected to need the objects that this one has given up."""
+        return True
+
+    @property
+    def was_displaced(self) -> bool:
+        """See `BucketConflict.was_displaced`."""
+        return False
 
     @property
     def takeover_epoch(self) -> int:
@@ -59,6 +77,8 @@ class BucketGate:
     def __init__(self, bucket: ObjectStore) -> None:
         self.unchecked = bucket
         self.ownership = UNDISPUTED
+        # The keys of the deferred deletions, oldest first.
+        self._deferred: dict[str, None] = {}
 
     def guard_with(self, ownership: Ownership) -> None:
         """Let `ownership` decide on all later writes."""
@@ -75,11 +95,33 @@ class BucketGate:
         await self.unchecked.copy(source, key)
 
     async def delete(self, keys: Sequence[str]) -> None:
-        """See `ObjectStore.delete`."""
+        """See `ObjectStore.delete`. While no object may be removed, the deletion is only deferred."""
         await self.ownership.admit_write()
         if not self.ownership.may_delete_records and any(map(_holds_records, keys)):
             raise GateShut("no records are deleted until the recovery of the cluster's objects has ended")
-        await self.unchecked.delete(keys)
+        if self.ownership.may_remove_objects:
+            await self.unchecked.delete(keys)
+        else:
+            self._deferred.update(dict.fromkeys(keys[: MAX_DEFERRED - len(self._deferred)]))
+
+    async def delete_deferred(self) -> None:
+        """Send the deferred deletions, if objects may be removed by now. Raises ObjectStoreError."""
+        while self._can_delete_deferred():
+            await self.ownership.admit_write()
+            if not self._can_delete_deferred():
+                return
+            keys = list(islice(self._deferred, MAX_DELETE))
+            await self.unchecked.delete(keys)
+            for key in keys:
+                self._deferred.pop(key, None)
+
+    def _can_delete_deferred(self) -> bool:
+        ownership = self.ownership
+        return bool(self._deferred) and ownership.may_remove_objects and ownership.may_delete_records
+
+    def forget_deferred(self) -> None:
+        """Drop the deferred deletions, because a takeover or a recovery may bring their objects back into use."""
+        self._deferred.clear()
 
     async def get(self, key: str, start: int = 0, end: int | None = None) -> bytes:
         """See `ObjectStore.get`."""

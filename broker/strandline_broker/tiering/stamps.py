@@ -11,6 +11,9 @@ A newer bucket becomes an *incident* in ClusterState, which shuts the gate of ev
     no incident ──the bucket is newer──▶ incident ──accepted──▶ takeover ──all epochs raised──▶ no incident
                                          incident ──the store has the bucket's stamp again──▶ no incident
 
+Every broker also lists the stamps every `POLL_INTERVAL_S`. A cluster that finds itself displaced writes a contest, which
+stops the removals of the new owner (`removals`).
+
 While the store is unavailable, the view's stamp stands in for the store's, so that uploads continue (invariant 3).
 """
 
@@ -24,6 +27,7 @@ from typing import TYPE_CHECKING, Final
 from strandline_broker.problems import Kind
 from strandline_broker.tiering import takeover
 from strandline_broker.tiering.gate import GateShut, Ownership
+from strandline_broker.tiering.removals import RemovalWait, await_waited_peer, contest_of, incident_of
 from strandline_cluster.backoff import Backoff
 from strandline_cluster.bucket_conflict import BucketConflict, bucket_patch, conflict_of
 from strandline_cluster.flush import flush_of
@@ -39,7 +43,7 @@ from strandline_cluster.model import (
 )
 from strandline_cluster.recovery import is_accepted, recovery_of
 from strandline_cluster.store import Conflict, Invalid, StoreError
-from strandline_tiered.keys import parse_stamp_key, stamp_key, stamps_prefix
+from strandline_tiered.keys import contest_key, parse_contest_key, parse_stamp_key, stamp_key, stamps_prefix
 from strandline_tiered.newest_objects import delete_all
 from strandline_tiered.object_store import ObjectStoreError, Unavailable
 
@@ -49,6 +53,7 @@ if TYPE_CHECKING:
     from uuid import UUID
 
     from strandline_broker.seams.clock import Clock
+    from strandline_broker.tasks import Tasks
     from strandline_broker.tiering.bucket import Tiering
     from strandline_cluster.store import ClusterStore
     from strandline_cluster.view import Change, ClusterView
@@ -62,7 +67,8 @@ RETRY_INTERVAL_S: Final = 2.0
 _SHARE_S: Final = 0.1
 """How long a failed request stands, so that the writers that waited for the check do not each repeat it."""
 POLL_INTERVAL_S: Final = 30.0
-"""Interval between the checks during an incident."""
+"""Interval between the listings of the stamps, and between the checks during an incident."""
+_LIST_RETRY_S: Final = 5.0
 STEP_TIMEOUT_S: Final = 2.0
 """How long a check waits for the store or the volume, and how long a starting broker waits for the bucket."""
 _STOP_TIMEOUT_S: Final = 1.0
@@ -86,10 +92,18 @@ _CHOICE: Final = (
     "bucket's records that continue them, and gives up the other cluster's remaining changes. Or restore the bucket into a "
     "new Cluster, which gives up the records that are only on these volumes."
 )
+_CONTESTED: Final = (
+    "this cluster has taken the bucket from another copy of itself that was still running and may need its objects; "
+    "brokers serve clients and upload, but remove nothing from the bucket"
+)
+_CONTEST_CHOICE: Final = (
+    "If this cluster is a test clone, stop it, and accept BucketIsNewer on the original. Otherwise stop the other "
+    "cluster, and annotate this Cluster with {annotation}. That removes the records that this cluster has deleted."
+)
 
 
 class BucketStamps(Ownership):
-    """One broker's part in the stamp protocol. `run` handles incidents, and writers trigger the checks."""
+    """One broker's part in the stamp protocol. Its tasks handle incidents, and writers trigger the checks."""
 
     def __init__(
         self,
@@ -133,6 +147,10 @@ class BucketStamps(Ownership):
         self._obsolete: list[BucketStamp] = []
         self._outranked: dict[tuple[UUID, int], tuple[int, int]] = {}
         self._has_work = asyncio.Event()
+        self._wait = RemovalWait(clock)
+        self._wants_listing = asyncio.Event()
+        # The contest of the last incident in the view. A write-back of the store may drop it from ClusterState.
+        self._own_contest = ""
         self.rejects_writes = False
         """Whether the logs may lack records that the bucket has. Transaction markers and retention then wait too."""
         view.on_change(self._on_change)
@@ -165,6 +183,16 @@ class BucketStamps(Ownership):
     def may_delete_records(self) -> bool:
         """See `Ownership`."""
         return not (self.is_shut or self._view.is_frozen or recovery_of(self._view.state).is_held)
+
+    @property
+    def may_remove_objects(self) -> bool:
+        """See `Ownership`."""
+        return self._wait.is_over and not self._open_contests()
+
+    @property
+    def was_displaced(self) -> bool:
+        """See `Ownership`."""
+        return conflict_of(self._view.state).was_displaced
 
     @property
     def takeover_epoch(self) -> int:
@@ -245,11 +273,13 @@ class BucketStamps(Ownership):
                 self._check_without_store(newest, error)
                 return
             if newest == state.bucket_stamp:
+                self._wait.begin()
                 return
             await self._save_view(state.bucket_stamp)
             await self._bucket.put(stamp_key(self._tiering.cluster_id, *state.bucket_stamp), ())
             newest = max(await self._list_newest(), state.bucket_stamp)
             if newest == state.bucket_stamp and not self._is_stamp_due:
+                self._wait.begin()
                 return
         raise Unavailable("the bucket stamp keeps changing")
 
@@ -262,12 +292,13 @@ class BucketStamps(Ownership):
                     incident=f"bucket-{self._rng.getrandbits(32):08x}", rejects_writes=True
                 )
             # A broker that has owned the bucket since its start proves that the volumes are not from a backup.
-            await self._update(
-                state, conflict._replace(rejects_writes=conflict.rejects_writes and not self._has_been_open)
-            )
+            conflict = conflict._replace(rejects_writes=conflict.rejects_writes and not self._has_been_open)
+            state = await self._update(state, conflict)
+            if not (conflict.rejects_writes or conflict.pending_epoch):
+                await self._write_contest(state)
             raise GateShut(_NEWER)
         if conflict.incident:
-            await self._update(state, BucketConflict(takeover_epoch=conflict.takeover_epoch))
+            await self._update(state, conflict._replace(incident="", rejects_writes=False))
         if _is_recreated(state):
             raise GateShut(_RECREATED)
         if self._has_old_epochs:
@@ -301,18 +332,35 @@ class BucketStamps(Ownership):
     # -- the two copies of the stamp --
 
     async def _list_newest(self) -> BucketStamp:
+        *self._obsolete, newest = await self._list_recent()
+        return newest
+
+    async def _list_recent(self) -> list[BucketStamp]:
+        """Return the bucket's last stamps in order, or only the lowest possible stamp if it has none."""
         state = self._view.state
         first = state.bucket_stamp.number - _RECENT_STAMPS if state is not None else 0
         recent = (
             await self._list_stamps(after=stamp_key(self._tiering.cluster_id, first, "")) if first > 0 else []
         )
-        *self._obsolete, newest = recent or await self._list_stamps() or [BucketStamp()]
-        return newest
+        return recent or await self._list_stamps() or [BucketStamp()]
 
     async def _list_stamps(self, after: str = "") -> list[BucketStamp]:
+        """Return the stamps after a key in order, and note the contests."""
+        begun_at = self._clock.monotonic()
         objects = self._bucket.list(stamps_prefix(self._tiering.cluster_id), after=after)
-        names = [parse_stamp_key(info.key) async for info in objects]
-        return sorted(BucketStamp(*name) for name in names if name)
+        keys = [info.key async for info in objects]
+        stamps = sorted(BucketStamp(*name) for name in map(parse_stamp_key, keys) if name)
+        # A cluster that has taken the bucket back withdraws its contest, which must not start removals here.
+        if not stamps or stamps[-1] <= self._known_stamp:
+            self._wait.note_listing(begun_at, filter(None, map(parse_contest_key, keys)))
+            self._report_contests()
+        return stamps
+
+    @property
+    def _known_stamp(self) -> BucketStamp:
+        """The highest stamp that this broker has seen in its own store."""
+        state = self._view.state
+        return max(self._stamp or BucketStamp(), state.bucket_stamp if state is not None else BucketStamp())
 
     async def _read_state(self) -> ClusterState:
         async with asyncio.timeout(STEP_TIMEOUT_S):
@@ -332,6 +380,8 @@ class BucketStamps(Ownership):
             raise _OlderStore("the cluster's objects are being recovered")
         if self._stamp is None:
             self._stamp = state.bucket_stamp
+            if not state.bucket_stamp.number:
+                self._wait.skip()
         self._note_stamp(state.bucket_stamp)
         return state
 
@@ -357,11 +407,72 @@ class BucketStamps(Ownership):
         if self._stamp is not None and stamp > self._stamp:
             self._stamp, self._raised_at = stamp, self._clock.monotonic()
 
+    # -- contests --
+
+    async def _write_contest(self, state: ClusterState) -> None:
+        """Stop the removals of the cluster that has displaced this one, once in each incident. Raises StoreError."""
+        conflict = conflict_of(state)
+        self._own_contest = contest_of(conflict.incident)
+        if conflict.contest == self._own_contest:
+            return
+        try:
+            await self._bucket.put(contest_key(self._tiering.cluster_id, self._own_contest), ())
+        except ObjectStoreError as error:
+            logger.warning("cannot stop the other cluster's removals from the bucket, retrying: %s", error)
+            return
+        await self._update(state, conflict._replace(contest=self._own_contest))
+
+    def _open_contests(self) -> list[str]:
+        """Return the contests of other clusters that no administrator has dismissed."""
+        return [contest for contest in self._wait.contests if not self._is_settled(contest)]
+
+    def _is_settled(self, contest: str) -> bool:
+        is_own = contest in (self._own_contest, conflict_of(self._view.state).contest)
+        return is_own or is_accepted(self._view.cluster, incident_of(contest))
+
+    def _report_contests(self) -> None:
+        contests = self._open_contests()
+        if contests and not conflict_of(self._view.state).incident:
+            next_step = _CONTEST_CHOICE.format(annotation=f"{ANNOTATION_ACCEPT}={incident_of(contests[0])}")
+            self._tiering.problems.report(Kind.BUCKET_CONTESTED, _CONTESTED, next_step=next_step)
+        else:
+            self._tiering.problems.clear(Kind.BUCKET_CONTESTED)
+
+    async def _watch(self) -> None:
+        """List the stamps until cancelled, so that an idle cluster also notices a clone or a contest."""
+        delay_s = POLL_INTERVAL_S
+        while True:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(delay_s):
+                    await self._wants_listing.wait()
+            self._wants_listing.clear()
+            try:
+                await self._poll_stamps()
+                delay_s = min(POLL_INTERVAL_S, max(self._wait.remaining_s, RETRY_INTERVAL_S))
+            except ObjectStoreError as error:
+                delay_s = _LIST_RETRY_S
+                logger.info("cannot list the bucket's stamps or send deferred deletions, retrying: %s", error)
+
+    async def _poll_stamps(self) -> None:
+        """List the stamps, and send the deletions that the result permits. Raises ObjectStoreError."""
+        if self.is_shut:
+            return  # `run` repeats the check
+        newest = (await self._list_recent())[-1]
+        if newest > self._known_stamp or not self._wait.has_begun:
+            await self._check_if_due(recheck=True)
+        elif newest == self._known_stamp and not self.is_shut:
+            # After a takeover, the contest protects this cluster's objects until its stamp is in the bucket.
+            settled = filter(self._is_settled, self._wait.contests)
+            await delete_all(self._bucket, [contest_key(self._tiering.cluster_id, name) for name in settled])
+        await self._tiering.store.delete_deferred()
+
     # -- incidents --
 
     def _on_change(self, change: Change) -> None:
         if change.kind == CLUSTER and change.substantial:
             self._has_work.set()
+            if self._wait.contests:
+                self._wants_listing.set()
         if not isinstance(new := change.new, ClusterState):
             return
         old = change.old if isinstance(change.old, ClusterState) else None
@@ -372,8 +483,23 @@ class BucketStamps(Ownership):
         if (conflict_of(old), recovery_of(old)) != (conflict_of(new), new.recovery):
             self._valid_until = _NEVER
             self._has_old_epochs |= bool(conflict_of(old).incident)
+            self._tiering.store.forget_deferred()
             self._has_work.set()
         self._publish()
+
+    def start(self, tasks: Tasks, announce_wait_over: Callable[[], Awaitable[None]]) -> None:
+        """Start the background work, which runs until `tasks` are cancelled. The view must be fresh."""
+
+        async def share_removal_wait() -> None:
+            await await_waited_peer(self._view, self._wait)
+            if not self._wait.is_over:
+                self._wait.shorten()
+                self._wants_listing.set()
+            await announce_wait_over()
+
+        tasks.keep(self.run)
+        tasks.keep(self._watch)
+        tasks.keep(share_removal_wait)
 
     async def run(self) -> None:
         """Write this process's first stamp, and then handle incidents until cancelled."""
@@ -447,7 +573,12 @@ class BucketStamps(Ownership):
         # The other cluster's store may be one stamp ahead of the bucket.
         stamp = self._stamp_above(max(await self._list_newest(), state.bucket_stamp), distance=2)
         self._has_old_epochs = True
-        await self._update(state, BucketConflict(takeover_epoch=conflict.pending_epoch), stamp)
+        finished = BucketConflict(
+            takeover_epoch=conflict.pending_epoch,
+            contest=conflict.contest,
+            was_displaced=conflict.contest == contest_of(conflict.incident),
+        )
+        await self._update(state, finished, stamp)
         logger.warning(
             "this cluster has taken over its bucket in epoch %d, as %s accepts",
             conflict.pending_epoch,
@@ -458,7 +589,9 @@ class BucketStamps(Ownership):
         """Report the incident, and reject producers for as long as the logs may lack records of the bucket."""
         state, problems = self._view.state, self._tiering.problems
         conflict = conflict_of(state)
+        self._report_contests()
         if conflict.incident:
+            self._own_contest = contest_of(conflict.incident)
             self.rejects_writes, self._newer_at_start = conflict.rejects_writes, BucketStamp()
             next_step = _CHOICE.format(annotation=f"{ANNOTATION_ACCEPT}={conflict.incident}")
             if self._takeover_error:

@@ -323,7 +323,9 @@ class TopicSweeper:
         interval_s: float,
         clock: Clock,
         rng: random.Random,
+        ownership: Ownership = UNDISPUTED,
     ) -> None:
+        self._ownership = ownership
         self._store = store
         self._cluster_id = cluster_id
         self._view = view
@@ -397,9 +399,10 @@ class TopicSweeper:
             logger.warning("cannot sweep purged topics, retrying in %.0f s: %s", delay_s, error)
             return False
         self.sweeps += 1
-        self.deleted += count
         self._backoff.reset()
-        if count:
+        # The gate may only have deferred the deletions. The next sweep then finds the objects that are left.
+        if count and self._ownership.may_remove_objects:
+            self.deleted += count
             logger.info("swept purged topics from the bucket (objects deleted: %d)", count)
         if sweep.delay_s is None and not count:
             del self._schedule[topic]

@@ -256,6 +256,15 @@ groups:
           summary: "Another copy of a cluster in {{ $labels.namespace }} has written to its bucket"
           description: "The cluster uploads nothing, and may reject writes. status.problems of the Cluster has the choices."
           runbook_url: https://github.com/strandline/strandline/blob/main/docs/reference/problems.md#bucketisnewer
+      - alert: StrandlineBucketContested
+        expr: sum by (namespace) (strandline_problems{reason="BucketContested"}) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A cluster in {{ $labels.namespace }} has taken the bucket from a running copy of itself"
+          description: "The cluster removes nothing from the bucket. status.problems of the Cluster has the choices."
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/reference/problems.md#bucketcontested
       - alert: StrandlineClusterSuperseded
         expr: sum by (namespace, instance) (strandline_problems{reason="Superseded"}) > 0
         for: 1m

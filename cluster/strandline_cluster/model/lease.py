@@ -47,6 +47,7 @@ ANNOTATION_FORMAT_VERSION: Final = f"{GROUP}/format-version"
 ANNOTATION_STAMP: Final = f"{GROUP}/stamp"
 ANNOTATION_VOLUME_ID: Final = f"{GROUP}/volume-id"
 ANNOTATION_FROZEN_VIEW: Final = f"{GROUP}/frozen-view"
+ANNOTATION_HAS_WAITED: Final = f"{GROUP}/removal-wait-over"
 ANNOTATION_DEFAULT_FACTOR: Final = f"{GROUP}/default-replication-factor"
 
 
@@ -138,6 +139,8 @@ class BrokerLease:
     default_replication_factor: int = 0
     # The lost PartitionSets of which the broker has a copy. The report stays valid while the broker is down.
     losses: LossReport = NO_LOSSES
+    # Whether this incarnation no longer waits before it removes objects from the bucket (design section 11.7).
+    has_waited: bool = False
     cluster: str = ""
     lease_duration_ms: int = 10_000
     # Kubernetes MicroTime values. Readers only check whether they change, and never compare them with a clock.
@@ -209,6 +212,7 @@ class BrokerLease:
             frozen=FrozenView.parse(frozen) if frozen else None,
             default_replication_factor=int(default_factor or 0),
             losses=parse_loss_report(losses or ""),
+            has_waited=format_version >= FORMAT_8 and annotations.get(ANNOTATION_HAS_WAITED) == "true",
             cluster=(metadata.get("labels") or {}).get(LABEL_CLUSTER, ""),
             lease_duration_ms=1000 * spec.get("leaseDurationSeconds", 10),
             acquire_time=spec.get("acquireTime") or "",
@@ -246,6 +250,7 @@ class BrokerLease:
             ANNOTATION_FROZEN_VIEW: self.frozen.to_annotation() if self.frozen is not None else "",
             ANNOTATION_DEFAULT_FACTOR: str(self.default_replication_factor or ""),
             ANNOTATION_LOST_SLICES: self.losses.to_annotation(),
+            ANNOTATION_HAS_WAITED: "true" if self.has_waited else "",
         }
 
     def spec_object(self) -> dict[str, Any]:

@@ -17,6 +17,7 @@ from strandline_broker.tiering.batch_check import BatchCheck
 from strandline_broker.tiering.points.deletions import PinKeeper
 from strandline_broker.tiering.points.messages import Request, Step
 from strandline_broker.tiering.points.writer import PointWriter
+from strandline_broker.tiering.removals import WAIT_S
 from strandline_broker.wire.apis import RESTORE_POINT_KEY
 from strandline_cluster import restore_points
 from strandline_cluster.model import CLUSTER, PARTITION_SET, TOPIC
@@ -92,6 +93,7 @@ def test_turning_points_off_withdraws_the_last_one(tmp_path):
                 await cluster.three.start(broker_id, tiering_restore_point_interval_ms="0")
             await until(lambda: not cluster.state.protects)
             assert (cluster.state.interval_ms, cluster.state.name) == (0, ())
+            await asyncio.sleep(WAIT_S)  # the restarts were too quick for any broker to skip the wait
             await until(lambda: len(cluster.keys("/points/")) == 1)
             assert "turned off" in (await cluster.restore()).status["message"]
 
@@ -158,6 +160,7 @@ def test_turning_points_off_ends_the_wait_for_a_bucket_that_denies_them(has_poin
             assert cluster.keys(".seg")
 
             await restart(cluster, tiering_restore_point_interval_ms="0", tiering_scrub_interval_ms="2000")
+            await asyncio.sleep(WAIT_S)  # all brokers were down
             assert (await request_flush(cluster.store, "test", "off")).is_complete
             await until(lambda: not cluster.keys(".seg"))
             assert cluster.keys("/points/") == set()

@@ -16,6 +16,7 @@ from tests.harness.tiered_trio import Away
 from tests.harness.trio import patch_spec
 from tests.simulation.store import MemoryStore as StoreClient
 
+from strandline_broker.tiering.removals import WAIT_S
 from strandline_broker.tiering.stamps import STAMP_INTERVAL_S
 from strandline_cluster.model import CLUSTER
 from strandline_cluster.suspension import SuspensionPhase, suspension_of
@@ -91,6 +92,10 @@ def test_an_ordinary_event_needs_no_acceptance(tmp_path, event):
             assert cluster.state.bucket_stamp > before
             assert (cluster.state.bucket_conflict, cluster.state.recovery.incident) == ("", "")
             assert len(stamps(cluster.made.bucket._store)) == 1
+            gates = [broker.tiering.store for broker in cluster.brokers.values()]
+            await asyncio.sleep(WAIT_S)
+            assert all(gate.ownership.may_remove_objects for gate in gates)
+            assert sum(key.endswith(".cluster") for key in cluster.made.bucket._store.objects) == 1
 
     run(scenario())
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import NamedTuple
 
-from tests.model.rollback import clones, producer_ids, volume_stamp, write_back
+from tests.model.rollback import clones, contests, producer_ids, volume_stamp, write_back
 
 HEADER = "| model | bounds | states | depth | seconds |\n|---|---|---|---|---|"
 _MODELS = {
@@ -13,6 +13,7 @@ _MODELS = {
     "volume stamp": volume_stamp,
     "write-back": write_back,
     "clones": clones,
+    "contests": contests,
 }
 
 

@@ -286,7 +286,8 @@ class PointWriter:
         try:
             await self._put(Point(name, self._clock.now_ms(), withdrawn=reason))
         except Rejected:
-            if self.interval_ms:
+            # A deferred deletion would leave the former point in the bucket.
+            if self.interval_ms or not self._tiering.store.ownership.may_remove_objects:
                 raise
             # Turning points off must end the wait of flushes and deletions even if the bucket denies this write.
             await collect_points(self._tiering.store, self._tiering.cluster_id, name)

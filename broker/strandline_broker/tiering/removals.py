@@ -1,0 +1,106 @@
+"""Decides whether a cluster that owns its bucket may also remove objects from it (design 11.7).
+
+A clone that starts with the bucket's newest stamp cannot tell itself from a cluster that has restarted, so it takes the
+bucket. The original may still be running, and the bucket has the only copy of its offloaded records. Two rules keep them:
+
+- A running cluster that loses its bucket writes a *contest*, which is an empty object next to the stamps. The new owner
+  removes nothing while another cluster's contest exists.
+- After all brokers were down, the owner removes nothing for `WAIT_S`, so that an original has time to write its contest.
+
+Uploads, manifests and new log start offsets do not wait. `stamps.BucketStamps` lists and writes the objects, and
+`gate.BucketGate` applies the decision to every deletion.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import zlib
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from strandline_broker.seams.clock import Clock
+    from strandline_cluster.model import BrokerLease
+    from strandline_cluster.view import ClusterView
+
+logger = logging.getLogger(__name__)
+
+WAIT_S: Final = 90.0
+"""Three times the interval at which a running original lists the stamps."""
+_LEASE_POLL_INTERVAL_S: Final = 1.0
+
+
+def contest_of(incident: str) -> str:
+    """Return the token of the contest that a displaced cluster writes in an incident."""
+    return f"{zlib.crc32(incident.encode()):08x}"
+
+
+def incident_of(contest: str) -> str:
+    """Return the incident by which an administrator dismisses another cluster's contest."""
+    return f"contest-{contest}"
+
+
+class RemovalWait:
+    """One broker's wait for a contest. Only a listing ends it, so no contest from that time is missed."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        # A listing that begins at or after this time ends the wait.
+        self._due_at = math.inf
+        # When the listing behind `contests` began.
+        self._listed_at = -math.inf
+        self.is_over = False
+        self.contests: tuple[str, ...] = ()
+        """The tokens of the contests in the bucket, which may include this cluster's own."""
+
+    @property
+    def has_begun(self) -> bool:
+        """Whether the end of the wait is known."""
+        return self.is_over or self._due_at < math.inf
+
+    @property
+    def remaining_s(self) -> float:
+        """The time until a listing can end the wait. It is infinite if the wait is over or has not begun."""
+        return math.inf if self.is_over else self._due_at - self._clock.monotonic()
+
+    def begin(self) -> None:
+        """Start the wait, because the bucket has a stamp of this run, which an original would notice."""
+        if not self.has_begun:
+            self._due_at = self._clock.monotonic() + WAIT_S
+
+    def skip(self) -> None:
+        """End the wait of a new cluster, which cannot be a clone."""
+        self.is_over = True
+
+    def shorten(self) -> None:
+        """Let the next listing end the wait, because another broker has already waited."""
+        self._due_at = min(self._due_at, self._clock.monotonic())
+
+    def note_listing(self, begun_at: float, contests: Iterable[str]) -> None:
+        """Record a listing that showed no stamp of another cluster."""
+        if begun_at < self._listed_at:
+            return
+        self._listed_at, self.contests = begun_at, tuple(contests)
+        if not self.is_over and begun_at >= self._due_at:
+            self.is_over = True
+            logger.info("the wait for another running copy of this cluster has ended")
+
+
+async def await_waited_peer(view: ClusterView, wait: RemovalWait) -> None:
+    """Return when a running broker has finished its wait, or when `wait` is over. The view must be fresh.
+
+    A clone's store has copies of the original's Leases. Only a Lease that changes proves that its broker runs here.
+    """
+    copied = {_renewal(lease) for lease in view.leases.values()}
+    while not wait.is_over:
+        leases = view.leases.values()
+        if any(lease.held and lease.has_waited and _renewal(lease) not in copied for lease in leases):
+            return
+        await asyncio.sleep(_LEASE_POLL_INTERVAL_S)
+
+
+def _renewal(lease: BrokerLease) -> tuple[str, str]:
+    return lease.incarnation, lease.renew_time
