@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Any, Final, NamedTuple
 
-from strandline_cluster import acl
+from strandline_cluster import acl, tenancy
 from strandline_cluster.acl import AclRule, Permission
 from strandline_cluster.model import MALFORMED, MAX_RULES, User
 from strandline_cluster.quotas import Quota
@@ -43,6 +43,13 @@ class LastValid(NamedTuple):
             "rules": [rule.to_object() for rule in self.rules],
             "quotas": [quota.to_object() for quota in self.quotas],
         }
+
+    def within(self, confinement: tenancy.Confinement) -> LastValid | None:
+        """Return the part that a tenant's User could have declared, or None if the username is not the tenant's."""
+        if tenancy.identity_rejection(confinement, self.username):
+            return None
+        rules = tuple(rule for rule in self.rules if not tenancy.rule_rejection(confinement, rule))
+        return self._replace(rules=rules)
 
     def restrictions(self) -> LastValid:
         """Return the part that grants nothing, and that restricts no other user.

@@ -134,12 +134,14 @@ class Stored:
 
     `privileged` holds the principals that have Allow rules from Kafka clients. `seen_rules` holds the AccessRules that this
     process has seen and has not removed, by the UID of their User. It has None for a User that needs none.
+    `confinements`, by namespace, limit what the status of a tenant's User can claim.
     """
 
     credentials: Mapping[str, UserEntry] | None
     rules: Mapping[str, StoredRules] | None
     privileged: Container[str] = frozenset()
     seen_rules: Mapping[str, LastValid | None] = field(default_factory=dict)
+    confinements: Mapping[str, Confinement] = field(default_factory=dict)
 
     def credential_of(self, key: str, uid: str) -> UserEntry | None:
         """Return the credential that was written for this User. Older operators did not record a UID."""
@@ -157,8 +159,11 @@ class Stored:
         """Return what a User's AccessRules held, if another writer has deleted them."""
         if self.rules is None or self.rules_of(key, user.uid) is not None:
             return None
-        # The status may lag behind a removal by this process.
-        return self.seen_rules[user.uid] if user.uid in self.seen_rules else LastValid.from_status(user)
+        if user.uid in self.seen_rules:
+            return self.seen_rules[user.uid]  # The status may lag behind a removal by this process.
+        copy, confinement = LastValid.from_status(user), self.confinements.get(owner_namespace(key))
+        # The administrator of a tenant's namespace may be able to write the status.
+        return copy if copy is None or confinement is None else copy.within(confinement)
 
 
 @dataclass(frozen=True, slots=True)
@@ -404,6 +409,7 @@ def plan_users(declared: Declared, stored: Stored, *, revoke_only: bool = False)
 
     With `revoke_only`, existing Users keep what they have.
     """
+    stored = replace(stored, confinements=declared.confinements)
     plans = {
         key_of(owner): _keep_last_valid(owner, user, stored, None)
         if revoke_only
@@ -455,10 +461,11 @@ def _limit_users(plans: dict[str, Plan], stored: Stored, confinements: Mapping[s
     users = {
         key: plan.user for key, plan in plans.items() if plan.user and owner_namespace(key) in confinements
     }
-    is_new = {key: not any(_stored_usernames(key, user, stored)) for key, user in users.items()}
+    is_new = {key: not _was_in_effect(key, user, stored) for key, user in users.items()}
     counts: Counter[str] = Counter()
     for key in sorted(users, key=lambda key: (is_new[key], users[key].meta.creation_timestamp, key)):
-        if is_new[key] and plans[key].problem is not None:
+        stores_nothing = plans[key].problem is not None and plans[key].narrows is None
+        if is_new[key] and stores_nothing:
             continue
         tenant = confinements[owner_namespace(key)].tenant
         limit = tenant.limits.get("users", tenancy.DEFAULT_MAX_USERS)
@@ -470,6 +477,16 @@ def _limit_users(plans: dict[str, Plan], stored: Stored, confinements: Mapping[s
             )
             problem = Problem(Reason.TENANT_LIMIT_EXCEEDED, message)
             plans[key] = Plan(plans[key].owner, users[key], problem=problem)
+
+
+def _was_in_effect(key: str, user: User, stored: Stored) -> bool:
+    """Return whether the store has or had a User's objects. The status is no evidence, because a tenant may write it."""
+    found = (
+        stored.credential_of(key, user.uid),
+        stored.rules_of(key, user.uid),
+        stored.seen_rules.get(user.uid),
+    )
+    return any(evidence is not None for evidence in found)
 
 
 def _confine(key: str, plan: Plan | None, stored: Stored, confinement: Confinement) -> Plan | None:

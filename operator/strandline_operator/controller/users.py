@@ -37,7 +37,7 @@ from strandline_cluster.model import (
     is_object_name,
 )
 from strandline_cluster.reasons import Listing, Reason
-from strandline_cluster.store import ClusterStore, Conflict, Invalid, NotFound, Operation, StoreError
+from strandline_cluster.store import ClusterStore, Conflict, NotFound, Operation, StoreError
 from strandline_cluster.tenancy import Confinement
 from strandline_cluster.user_credentials import credentials_secret_name
 from strandline_cluster.validation.quantity import parse_time_ms
@@ -562,14 +562,8 @@ async def write_status(
         ),
     }
     if last_valid is not None:
-        # An outdated CRD rejects the field. The conditions must be written anyway.
-        with contextlib.suppress(Invalid):
-            await _replace_status(store, user, status | {STATUS_FIELD: last_valid.to_status()})
-            return
-    await _replace_status(store, user, status)
-
-
-async def _replace_status(store: ClusterStore, user: User, status: dict[str, Any]) -> None:
+        # An outdated CRD prunes the field. Each regular pass then repeats this write, which changes nothing.
+        status[STATUS_FIELD] = last_valid.to_status()
     if status == user.status:
         return
     operation: Operation = {"op": "add", "path": "/status", "value": status}

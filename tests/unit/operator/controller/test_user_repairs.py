@@ -31,7 +31,7 @@ from strandline_cluster.model import (
 )
 from strandline_cluster.model.cluster_state import ANNOTATION_CLIENT_USERS
 from strandline_cluster.patches import annotate_state, swap_annotation
-from strandline_cluster.store import Invalid, NotFound
+from strandline_cluster.store import NotFound
 from strandline_cluster.tenancy import Confinement, Tenant
 from strandline_cluster.user_credentials import UserEntry, change_credentials, client_key
 from strandline_cluster.view import ClusterView
@@ -226,12 +226,13 @@ def test_an_invalid_user_keeps_its_deny_rules_without_its_access_rules(
 @pytest.mark.parametrize("is_crd_outdated", [False, True])
 def test_an_invalid_user_keeps_its_quota_without_its_access_rules(is_crd_outdated):
     async def scenario(bench):
-        patch_if, rejections = bench.store.patch_if, []
+        patch_if, pruned_writes = bench.store.patch_if, []
 
         async def without_the_field(kind, name, **arguments):
-            if "lastValid" in str(arguments["operations"]):
-                rejections.append(name)
-                raise Invalid("unknown field")
+            if arguments.get("subresource") == "status" and arguments["operations"][0]["value"].pop(
+                "lastValid", None
+            ):
+                pruned_writes.append(name)
             return await patch_if(kind, name, **arguments)
 
         if is_crd_outdated:
@@ -247,7 +248,8 @@ def test_an_invalid_user_keeps_its_quota_without_its_access_rules(is_crd_outdate
         (after,), _ = await bench.store.list(ACCESS_RULES)
         assert after["spec"] == before["spec"]
         assert "has only its Deny rules and its quota" in await bench.said("app")
-        assert len(rejections) < 10
+        assert ("lastValid" in (await bench.store.get(USER, "app"))["status"]) != is_crd_outdated
+        assert len(pruned_writes) < 10, "a pruned field starts no further pass"
 
     play(scenario)
 
@@ -326,3 +328,42 @@ def test_the_status_of_a_tenants_user_grants_nothing_and_restricts_no_other_user
     (plan,) = plan_users(declared, Stored({}, {})).values()
     assert {rule.principal for rule in plan.rules} == principals
     assert all(rule.permission is Permission.DENY for rule in plan.rules)
+
+
+def user_with_copy(name, username, copy=None):
+    spec = {"clusterRef": {"name": "demo"}, "authentication": {"type": "oauth"}, "username": username}
+    obj = new_object(USER, name, spec) | {"status": {"lastValid": copy.to_status()} if copy else {}}
+    obj["metadata"]["uid"] = name
+    return User.from_object(obj)
+
+
+def plan_with_tenant(users, max_users=10):
+    tenants = {"apps": Confinement(Tenant("apps", "apps.", {"users": max_users}))}
+    declared = Declared(users, {}, frozenset({"", "apps"}), frozenset(), True, tenants)
+    return {plan.owner: plan for plan in plan_users(declared, Stored({}, {})).values()}
+
+
+@pytest.mark.parametrize("permission", [Permission.ALLOW, Permission.DENY])
+def test_the_status_of_a_tenants_user_closes_no_resource_outside_the_tenant(permission):
+    rules = tuple(
+        AclRule(ResourceType.TOPIC, name, "User:apps.a", Operation.READ, permission)
+        for name in ("*", "orders", "apps.x")
+    )
+    plans = plan_with_tenant({"apps/a": user_with_copy("a", "outside", LastValid("apps.a", rules, ()))})
+    assert [rule.resource_name for rule in plans["apps/a"].rules] == ["apps.x"]
+
+
+def test_the_status_of_a_tenants_user_reserves_no_username_outside_the_tenant():
+    forged = user_with_copy("a", "outside", LastValid("admin", (), ()))
+    plans = plan_with_tenant({"apps/a": forged, "admin": user_with_copy("admin", "admin")})
+    assert plans["admin"].problem is None
+
+
+@pytest.mark.parametrize("username", ["apps.b", "outside"])
+def test_the_status_of_a_tenants_user_does_not_lift_the_limit_of_users(username):
+    deny = AclRule(ResourceType.TOPIC, "apps.x", "User:apps.b", Operation.READ, Permission.DENY)
+    forged = user_with_copy("b", username, LastValid("apps.b", (deny,), ()))
+    plans = plan_with_tenant({"apps/a": user_with_copy("a", "apps.a"), "apps/b": forged}, max_users=1)
+    assert plans["apps/a"].problem is None
+    assert "may have 1 Users" in plans["apps/b"].problem.message
+    assert not plans["apps/b"].rules
