@@ -3,7 +3,7 @@
 source                                   authorization
 the copy that `strandline delete` kept   as it was
 the newest copy of a broker              as in the copy, which may be outdated; on if ACLs exist
-none                                     on
+none                                     on if there is any sign of authorization or authentication
 """
 
 from __future__ import annotations
@@ -17,7 +17,10 @@ from strandline_cli.store.deleted_cluster import read_deleted_cluster
 from strandline_cli.store.dev_defaults import ANNOTATION_DEV_DEFAULTS
 from strandline_cli.store.layout import DataDir
 from strandline_cli.store.stored_cluster import inherited_defaults
-from strandline_cluster.model import MALFORMED, Cluster
+from strandline_cluster.model import MALFORMED, USER, Cluster
+from strandline_cluster.store import ClusterStore
+from strandline_cluster.tenancy import recorded_tenants
+from strandline_cluster.user_credentials import entries_of, read_credentials
 from strandline_cluster.view import ClusterCache
 from strandline_operator.controller.world import World
 
@@ -35,13 +38,26 @@ class FormerCluster(NamedTuple):
     """Tells the user where the settings come from."""
 
 
-def former_cluster(layout: DataDir, world: World, *, has_acls: bool) -> FormerCluster:
-    """Return the settings of the deleted Cluster of `world`, as far as they are known."""
+async def former_cluster(
+    layout: DataDir, store: ClusterStore, world: World, *, has_acls: bool, authenticates_clients: bool
+) -> FormerCluster:
+    """Return the settings of the deleted Cluster of `world`, as far as they are known. Raises StoreError.
+
+    `authenticates_clients` is True if this start has a listener with SASL or TLS.
+    """
     name = world.cluster_name
     if (deleted := read_deleted_cluster(layout)) is not None:
         return _from_copy(deleted, f"Cluster {name} was deleted, and is created again with its settings")
     saved = _newest_copy(layout, name)
-    if saved is None:
+    # A damaged copy may have had authorization.
+    may_restrict = has_acls or authenticates_clients or layout.deleted_cluster_file.exists()
+    if saved is None and not may_restrict and not await _has_identities(store, world):
+        message = (
+            f"warning: Cluster {name} was missing, and is created without spec.authorization; "
+            "if it had a manifest, apply that again"
+        )
+        former = FormerCluster({}, {}, message)
+    elif saved is None:
         message = (
             f"warning: Cluster {name} was missing and its settings are unknown, so authorization is on and clients "
             "may do only what ACLs allow. Apply a Cluster manifest with: strandline apply --force -f FILE"
@@ -57,6 +73,14 @@ def former_cluster(layout: DataDir, world: World, *, has_acls: bool) -> FormerCl
     if config := inherited_defaults(world) | (former.spec.get("config") or {}):
         former.spec["config"] = config
     return former
+
+
+async def _has_identities(store: ClusterStore, world: World) -> bool:
+    """Return whether the store has users or tenants, or was restored from a cluster with authorization."""
+    if world.state is not None and (world.state.needs_authorization or recorded_tenants(world.state)):
+        return True
+    users, _ = await store.list(USER)
+    return bool(users or entries_of(await read_credentials(store, world.cluster_name)))
 
 
 def _from_copy(cluster: Cluster, message: str) -> FormerCluster:

@@ -243,9 +243,8 @@ class DevSession:
         for sentence in retention_notes(defaults):
             self.note(f"note: {sentence}")
         while True:
-            with contextlib.suppress(
-                AlreadyExists, Conflict, NotFound
-            ):  # Another command changed the Cluster.
+            # These errors mean that another command has changed the Cluster.
+            with contextlib.suppress(AlreadyExists, Conflict, NotFound):
                 try:
                     old = await self.store.get(CLUSTER, name)
                 except NotFound:
@@ -285,7 +284,13 @@ class DevSession:
             # Imported lazily, because the broker's modules are slow to import.
             from strandline_cli.dev.saved_cluster import former_cluster
 
-            former = former_cluster(self._options.data_dir, world, has_acls=has_acls)
+            former = await former_cluster(
+                self._options.data_dir,
+                self.store,
+                world,
+                has_acls=has_acls,
+                authenticates_clients=_authenticates_clients(self._options),
+            )
             spec |= former.spec
             annotations = former.annotations
             self.note(former.message)
@@ -534,6 +539,13 @@ def _protocols_of(assignments: Iterable[str]) -> dict[str, str]:
         return parse_protocol_map(texts[-1] if texts else "")
     except ValueError:
         return {}
+
+
+def _authenticates_clients(options: DevOptions) -> bool:
+    """Return whether a listener uses SASL or TLS, and so can identify its clients."""
+    protocols = _protocols_of(options.assignments)
+    names = (listener.partition("://")[0].strip().upper() for listener in options.listeners)
+    return any(protocols.get(name) != "PLAINTEXT" for name in names)
 
 
 def _has_topics(view: ClusterView, names: Iterable[str]) -> bool:

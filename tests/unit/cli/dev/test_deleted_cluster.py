@@ -11,11 +11,21 @@ from strandline_broker.server.volume import STATE_FILE
 from strandline_cli.dev.processes import DevOptions
 from strandline_cli.dev.session import DevSession
 from strandline_cli.store.layout import DataDir
-from strandline_cluster.model import CLUSTER, CLUSTER_STATE
+from strandline_cluster.acl import AclRule, Operation, ResourceType
+from strandline_cluster.model import (
+    ACCESS_RULES,
+    CLUSTER,
+    CLUSTER_STATE,
+    CREATED_BY_KAFKA_ADMIN,
+    USER,
+    AccessRules,
+    new_object,
+)
+from strandline_cluster.user_credentials import UserEntry, change_credentials, client_key
 from strandline_cluster.view import ClusterCache
 
 
-async def store_cluster(path, *assignments):
+async def store_cluster(path, *assignments, listeners=()):
     """Write the Cluster as a start with these values of `--config` does."""
     options = DevOptions(
         brokers=3,
@@ -24,7 +34,7 @@ async def store_cluster(path, *assignments):
         data_dir=DataDir(path),
         manifests=None,
         flush="Fsync",
-        listeners=(),
+        listeners=listeners,
         assignments=assignments,
         plain=True,
         ports=[],
@@ -74,8 +84,53 @@ def test_topics_keep_the_defaults_of_a_deleted_cluster(tmp_path, capsys):
     asyncio.run(store_cluster(tmp_path, "max.message.bytes=3000"))
 
     assert cluster.spec["config"] == {"retention.ms": "-1", "max.message.bytes": "3000"}
+    assert "authorization" not in cluster.spec
+    assert "is created without spec.authorization" in capsys.readouterr().err
+
+
+def add_user(cluster):
+    spec = {"clusterRef": {"name": "demo"}, "authentication": {"type": "oauth"}}
+    cluster.use(lambda store: store.create(USER, new_object(USER, "alice", spec)))
+
+
+def add_client_user(cluster):
+    users = {client_key("bob"): UserEntry("bob", {})}
+    cluster.use(lambda store: change_credentials(store, "demo", lambda _: users))
+
+
+def add_acl(cluster):
+    rule = AclRule(ResourceType.TOPIC, "ledger", "User:bob", Operation.READ)
+    rules = AccessRules("demo", CREATED_BY_KAFKA_ADMIN, (rule,))
+    cluster.use(lambda store: store.create(ACCESS_RULES, rules.to_object()))
+
+
+def add_damaged_copy(cluster):
+    DataDir(cluster.path).deleted_cluster_file.write_text("{")
+
+
+@pytest.mark.parametrize(
+    ("prepare", "listeners"),
+    [
+        (add_user, ()),
+        (add_client_user, ()),
+        (add_acl, ()),
+        (add_damaged_copy, ()),
+        (StoredCluster.settle, ("SASL_PLAINTEXT://127.0.0.1:0",)),
+    ],
+)
+def test_a_cluster_without_a_copy_returns_with_authorization_if_it_controlled_access(
+    tmp_path, capsys, prepare, listeners
+):
+    cluster = StoredCluster(tmp_path)
+    cluster.add_topic("ledger")
+    prepare(cluster)
+    uid = cluster.get(CLUSTER, "demo")["metadata"]["uid"]
+    cluster.use(lambda store: store.delete_if(CLUSTER, "demo", uid=uid))
+
+    asyncio.run(store_cluster(tmp_path, listeners=listeners))
+
     assert cluster.spec["authorization"] == {"type": "simple"}
-    assert "its settings are unknown, so authorization is on" in capsys.readouterr().err
+    assert "so authorization is on" in capsys.readouterr().err
 
 
 def apply_cluster(path, **spec):
