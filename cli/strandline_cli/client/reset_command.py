@@ -8,6 +8,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+import click
+
 if TYPE_CHECKING:
     from strandline_cli.client.connection import Target
 
@@ -41,6 +43,12 @@ def cluster_options_of(target: Target, properties: Path | None, assignments: Seq
         elif name not in _IRRELEVANT_SETTINGS:
             omitted.append(f"--property {name}")
     return ClusterOptions(words, omitted)
+
+
+def current_cluster_options(target: Target) -> ClusterOptions:
+    """Return `cluster_options_of` for the running command."""
+    parameters = click.get_current_context().params
+    return cluster_options_of(target, parameters.get("properties"), parameters.get("client_settings") or ())
 
 
 def quote(word: str) -> str:

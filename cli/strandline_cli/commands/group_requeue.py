@@ -22,6 +22,7 @@ from strandline_cli.client.connection import (
     permitted_topics,
 )
 from strandline_cli.client.denials import advice, needs
+from strandline_cli.client.reset_command import ClusterOptions, current_cluster_options, reset_command
 from strandline_cli.errors import CommandError
 from strandline_cli.output import dry_run_option, output_option, plural, print_object, printable, warn
 from strandline_cli.progress_line import ProgressLine
@@ -90,7 +91,9 @@ def requeue(group: str, queue: str, dry_run: bool, output: str, target: Target) 
     failure = _run(request, target, report)
     _print_report(request, report, failure, output)
     if failure or not report.is_complete:
-        raise click.ClickException(failure or _explain_incomplete(request, report))
+        raise click.ClickException(
+            failure or _explain_incomplete(request, report, current_cluster_options(target))
+        )
 
 
 def _letter_topic(admin: AdminClient, group: str) -> str:
@@ -109,8 +112,11 @@ def _check_queue(admin: AdminClient, queue: str) -> None:
     find_topic(admin, queue)
     if not permitted_topics(admin, [queue], "WRITE"):
         raise click.ClickException(f"cannot write to {queue}: {advice('TOPIC_AUTHORIZATION_FAILED')}")
-    settings = describe_settings(admin, queue) or ()
-    if is_compacted({setting.name: setting.value or "" for setting in settings}):
+    if (settings := describe_settings(admin, queue)) is None:
+        note(
+            f"you cannot read the settings of {queue}; if it is compacted, each job replaces any newer record with its key"
+        )
+    elif is_compacted({setting.name: setting.value or "" for setting in settings}):
         warn(f"{queue} is compacted, so each job replaces any newer record with its key")
 
 
@@ -201,7 +207,7 @@ def _print_report(request: Request, report: Report, failure: str | None, output:
     click.echo(printable(f"{text} (dry run)" if request.is_dry_run else text))
 
 
-def _explain_incomplete(request: Request, report: Report) -> str:
+def _explain_incomplete(request: Request, report: Report, options: ClusterOptions) -> str:
     from strandline_cli.requeue.progress import progress_group
 
     lines = []
@@ -209,14 +215,15 @@ def _explain_incomplete(request: Request, report: Report) -> str:
         lines.append(f"no job can be recovered for {plural(gone, 'letter')}; see the warnings")
     if without_headers := report.counts[Outcome.WITHOUT_HEADERS]:
         lines.append(f"the headers of {plural(without_headers, 'job')} cannot be recovered")
-    name = shlex.quote(progress_group(request.group, request.queue))
+    name = progress_group(request.group, request.queue)
+    additions = f" (add your {', '.join(options.omitted)})" if options.omitted else ""
     for finding in report.findings:
         if finding.outcome is Outcome.BLOCKED:
-            reset = (
-                f"--topic {request.letter_topic} --partition {finding.partition} --to {finding.offsets.stop}"
+            reset = reset_command(
+                name, request.letter_topic, [finding.partition], finding.offsets.stop, options
             )
             lines.append(
                 f"the run stopped at {_name_letters(request, finding)}; remove the cause and run the command again, or "
-                f"give up that job with: strandline groups reset {name} {reset}"
+                f"give up that job{additions} with: {reset}"
             )
     return "\n".join(lines)

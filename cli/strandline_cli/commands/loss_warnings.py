@@ -9,7 +9,7 @@ import click
 from strandline_cli.client.admin.loss_counts import GroupOffsets, count_losses, read_group_offsets
 from strandline_cli.client.connection import Target
 from strandline_cli.client.positions import Partition
-from strandline_cli.client.reset_command import ClusterOptions, cluster_options_of, reset_command
+from strandline_cli.client.reset_command import ClusterOptions, current_cluster_options, reset_command
 from strandline_cli.progress_line import ProgressLine
 from strandline_cli.retention_text import describe_loss
 from strandline_cli.text import is_interactive, note, warn
@@ -36,13 +36,8 @@ def preview_deletion(target: Target, names: Sequence[str]) -> list[Loss]:
     """Print the records and group offsets that are deleted with topics, and return the former."""
     losses = _preview(target, [Hazard(name, Cause.DELETION) for name in names])
     if names:
-        _print_offsets(read_group_offsets(target, names), _current_cluster_options(target))
+        _print_offsets(read_group_offsets(target, names), current_cluster_options(target))
     return losses
-
-
-def _current_cluster_options(target: Target) -> ClusterOptions:
-    parameters = click.get_current_context().params
-    return cluster_options_of(target, parameters.get("properties"), parameters.get("client_settings") or ())
 
 
 def _reset_commands(group: str, offsets: Mapping[Partition, int], options: ClusterOptions) -> Iterator[str]:

@@ -455,16 +455,25 @@ class TopicCopier:
             if ends[index].offset > cut:
                 start = starts[index].offset
                 # Whatever the policy is now, earlier compaction may have left a gap anywhere below the cut.
-                if (offset := await self._scan(index, start, cut)) is not None:
+                if (offset := await self._scan(index, start, cut, has_retention=has_retention)) is not None:
                     return f"records of {source}-{index} at offset {offset}"
                 if start and not has_retention:
                     return f"records of {source}-{index}"
         return None
 
-    async def _scan(self, index: int, position: int, cut: int) -> int | None:
-        """Return the first offset from `position` to `cut` that has no record, or None."""
+    async def _scan(self, index: int, position: int, cut: int, *, has_retention: bool) -> int | None:
+        """Return the first offset from `position` to `cut` that has no record, or None. Expired offsets do not count."""
         while position < cut:
-            for data in await self._retrying(partial(self._fetch, index, position)):
+            try:
+                batches = await self._retrying(partial(self._fetch, index, position))
+            except CommandError:
+                # Scanning a large topic takes so long that retention can overtake the scan.
+                starts = await self._retrying(lambda: self._list_offsets(calls.EARLIEST))
+                if not has_retention or starts[index].offset <= position:
+                    raise
+                position = starts[index].offset
+                continue
+            for data in batches:
                 header = batch.read_header(data)
                 if header.record_count > header.last_offset_delta and header.base_offset <= position:
                     position = max(position, header.next_offset)

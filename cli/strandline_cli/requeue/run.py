@@ -150,6 +150,8 @@ class _PartitionRun:
 
     async def _handle_slice(self, slice_: Slice) -> None:
         for record in self._records_in(slice_):
+            # Markers and aborted records may precede a letter that blocks the run.
+            self._position = record.offset
             await self._handle_record(record)
             self._position = record.offset + 1
             if (

@@ -257,7 +257,8 @@ def test_compaction_before_a_change_of_the_settings_is_reported(tmp_path, capsys
     run(scenario())
 
 
-def test_earlier_compaction_is_reported_wherever_its_gap_is(tmp_path, capsys):
+@pytest.mark.parametrize("expires_meanwhile", [False, True])
+def test_earlier_compaction_is_reported_wherever_its_gap_is(tmp_path, capsys, monkeypatch, expires_meanwhile):
     async def scenario():
         async with one_broker(tmp_path, COMPACTED) as place:
             cut_ms = place.now_ms()
@@ -273,6 +274,18 @@ def test_earlier_compaction_is_reported_wherever_its_gap_is(tmp_path, capsys):
             await eventually(offsets, lambda remaining: 1001 not in remaining)
             await calls.alter_settings(place.admin, "orders", {"cleanup.policy": "delete"})
             await asyncio.sleep(1)
+            scan = TopicCopier._scan
+
+            async def scan_after_expiry(*arguments, **options):
+                topics = [{"name": "orders", "partitions": [{"partition_index": 0, "offset": 13}]}]
+                response = await place.client.ask(
+                    ApiKey.DELETE_RECORDS, 2, {"topics": topics, "timeout": 5000}
+                )
+                assert response.topics[0].partitions[0].error_code == ErrorCode.NONE
+                return await scan(*arguments, **options)
+
+            if expires_meanwhile:
+                monkeypatch.setattr(TopicCopier, "_scan", scan_after_expiry)
             await place.copy(cut_ms)
             assert "compaction has removed records of orders-0 at offset 1001; if" in capsys.readouterr().err
 

@@ -16,6 +16,8 @@ from strandline_broker.share.letters import Header, LetterBuilder, SourceBatches
 from strandline_broker.wire.batch import Record, build_batch, iter_records
 from strandline_cli.client.gaps import Extent
 from strandline_cli.client.protocol.connections import Connections
+from strandline_cli.client.reset_command import ClusterOptions
+from strandline_cli.commands.group_requeue import _explain_incomplete
 from strandline_cli.export.protocol_source import ProtocolSource
 from strandline_cli.requeue import run as requeue_run
 from strandline_cli.requeue.report import Outcome, Report
@@ -219,6 +221,23 @@ def test_the_progress_waits_at_an_unavailable_job(play, monkeypatch):
         assert await jobs_in(cluster, 3) == numbered(3)
 
     read_extents = ProtocolSource._read_extents
+    play(scenario)
+
+
+def test_the_advice_for_a_blocked_letter_names_its_offset_and_its_cluster(play):
+    async def scenario(cluster):
+        await (await cluster.begin(TARGET, b"aborted"))(commit=False)
+        await asyncio.sleep(1)
+        await cluster.begin(TOPIC, b"open")
+        await fail(cluster, 0, copies=False)
+        report = await requeue(cluster)
+        assert outcomes(report) == [(Outcome.BLOCKED, 2)]
+        options = ClusterOptions(["--server", "kafka:9092"])
+        advice = _explain_incomplete(requeue_run.Request("-g", TOPIC, TARGET), report, options)
+        assert advice.endswith(
+            f"reset group/-{PROGRESS} --topic {TARGET} --partition 0 --to 3 --server kafka:9092"
+        )
+
     play(scenario)
 
 
