@@ -189,14 +189,18 @@ def is_left_by_restore(topic: Topic) -> bool:
 
 
 async def remove_outdated_topics(store: ClusterStore, cluster: str, wanted: Sequence[Object]) -> None:
-    """Delete the Topics of earlier restores and attempts that are not among `wanted`. Raises StoreError.
+    """Delete the Topics of earlier restores and attempts that are not among `wanted`.
 
-    Topics outlive their Cluster. Such a Topic would override the restored settings, or become an empty topic.
+    Topics outlive their Cluster. Such a Topic would override the restored settings, or become an empty topic. Raises
+    StalledError if the cluster has run, and StoreError.
     """
     planned = {topic.topic_name: topic for topic in map(Topic.from_object, wanted)}
 
     async def attempt() -> None:
-        for obj in (await store.list(TOPIC))[0]:
+        objects, _ = await store.list(TOPIC)
+        # The cluster may have started during a repeated run, and its users may have changed these Topics since.
+        await unstarted_partition_sets(store, cluster)
+        for obj in objects:
             topic = Topic.from_object(obj)
             if topic.cluster != cluster or not is_left_by_restore(topic):
                 continue

@@ -21,6 +21,7 @@ from tests.harness.tiered.bucket_support import (
 )
 
 from strandline_cli.main import main
+from strandline_cli.restore.procedure import Restore
 from strandline_cli.store.layout import CLUSTER_NAME, DataDir
 from strandline_cluster.internal_topics import SHARE_GROUP_STATE, partition_for
 from strandline_cluster.model import (
@@ -234,6 +235,32 @@ def test_the_topics_of_an_earlier_clusters_restore_are_replaced(bucket: Path, tm
         result = restore(bucket, directory)
         assert result.exit_code == 0, result.output
     assert specs(used) == specs(empty)
+
+
+def test_a_repeated_run_keeps_the_topics_of_a_cluster_that_has_started_meanwhile(
+    bucket: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    data_dir, copy_objects = tmp_path / "data", Restore.copy_objects
+    assert restore(bucket, data_dir).exit_code == 0
+
+    async def copy_while_the_cluster_starts(procedure: Restore) -> None:
+        await copy_objects(procedure)
+        store = procedure._target.store
+        (part, *_), _ = await store.list(PARTITION_SET)
+        state = part["spec"]["partitions"][0]
+        changes = [
+            (PARTITION_SET, part, "/spec/partitions/0/isr", state["replicas"]),
+            (TOPIC, await store.get(TOPIC, "orders"), "/spec/partitions", 9),
+        ]
+        for kind, obj, path, value in changes:
+            name, uid = obj["metadata"]["name"], obj["metadata"]["uid"]
+            change = {"op": "add", "path": path, "value": value}
+            await store.patch_if(kind, name, uid=uid, tests=[], operations=[change])
+
+    monkeypatch.setattr(Restore, "copy_objects", copy_while_the_cluster_starts)
+    refused(bucket, data_dir, "the cluster has run")
+    topics = {obj["metadata"]["name"]: obj["spec"] for obj in stored_objects(data_dir, TOPIC)}
+    assert topics["orders"]["partitions"] == 9
 
 
 def test_a_cluster_that_is_not_empty_is_rejected(bucket: Path, tmp_path: Path) -> None:
