@@ -7,7 +7,6 @@ This module decides what to copy and whether the result may become writable. The
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import random
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field, replace
@@ -164,15 +163,18 @@ class TopicCopier:
 
     async def result_warnings(self, plan: CopyPlan) -> list[str]:
         """Describe what a complete copy may lack or lose."""
+        checks = {
+            "a shortened retention": self._retention_warnings,
+            "older records after the cut": lambda: self._order_warnings(plan),
+            "earlier compaction": lambda: self._compaction_warnings(plan),
+        }
         warnings = []
-        for check_result in (
-            self._retention_warnings,
-            lambda: self._order_warnings(plan),
-            lambda: self._compaction_warnings(plan),
-        ):
-            # The copy is complete, even if its source is gone or unreadable by now.
-            with contextlib.suppress(CommandError, DecodeError):
-                warnings += await check_result()
+        for subject, run_check in checks.items():
+            try:
+                warnings += await run_check()
+            except (CommandError, DecodeError) as error:
+                # The copy is complete, even if its source is gone or unreadable by now.
+                warnings.append(f"the copy is complete, but could not be checked for {subject}: {error}")
         return warnings
 
     async def _order_warnings(self, plan: CopyPlan) -> list[str]:

@@ -292,6 +292,19 @@ def test_earlier_compaction_is_reported_wherever_its_gap_is(tmp_path, capsys, mo
     run(scenario())
 
 
+def test_a_check_that_fails_after_the_copy_is_a_warning(tmp_path, capsys, monkeypatch):
+    async def scenario():
+        async with one_broker(tmp_path, {}) as place:
+            await place.write((place.now_ms(), b"a", b"kept"))
+            failure = mock.AsyncMock(side_effect=CommandError("the source is gone"))
+            monkeypatch.setattr(TopicCopier, "_compaction_warnings", failure)
+            await place.copy(None)
+            assert await place.values() == [(0, b"kept")]
+            assert "not be checked for earlier compaction: the source is gone" in capsys.readouterr().err
+
+    run(scenario())
+
+
 def test_the_retention_grows_by_the_age_of_the_oldest_record(tmp_path):
     async def scenario():
         async with one_broker(tmp_path, {"retention.ms": str(7 * DAY_MS)}) as place:
