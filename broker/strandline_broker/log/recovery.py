@@ -695,13 +695,16 @@ def complete_swaps(files: FileCache, directory: str) -> bool:
 def _is_undecided(base_offset: int, names: list[str]) -> bool:
     """Return whether a `.swap` file belongs to a swap of several segments whose oldest one was not renamed yet.
 
-    The `.cleaned` file could also be left from a failed cleaning, so the original segments must still be complete.
+    The `.cleaned` file could also be left from a failed cleaning, or from an earlier version that swapped one segment at a
+    time. The original segments must therefore still be complete. A segment's indexes are retired before its log file.
     """
     kinds = [split_name(name) for name in names]
     follows_cleaned = any(
         offset < base_offset and kind == LOG_SUFFIX + CLEANED_SUFFIX for offset, kind in kinds
     )
-    return follows_cleaned and (base_offset, LOG_SUFFIX) in kinds and not _is_retiring(base_offset, kinds)
+    has_retired_file = any((base_offset, suffix + DELETED_SUFFIX) in kinds for suffix in SEGMENT_SUFFIXES)
+    is_first_complete = (base_offset, LOG_SUFFIX) in kinds and not has_retired_file
+    return follows_cleaned and is_first_complete and not _is_retiring(base_offset, kinds)
 
 
 def _is_retiring(base_offset: int, kinds: list[tuple[int, str]]) -> bool:

@@ -11,6 +11,7 @@ from tests.harness.log.support import NOW_MS
 from strandline_broker.log.cleaner_worker import CleaningAborted
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import Log
+from strandline_broker.log.names import DELETED_SUFFIX, SWAP_SUFFIX
 from strandline_broker.log.swap import SegmentSwap
 from strandline_broker.wire.batch import Record, build_batch
 
@@ -81,3 +82,13 @@ def test_a_power_failure_at_any_step_mixes_no_old_and_new_segments(is_withdrawn)
             break
     assert outcomes == {(OLD,) * SEGMENTS, (NEW,) * SEGMENTS}
     assert recovered_values(disk.kill()) == (OLD if is_withdrawn else NEW,) * SEGMENTS
+
+
+def test_a_swap_is_completed_once_an_index_of_its_original_is_retired():
+    """Earlier versions swapped one segment at a time, newest first. The original may have lost its aborted transactions."""
+    disk = SimDisk()
+    swap, replacements = prepare(disk)
+    replacements[-1].change_suffix(SWAP_SUFFIX)
+    index_path = swap.log.segments[SEGMENTS - 1].paths()[-2]
+    disk.rename(index_path, index_path + DELETED_SUFFIX)
+    assert recovered_values(disk.kill()) == (OLD, OLD, NEW)
