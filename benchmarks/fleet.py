@@ -29,6 +29,7 @@ from benchmarks.simulated_brokers import (
 )
 from strandline_broker.seams.collector import raise_gc_threshold
 from strandline_cluster import placement
+from strandline_cluster.cache import Change
 from strandline_cluster.internal_topics import CONSUMER_OFFSETS
 from strandline_cluster.kubernetes_store import KubernetesStore
 from strandline_cluster.model import (
@@ -41,7 +42,6 @@ from strandline_cluster.model import (
     new_partition_set,
 )
 from strandline_cluster.store import AlreadyExists, Unavailable
-from strandline_cluster.view import Change
 from strandline_operator.controller.loop import Controller
 
 MAX_CHANGED_SHARE = 0.15

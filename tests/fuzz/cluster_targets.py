@@ -10,6 +10,7 @@ from uuid import UUID
 import orjson
 from tests.fuzz.target import Target
 
+from strandline_cluster.cache import ClusterCache
 from strandline_cluster.model import (
     MALFORMED,
     BrokerLease,
@@ -21,7 +22,6 @@ from strandline_cluster.model import (
     ReplicaRef,
     Topic,
 )
-from strandline_cluster.view import ClusterCache
 
 _REFUSALS = MALFORMED
 

@@ -43,10 +43,10 @@ from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.batch import iter_batches
 from strandline_cli.mirror import checkpoint
 from strandline_cluster.bucket_conflict import conflict_of
+from strandline_cluster.cache import ClusterCache
 from strandline_cluster.group_config import LOST_KEY
 from strandline_cluster.model import KINDS, BrokerLease, ClusterState, FrozenView, Recovery
 from strandline_cluster.user_credentials import entries_of
-from strandline_cluster.view import ClusterCache
 from strandline_tiered.cluster_catalog import read_clusters
 from strandline_tiered.keys import parse_key
 from strandline_tiered.verify import Verifier

@@ -23,7 +23,7 @@ from strandline_cluster.topic_config import TABLE
 
 if TYPE_CHECKING:
     from strandline_broker.api.context import BrokerApi, Request
-    from strandline_cluster.view import ClusterCache
+    from strandline_cluster.cache import ClusterCache
 
 logger = logging.getLogger(__name__)
 

@@ -41,7 +41,8 @@ from strandline_cluster.model import ACCESS_RULES, CLUSTER, Authorization, Clust
 if TYPE_CHECKING:
     from strandline_broker.audit import AuditLog
     from strandline_broker.net.connection import Connection
-    from strandline_cluster.view import Change, ClusterView
+    from strandline_cluster.cache import Change
+    from strandline_cluster.view import ClusterView
 
 logger = logging.getLogger(__name__)
 

@@ -47,6 +47,7 @@ from strandline_broker.limits import LimitReached
 from strandline_broker.security.quotas import MAX_QUOTAS
 from strandline_cluster import transitions
 from strandline_cluster.acl import AclRule
+from strandline_cluster.cache import ClusterCache, TopicView
 from strandline_cluster.cluster_settings import PartitionCapacity, config_defaults
 from strandline_cluster.default_replicas import may_omit_replicas
 from strandline_cluster.group_config import MAX_GROUP_NAME_BYTES
@@ -87,7 +88,6 @@ from strandline_cluster.store import (
     Unavailable,
     retry_on_conflict,
 )
-from strandline_cluster.view import ClusterCache, TopicView
 
 _Result = TypeVar("_Result")
 

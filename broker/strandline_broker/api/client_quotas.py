@@ -33,7 +33,8 @@ from strandline_cluster.tenancy import Tenant, Tenants, recorded_tenants, tenant
 
 if TYPE_CHECKING:
     from strandline_broker.net.connection import Connection
-    from strandline_cluster.view import Change, ClusterCache, ClusterView
+    from strandline_cluster.cache import Change, ClusterCache
+    from strandline_cluster.view import ClusterView
 
 FIRST_STRICT_VERSION: Final = {ApiKey.CREATE_TOPICS: 6, ApiKey.CREATE_PARTITIONS: 3, ApiKey.DELETE_TOPICS: 5}
 """The first version of each mutation that is rejected over the quota (KIP-599). Older versions are only delayed."""

@@ -53,6 +53,7 @@ from strandline_broker.cluster import dead_letters
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_cluster import broker_config, group_config, tenancy, topic_config
 from strandline_cluster.acl import normal_host
+from strandline_cluster.cache import TopicView
 from strandline_cluster.cluster_settings import ConfigDefaults, config_defaults, has_tiering
 from strandline_cluster.config_losses import RETENTION_SETTINGS, held_retention
 from strandline_cluster.formats import FORMAT_6, FORMAT_7
@@ -67,7 +68,6 @@ from strandline_cluster.mirroring import (
 from strandline_cluster.model import ALL_BROKERS, Topic
 from strandline_cluster.store import Operation
 from strandline_cluster.topic_config import TOPIC_CONFIGS, ConfigType, InvalidTopicConfig, TopicConfig
-from strandline_cluster.view import TopicView
 
 if TYPE_CHECKING:
     from strandline_broker.net.connection import Connection

@@ -28,7 +28,7 @@ from strandline_cluster.mirroring import MIRROR_SOURCE, PROMOTIONS_GROUP, checkp
 
 if TYPE_CHECKING:
     from strandline_broker.api.context import BrokerApi, Request
-    from strandline_cluster.view import ClusterCache
+    from strandline_cluster.cache import ClusterCache
 
 logger = logging.getLogger(__name__)
 

@@ -32,6 +32,7 @@ from strandline_broker.cluster.leaving import placement_obstacle
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.limits import LimitReached
 from strandline_cluster import tenancy, topic_config
+from strandline_cluster.cache import ClusterCache, TopicView
 from strandline_cluster.cluster_settings import PartitionCapacity, config_defaults, has_tiering
 from strandline_cluster.default_replicas import default_factor, min_insync_replicas
 from strandline_cluster.internal_topics import INTERNAL_TOPICS
@@ -55,7 +56,6 @@ from strandline_cluster.placement import ANNOTATION_REPLICA_ASSIGNMENT, MAX_TEXT
 from strandline_cluster.store import ClusterStore, NotFound, Operation
 from strandline_cluster.topic_config import InvalidTopicConfig
 from strandline_cluster.transitions import is_reassigning, target_of
-from strandline_cluster.view import ClusterCache, TopicView
 
 MAX_NAME_LENGTH = 249
 MAX_PARTITIONS = 10_000

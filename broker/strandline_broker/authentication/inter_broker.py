@@ -40,7 +40,8 @@ if TYPE_CHECKING:
     from strandline_broker.seams.network import Network
     from strandline_broker.security.users import Users
     from strandline_broker.tasks import Tasks
-    from strandline_cluster.view import Change, ClusterView
+    from strandline_cluster.cache import Change
+    from strandline_cluster.view import ClusterView
 
 logger = logging.getLogger(__name__)
 

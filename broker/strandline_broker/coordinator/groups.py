@@ -51,7 +51,8 @@ if TYPE_CHECKING:
     from strandline_broker.replica.partition import Marker
     from strandline_broker.seams.clock import Clock
     from strandline_broker.share.state import ShareStateStore
-    from strandline_cluster.view import Change, ClusterView
+    from strandline_cluster.cache import Change
+    from strandline_cluster.view import ClusterView
 
 logger = logging.getLogger(__name__)
 

@@ -44,7 +44,8 @@ if TYPE_CHECKING:
     from strandline_broker.net.peers import PeerConnection
     from strandline_broker.replica.manager import ReplicaManager
     from strandline_broker.seams.clock import Clock
-    from strandline_cluster.view import ClusterView, TopicView
+    from strandline_cluster.cache import TopicView
+    from strandline_cluster.view import ClusterView
 
 logger = logging.getLogger(__name__)
 

@@ -25,8 +25,8 @@ from strandline_broker.problems import Kind
 from strandline_broker.share.letters import LetterBatch, LetterBuilder
 from strandline_cluster.acl import Operation
 from strandline_cluster.backoff import Backoff
+from strandline_cluster.cache import GROUP_CONFIG_KINDS
 from strandline_cluster.tenancy import recorded_tenants
-from strandline_cluster.view import GROUP_CONFIG_KINDS
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence

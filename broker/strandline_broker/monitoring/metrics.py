@@ -53,7 +53,7 @@ if TYPE_CHECKING:
     from strandline_broker.server.disk_space import DiskSpace
     from strandline_broker.tiering.archiver import Archiver
     from strandline_broker.tiering.bucket import BucketKeeper, Tiering
-    from strandline_cluster.view import ClusterCache
+    from strandline_cluster.cache import ClusterCache
 
 _Source = TypeVar("_Source")
 _COUNTER, _GAUGE, _INFO = CounterMetricFamily, GaugeMetricFamily, InfoMetricFamily

@@ -17,7 +17,7 @@ from strandline_cluster.reasons import ADVICE, ADVICE_AFTER_VOLUME_LOSS, Reason
 if TYPE_CHECKING:
     from uuid import UUID
 
-    from strandline_cluster.view import ClusterCache
+    from strandline_cluster.cache import ClusterCache
 
 LOSS_SHOWN_MS: Final = 24 * 3_600_000
 """How long a loss on the volume counts as a problem. A loss in the bucket lasts until a user resolves it."""

@@ -21,6 +21,7 @@ import orjson
 from strandline_broker.recovery import evidence
 from strandline_broker.recovery.reads import read_lease, read_leases, read_state
 from strandline_broker.recovery.stamp import VolumeStamp, is_volume_older
+from strandline_cluster.cache import Change, Typed
 from strandline_cluster.model import (
     ACCESS_RULES,
     CLUSTER_STATE,
@@ -35,7 +36,7 @@ from strandline_cluster.model import (
 from strandline_cluster.model.lost_slices import NO_LOSSES, LossReport
 from strandline_cluster.recovery import recovery_of
 from strandline_cluster.store import ClusterStore, Unavailable
-from strandline_cluster.view import Change, ClusterView, Typed
+from strandline_cluster.view import ClusterView
 
 logger = logging.getLogger(__name__)
 

@@ -53,10 +53,11 @@ if TYPE_CHECKING:
     from strandline_broker.replica.old_logs import OldLogs
     from strandline_broker.replica.partition import Partition
     from strandline_broker.seams.clock import Clock
+    from strandline_cluster.cache import ClusterCache
     from strandline_cluster.model import BrokerIdentity, PartitionSet
     from strandline_cluster.store import ClusterStore
     from strandline_cluster.transitions import Live
-    from strandline_cluster.view import ClusterCache, ClusterView
+    from strandline_cluster.view import ClusterView
 
 logger = logging.getLogger(__name__)
 TopicIdPartition = tuple[UUID, int]

@@ -55,8 +55,9 @@ if TYPE_CHECKING:
     from strandline_broker.replica.former_copies import FormerCopies
     from strandline_broker.replica.isr_keeper import TopicIdPartition
     from strandline_broker.seams.clock import Clock
+    from strandline_cluster.cache import ClusterCache, TopicView
     from strandline_cluster.model import PartitionState
-    from strandline_cluster.view import ClusterCache, ClusterView, TopicView
+    from strandline_cluster.view import ClusterView
 
 logger = logging.getLogger(__name__)
 _LOGS_PER_PASS = 64

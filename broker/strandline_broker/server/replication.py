@@ -39,9 +39,10 @@ if TYPE_CHECKING:
     from strandline_broker.seams.clock import Clock
     from strandline_broker.seams.disk import Disk
     from strandline_broker.server.volume import Volume
+    from strandline_cluster.cache import ClusterCache
     from strandline_cluster.model import BrokerIdentity, PartitionState
     from strandline_cluster.store import ClusterStore
-    from strandline_cluster.view import ClusterCache, ClusterView
+    from strandline_cluster.view import ClusterView
 
 logger = logging.getLogger(__name__)
 

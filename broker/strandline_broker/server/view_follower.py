@@ -28,8 +28,9 @@ if TYPE_CHECKING:
     from strandline_broker.seams.clock import Clock
     from strandline_broker.server.disk_health import DiskHealthWatch
     from strandline_broker.server.replication import Throttles
+    from strandline_cluster.cache import Change
     from strandline_cluster.model import ClusterState
-    from strandline_cluster.view import Change, ClusterView
+    from strandline_cluster.view import ClusterView
 
 logger = logging.getLogger(__name__)
 

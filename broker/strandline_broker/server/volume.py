@@ -36,9 +36,9 @@ from strandline_broker.recovery.empty_volume import wait_for_cluster_id
 from strandline_broker.recovery.reads import read_lease
 from strandline_broker.recovery.stamp import is_volume_older
 from strandline_broker.seams.randomness import new_id, new_uuid
+from strandline_cluster.cache import ClusterCache
 from strandline_cluster.model import MALFORMED
 from strandline_cluster.store import Unavailable
-from strandline_cluster.view import ClusterCache
 from strandline_tiered.bucket_location import BucketLocation
 
 if TYPE_CHECKING:

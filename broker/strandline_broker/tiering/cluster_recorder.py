@@ -68,10 +68,11 @@ if TYPE_CHECKING:
 
     from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.seams.clock import Clock
+    from strandline_cluster.cache import Change
     from strandline_cluster.flush import Duties
     from strandline_cluster.model import Cluster
     from strandline_cluster.store import ClusterStore
-    from strandline_cluster.view import Change, ClusterView
+    from strandline_cluster.view import ClusterView
     from strandline_tiered.object_store import ObjectStore
 
 logger = logging.getLogger(__name__)

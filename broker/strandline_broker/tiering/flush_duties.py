@@ -15,9 +15,9 @@ from strandline_cluster.lazy_partitions import in_steps, may_list
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
+    from strandline_cluster.cache import ClusterCache
     from strandline_cluster.flush import Duties, SliceDuties
     from strandline_cluster.model import PartitionSet
-    from strandline_cluster.view import ClusterCache
 
 _DIGESTED_PER_STEP: Final = 2_000
 

@@ -51,8 +51,9 @@ if TYPE_CHECKING:
     from uuid import UUID
 
     from strandline_broker.seams.clock import Clock
+    from strandline_cluster.cache import Change
     from strandline_cluster.model import BrokerLease
-    from strandline_cluster.view import Change, ClusterView
+    from strandline_cluster.view import ClusterView
     from strandline_tiered.object_store import ObjectStore
 
 logger = logging.getLogger(__name__)

@@ -44,6 +44,7 @@ from strandline_cli.store.namespaces import keep_rejecting_outsiders
 from strandline_cli.store.passwords import FolderPasswords, login_connection
 from strandline_cli.store.stored_cluster import read_world
 from strandline_cli.text import is_interactive
+from strandline_cluster.cache import Change
 from strandline_cluster.json_patch import pointer
 from strandline_cluster.model import (
     ACCESS_RULES,
@@ -64,7 +65,7 @@ from strandline_cluster.recovery import is_store_older, recovery_of
 from strandline_cluster.sqlite_store import SqliteStore
 from strandline_cluster.store import AlreadyExists, Conflict, NotFound, Operation, StoreError
 from strandline_cluster.suspension import suspension_of
-from strandline_cluster.view import Change, ClusterView
+from strandline_cluster.view import ClusterView
 from strandline_operator.controller import mirror_status, table_status
 from strandline_operator.controller.actions import Notice
 from strandline_operator.controller.conditions import Problem

@@ -10,13 +10,13 @@ from typing import Final
 
 from strandline_broker.cluster import dead_letters
 from strandline_cluster import group_config, tenancy
+from strandline_cluster.cache import ClusterCache
 from strandline_cluster.formats import FORMAT_8
 from strandline_cluster.group_config import DEAD_LETTER_TOPIC, GROUP_CONFIGS, MAX_GROUP_NAME_BYTES
 from strandline_cluster.model import LEASE, GroupDeclaration, User
 from strandline_cluster.reasons import Reason
 from strandline_cluster.tenancy import Tenant, Tenants
 from strandline_cluster.topic_config import InvalidTopicConfig, config_strings
-from strandline_cluster.view import ClusterCache
 from strandline_operator.controller.conditions import Problem, name_brokers
 
 MAX_GROUPS_PER_USER: Final = 20

@@ -16,7 +16,7 @@ from strandline_cluster.model import BrokerLease
 from strandline_operator.controller.health import Health, Report, parse_report
 
 if TYPE_CHECKING:
-    from strandline_cluster.view import Change
+    from strandline_cluster.cache import Change
     from strandline_operator.controller.loop import Controller
 
 logger = logging.getLogger(__name__)

@@ -14,8 +14,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
+from strandline_cluster.cache import Change
 from strandline_cluster.model import LEASE
-from strandline_cluster.view import Change, ClusterView
+from strandline_cluster.view import ClusterView
 from strandline_operator.controller.liveness import LivenessTracker
 
 logger = logging.getLogger(__name__)

@@ -25,6 +25,7 @@ from typing import Any, NamedTuple
 from uuid import UUID
 
 from strandline_cluster import cluster_settings, tenancy
+from strandline_cluster.cache import Change
 from strandline_cluster.model import (
     CLUSTER,
     CLUSTER_STATE,
@@ -40,7 +41,7 @@ from strandline_cluster.model import (
 from strandline_cluster.reasons import Effect, Reason
 from strandline_cluster.recovery import is_store_older, recovery_of
 from strandline_cluster.store import ClusterStore, NotFound, StoreError, Unavailable
-from strandline_cluster.view import CONTROLLER_KINDS, Change, ClusterView
+from strandline_cluster.view import CONTROLLER_KINDS, ClusterView
 from strandline_operator.controller.actions import Action, Notice, Priority
 from strandline_operator.controller.conditions import Problem, is_rejected_as_outsider
 from strandline_operator.controller.crd_gaps import CrdGaps

@@ -12,9 +12,10 @@ import random
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
+from strandline_cluster.cache import Change
 from strandline_cluster.model import CLUSTER, Resource
 from strandline_cluster.store import ClusterStore, StoreError
-from strandline_cluster.view import Change, ClusterView
+from strandline_cluster.view import ClusterView
 from strandline_operator.controller.conditions import Problem, conditions, internal_error
 from strandline_operator.controller.status import status_patch
 from strandline_operator.controller.work_queue import Key, Result, WorkQueue

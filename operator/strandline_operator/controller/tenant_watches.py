@@ -10,10 +10,11 @@ import random
 from collections.abc import Callable, Collection, Iterator
 from typing import NamedTuple
 
+from strandline_cluster.cache import Change
 from strandline_cluster.model import NAMESPACE, TOPIC, Namespace, Topic
 from strandline_cluster.store import ClusterStore
 from strandline_cluster.tenancy import Labels
-from strandline_cluster.view import Change, ClusterView
+from strandline_cluster.view import ClusterView
 
 
 class _Watch(NamedTuple):

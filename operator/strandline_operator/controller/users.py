@@ -22,6 +22,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping
 from typing import Any, Final, NamedTuple, TypeVar
 
+from strandline_cluster.cache import Change, ClusterCache
 from strandline_cluster.model import (
     ACCESS_RULES,
     CLUSTER,
@@ -41,7 +42,7 @@ from strandline_cluster.store import ClusterStore, Conflict, NotFound, Operation
 from strandline_cluster.tenancy import Confinement
 from strandline_cluster.user_credentials import credentials_secret_name
 from strandline_cluster.validation.quantity import parse_time_ms
-from strandline_cluster.view import Change, ClusterCache, ClusterView
+from strandline_cluster.view import ClusterView
 from strandline_operator.controller.actions import Notice
 from strandline_operator.controller.conditions import (
     Problem,

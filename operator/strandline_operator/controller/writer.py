@@ -9,6 +9,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from uuid import UUID
 
+from strandline_cluster.cache import Change
 from strandline_cluster.kubernetes_api import Denied
 from strandline_cluster.model import (
     LABEL_CLUSTER,
@@ -28,7 +29,7 @@ from strandline_cluster.store import (
     NotFound,
     Unavailable,
 )
-from strandline_cluster.view import Change, ClusterView
+from strandline_cluster.view import ClusterView
 from strandline_operator.controller.actions import Action, Create, Delete, Notice, Patch, Priority, target_of
 from strandline_operator.controller.ownership import find_heir
 from strandline_operator.controller.work_queue import Key

@@ -11,6 +11,7 @@ import random
 import time
 from collections.abc import Callable
 
+from strandline_cluster.cache import ClusterCache
 from strandline_cluster.kubernetes_api import ApiRejection, Denied
 from strandline_cluster.model import (
     CLUSTER,
@@ -28,7 +29,6 @@ from strandline_cluster.model import (
 from strandline_cluster.reasons import Reason
 from strandline_cluster.store import ClusterStore, StoreError
 from strandline_cluster.tenancy import Labels, recorded_tenants, uses_selectors
-from strandline_cluster.view import ClusterCache
 from strandline_operator.controller.actions import Patch
 from strandline_operator.controller.conditions import Problem, is_rejected_as_outsider
 from strandline_operator.controller.decisions import decide

@@ -22,6 +22,7 @@ from itertools import chain
 from typing import Final, TypeVar
 
 from strandline_cluster.backoff import Backoff
+from strandline_cluster.cache import Change
 from strandline_cluster.kubernetes_api import ApiRejection, Denied
 from strandline_cluster.model import (
     CLUSTER,
@@ -35,7 +36,6 @@ from strandline_cluster.model import (
 from strandline_cluster.reasons import Effect, Reason
 from strandline_cluster.store import Unavailable
 from strandline_cluster.suspension import suspension_of
-from strandline_cluster.view import Change
 from strandline_operator.controller.actions import Notice
 from strandline_operator.controller.conditions import Problem, is_namespace_terminating, plural, rejection
 from strandline_operator.controller.loop import Controller

@@ -18,6 +18,7 @@ from tests.simulation.store import MemoryStore
 from tests.simulation.store_server import StoreServer
 
 from strandline_broker.server.registration import wait_for_cluster_state
+from strandline_cluster.cache import LARGE_SLICE_COUNT
 from strandline_cluster.internal_topics import CONSUMER_OFFSETS
 from strandline_cluster.model import (
     ACCESS_RULES,
@@ -30,7 +31,7 @@ from strandline_cluster.model import (
 )
 from strandline_cluster.patches import swap_annotation
 from strandline_cluster.store import Gone, Unavailable
-from strandline_cluster.view import LARGE_SLICE_COUNT, ClusterView
+from strandline_cluster.view import ClusterView
 from strandline_cluster.watch_probe import ANNOTATION_WATCH_PROBE
 from strandline_operator.controller.loop import Controller
 from strandline_operator.controller.probe_writer import write_probes

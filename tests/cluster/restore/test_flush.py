@@ -222,7 +222,7 @@ def test_in_a_large_cluster_only_the_writer_lists_the_partition_sets_for_a_flush
     async def test():
         async with flushing(tmp_path, partitions=3) as cluster:
             await write(cluster.three, 0, 3)
-            monkeypatch.setattr("strandline_cluster.view.LARGE_SLICE_COUNT", 1)
+            monkeypatch.setattr("strandline_cluster.cache.LARGE_SLICE_COUNT", 1)
             listing, refresh = set(), ClusterView.refresh
 
             async def noted(view, kind):

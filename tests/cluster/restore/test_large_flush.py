@@ -13,6 +13,7 @@ from tests.simulation.store import MemoryStore
 from tests.simulation.store_server import StoreServer
 
 from strandline_broker.tiering import flush_duties
+from strandline_cluster.cache import ClusterCache
 from strandline_cluster.flush import duties, slice_duties
 from strandline_cluster.formats import FORMAT_VERSION
 from strandline_cluster.model import (
@@ -27,7 +28,6 @@ from strandline_cluster.model import (
     new_object,
 )
 from strandline_cluster.store import Event, EventType
-from strandline_cluster.view import ClusterCache
 from strandline_operator.controller.flush import request_flush
 
 

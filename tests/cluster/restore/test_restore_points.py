@@ -20,8 +20,8 @@ from strandline_broker.tiering.points.writer import PointWriter
 from strandline_broker.tiering.removals import WAIT_S
 from strandline_broker.wire.apis import RESTORE_POINT_KEY
 from strandline_cluster import restore_points
+from strandline_cluster.cache import ClusterCache
 from strandline_cluster.model import CLUSTER, PARTITION_SET, TOPIC
-from strandline_cluster.view import ClusterCache
 from strandline_operator.controller.flush import request_flush
 from strandline_operator.kopf_app.deletion import flush_before_deletion
 from strandline_tiered.keys import PointName

@@ -442,7 +442,7 @@ def test_a_backup_from_before_the_upgrade_is_detected(tmp_path, monkeypatch):
 
 @pytest.mark.parametrize("bump", [False, True])
 def test_a_view_that_watches_during_its_lists_recovers(tmp_path, monkeypatch, bump):
-    monkeypatch.setattr("strandline_cluster.view.LARGE_SLICE_COUNT", 1)
+    monkeypatch.setattr("strandline_cluster.cache.LARGE_SLICE_COUNT", 1)
 
     async def scenario():
         async with site_with_topic(tmp_path) as site:

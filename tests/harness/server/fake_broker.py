@@ -19,11 +19,11 @@ from strandline_broker.server.loop_delay import LoopDelay
 from strandline_broker.server.replication import Throttles, make_copying
 from strandline_broker.txn.config import TransactionConfig
 from strandline_broker.txn.shard import TransactionShard
+from strandline_cluster.cache import ClusterCache
 from strandline_cluster.model import (
     ReplicaRef,
 )
 from strandline_cluster.quotas import DEFAULT, Entity, Limit
-from strandline_cluster.view import ClusterCache
 
 
 def replication() -> Any:

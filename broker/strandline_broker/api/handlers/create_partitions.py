@@ -24,10 +24,10 @@ from strandline_broker.api.context import BrokerApi, Request
 from strandline_broker.api.topics import reserve_partitions
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.cache import TopicView
 from strandline_cluster.cluster_settings import PartitionCapacity
 from strandline_cluster.model import NO_LEADER, Topic
 from strandline_cluster.store import Operation
-from strandline_cluster.view import TopicView
 
 KEY = ApiKey.CREATE_PARTITIONS
 

@@ -22,8 +22,8 @@ from strandline_broker.api.context import BrokerApi, Request
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.wire.apis import ApiKey
 from strandline_cluster import transitions
+from strandline_cluster.cache import TopicView
 from strandline_cluster.model import NO_LEADER, PartitionSet, PartitionState
-from strandline_cluster.view import TopicView
 
 KEY = ApiKey.ELECT_LEADERS
 

@@ -15,7 +15,7 @@ from strandline_broker.delivery.environment import Environment
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.group.records import MAX_STRING_BYTES
 from strandline_broker.limits import RateLimitedLog
-from strandline_cluster.view import GROUP_CONFIG_KINDS
+from strandline_cluster.cache import GROUP_CONFIG_KINDS
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from strandline_broker.replica.manager import ReplicaManager
     from strandline_broker.replica.remote_reads import RemoteReads
     from strandline_broker.wire.share import ShareRequest
-    from strandline_cluster.view import Change
+    from strandline_cluster.cache import Change
 
 logger = logging.getLogger(__name__)
 

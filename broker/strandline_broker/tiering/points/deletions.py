@@ -18,8 +18,9 @@ from strandline_tiered.point_pins import Pins
 if TYPE_CHECKING:
     from strandline_broker.tiering.archiver import Archiver
     from strandline_broker.tiering.bucket import Tiering
+    from strandline_cluster.cache import Change
     from strandline_cluster.store import ClusterStore
-    from strandline_cluster.view import Change, ClusterView
+    from strandline_cluster.view import ClusterView
 
 logger = logging.getLogger(__name__)
 

@@ -57,8 +57,9 @@ if TYPE_CHECKING:
     from strandline_broker.seams.clock import Clock
     from strandline_broker.tiering.bucket import Tiering
     from strandline_broker.tiering.points.messages import Links
+    from strandline_cluster.cache import Change
     from strandline_cluster.store import ClusterStore
-    from strandline_cluster.view import Change, ClusterView
+    from strandline_cluster.view import ClusterView
 
 logger = logging.getLogger(__name__)
 

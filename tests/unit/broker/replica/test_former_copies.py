@@ -26,8 +26,8 @@ from strandline_broker.replica.former_copies import (
 from strandline_broker.replica.manager import ReplicaManager
 from strandline_broker.replica.partition import FlushMode
 from strandline_broker.seams.clock import ManualClock
+from strandline_cluster.cache import ClusterCache
 from strandline_cluster.model import PARTITION_SET, PartitionState, derive_topic_id, new_partition_set
-from strandline_cluster.view import ClusterCache
 
 TOPIC_ID = derive_topic_id("u", "t")
 KEY = (TOPIC_ID, 0)

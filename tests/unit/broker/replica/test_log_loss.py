@@ -21,8 +21,8 @@ from strandline_broker.replica.partition import FlushMode, Partition
 from strandline_broker.seams.clock import ManualClock
 from strandline_broker.seams.disk import DiskError
 from strandline_broker.server.log_failures import LogFailures
+from strandline_cluster.cache import ClusterCache
 from strandline_cluster.model import PARTITION_SET, PartitionState, derive_topic_id, new_partition_set
-from strandline_cluster.view import ClusterCache
 
 LED = state_of((0, 1), (1, 1), leader=0)
 FOLLOWED = state_of((0, 1), (1, 1), leader=1)

@@ -20,6 +20,7 @@ from strandline_broker.replica.former_copies import FormerCopies
 from strandline_broker.replica.manager import ReplicaManager
 from strandline_broker.replica.partition import FlushMode
 from strandline_broker.seams.clock import ManualClock
+from strandline_cluster.cache import ClusterCache
 from strandline_cluster.model import (
     CLUSTER_STATE,
     PARTITION_SET,
@@ -29,7 +30,6 @@ from strandline_cluster.model import (
     derive_topic_id,
     new_partition_set,
 )
-from strandline_cluster.view import ClusterCache
 
 LED = state_of((0, 1), leader=0)
 FOLLOWED = state_of((0, 1), (1, 1), leader=1)

@@ -19,8 +19,8 @@ from strandline_broker.replica.manager import ReplicaManager
 from strandline_broker.replica.partition import FlushMode
 from strandline_broker.seams.clock import ManualClock
 from strandline_broker.seams.local_disk import LocalDisk
+from strandline_cluster.cache import ClusterCache
 from strandline_cluster.model import PARTITION_SET, derive_topic_id, new_partition_set
-from strandline_cluster.view import ClusterCache
 
 STATE = state_of((0, 1))
 

@@ -22,8 +22,8 @@ from strandline_broker.replica.manager import RETRY_FIRST_S, RETRY_MAX_S, Replic
 from strandline_broker.replica.partition import FlushMode
 from strandline_broker.seams.clock import ManualClock
 from strandline_broker.seams.local_disk import LocalDisk
+from strandline_cluster.cache import ClusterCache
 from strandline_cluster.model import PARTITION_SET, PartitionState, derive_topic_id, new_partition_set
-from strandline_cluster.view import ClusterCache
 
 KEY = (UUID(int=1), 0)
 TOPIC_ID = derive_topic_id("u", "t")

@@ -12,9 +12,9 @@ from tests.harness.cluster.support import partition, partition_set
 from tests.harness.doubles.sim_disk import SimDisk
 
 from strandline_broker.server.volume import STATE_FILE, Identity, Volume
+from strandline_cluster.cache import ClusterCache
 from strandline_cluster.model import PARTITION_SET
 from strandline_cluster.store import Event, EventType
-from strandline_cluster.view import ClusterCache
 
 TOPICS = 300
 

@@ -20,6 +20,7 @@ from tests.harness.tiered.virtual_time import virtually
 from strandline_broker.seams.clock import ManualClock
 from strandline_broker.tiering.topic_records import SECOND_SWEEP_DELAY_S, TopicRecorder, TopicSweeper
 from strandline_cluster import transitions
+from strandline_cluster.cache import ClusterCache
 from strandline_cluster.model import (
     CLUSTER_STATE,
     PARTITION_SET,
@@ -30,7 +31,6 @@ from strandline_cluster.model import (
     PartitionSet,
     new_partition_set,
 )
-from strandline_cluster.view import ClusterCache
 from strandline_tiered.keys import ClaimName, ManifestName, SegmentName, TopicKeys
 from strandline_tiered.newest_objects import load_newest_topic_manifest
 from strandline_tiered.topic_manifest import FINAL, TopicManifest

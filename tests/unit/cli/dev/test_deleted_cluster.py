@@ -12,6 +12,7 @@ from strandline_cli.dev.processes import DevOptions
 from strandline_cli.dev.session import DevSession
 from strandline_cli.store.layout import DataDir
 from strandline_cluster.acl import AclRule, Operation, ResourceType
+from strandline_cluster.cache import ClusterCache
 from strandline_cluster.model import (
     ACCESS_RULES,
     CLUSTER,
@@ -22,7 +23,6 @@ from strandline_cluster.model import (
     new_object,
 )
 from strandline_cluster.user_credentials import UserEntry, change_credentials, client_key
-from strandline_cluster.view import ClusterCache
 
 
 async def store_cluster(path, *assignments, listeners=()):

@@ -16,6 +16,7 @@ from tests.harness.operator.rule_cases import STORED_INVALID_USER
 
 from strandline_broker.api.topics import kafka_admin
 from strandline_cluster.acl import AclRule, Operation, ResourceType
+from strandline_cluster.cache import ClusterCache
 from strandline_cluster.model import (
     ACCESS_RULES,
     CLUSTER,
@@ -34,7 +35,6 @@ from strandline_cluster.user_credentials import (
 )
 from strandline_cluster.validation.manifests import validate
 from strandline_cluster.validation.schema import ManifestError
-from strandline_cluster.view import ClusterCache
 from strandline_operator.kopf_app.events import EventPoster
 from strandline_operator.kopf_app.orphans import Orphans
 from strandline_operator.kubernetes.blueprint import Blueprint, OperatorSettings
