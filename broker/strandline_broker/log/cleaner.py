@@ -536,7 +536,7 @@ def sources_of(log: Log, upper_offset: int) -> list[SourceSegment]:
             following.base_offset,
             segment.size,
             max((found.end for found in segment.damage if found.end_offset <= log.start_offset), default=0),
-            has_aborted=bool(segment.transactions),
+            aborted_count=len(segment.transactions or ()),
         )
         for segment, following in zip(log.segments, log.segments[1:], strict=False)
         if segment.base_offset < upper_offset

@@ -82,8 +82,8 @@ class SourceSegment:
     size: int
     start_position: int = 0
     """Where reading begins. It is above 0 to skip damaged batches that lie below the log start."""
-    has_aborted: bool = False
-    """Whether the segment's transaction index has entries, so that its file must exist."""
+    aborted_count: int = 0
+    """The number of entries that the file of the segment's transaction index must have."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -342,13 +342,17 @@ class InlineWorker:
     def _aborted_in(self, source: SourceSegment) -> list[AbortedTransaction]:
         """Return the aborted transactions whose markers lie in a segment. Raises DecodeError, DiskError."""
         try:
-            return decode_aborted(
+            aborted = decode_aborted(
                 self._disk.read_bytes(source.path.removesuffix(LOG_SUFFIX) + TXN_INDEX_SUFFIX)
             )
         except FileNotFoundError:
-            if source.has_aborted:
-                raise  # aborted values would supersede committed ones
+            if source.aborted_count:
+                raise
             return []
+        if len(aborted) < source.aborted_count:
+            # Aborted values would supersede committed ones.
+            raise DecodeError(f"{source.path}: the transaction index has lost entries")
+        return aborted
 
     def _index(
         self, source: SourceSegment, chunk: bytes, batches: list[tuple[int, BatchHeader]], max_keys: int

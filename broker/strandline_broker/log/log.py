@@ -1348,7 +1348,12 @@ class Log:
         self.synced_end = min(self.synced_end, end)
         while self.snapshots and self.snapshots[-1] > end:
             self._remove_snapshot(self.snapshots.pop())
+        # Recovery finds gaps below the newest snapshot when it rebuilds a transaction index. This replay would miss them.
+        newest_snapshot = self.snapshots[-1] if self.snapshots else 0
+        earlier_gaps = [gap for gap in self.replay_gaps if gap.end_offset <= newest_snapshot]
         self._load_producers()
+        if earlier_gaps:
+            self.producers.add_earlier_gaps(earlier_gaps)
         self.record_abort_counts()
         self._active_dirty = True
         self.dirty_directories.add(self.directory)

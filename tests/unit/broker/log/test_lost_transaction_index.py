@@ -10,7 +10,7 @@ from tests.harness.log.cleaner_support import clean
 from tests.harness.log.support import NOW_MS
 from tests.harness.log.transactions import aborted, end, write
 
-from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.errors import DecodeError, ErrorCode, KafkaError
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.files import write_file
 from strandline_broker.log.log import DamageWatcher, Log
@@ -119,6 +119,16 @@ def test_the_counts_follow_segments_that_the_cleaner_has_merged(disk, are_counts
     assert aborted(opened(disk)) == expected
 
 
+@pytest.mark.parametrize("how", ["emptied", "shortened"])
+def test_the_cleaner_rejects_an_index_that_lost_entries_after_its_verification(disk, how):
+    log = opened(disk)
+    log.config = LogConfig.from_topic_config({"cleanup.policy": "compact"})
+    log.producers.settle_transactions(log.end_offset)
+    lose(disk, 0, how)
+    with pytest.raises(DecodeError, match="lost entries"):
+        clean(log)
+
+
 def test_consumers_wait_if_the_rebuild_meets_a_damaged_batch(disk):
     log = opened(disk)
     segment = log.segments[1]
@@ -127,6 +137,20 @@ def test_consumers_wait_if_the_rebuild_meets_a_damaged_batch(disk):
     with pytest.raises(KafkaError, match="unknown until offset 5 is repaired"):
         aborted(opened(disk), 4, 5)
     assert ABORT_COUNTS.read(disk, "t-0").value == COUNTS, "the next open must find the loss too"
+
+
+def test_a_truncation_above_the_damaged_batch_does_not_end_the_wait(disk):
+    log = opened(disk)
+    segment = log.segments[1]
+    segment.file.pwrite(b"\xff" * 20, segment.position_of(5))
+    lose(disk, 4)
+    log = opened(disk)
+    log.truncate_to(10)
+    with pytest.raises(KafkaError, match="unknown until offset 5 is repaired"):
+        aborted(log, 4, 5)
+    assert ABORT_COUNTS.read(disk, "t-0").value[4] == 2
+    log.truncate_to(4)
+    assert not log.replay_gaps
 
 
 class Suspicions(DamageWatcher, list):
