@@ -163,7 +163,7 @@ class TopicCopier:
 
     async def result_warnings(self, plan: CopyPlan) -> list[str]:
         """Describe what a complete copy may lack or lose."""
-        checks = {
+        checks: dict[str, Callable[[], Awaitable[list[str]]]] = {
             "a shortened retention": self._retention_warnings,
             "older records after the cut": lambda: self._order_warnings(plan),
             "earlier compaction": lambda: self._compaction_warnings(plan),
