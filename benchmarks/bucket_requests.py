@@ -17,8 +17,8 @@ from tests.harness.trio import trio
 from tests.harness.virtual_run import run_with_processes
 from tests.simulation.loop import VirtualLoop
 
-from strandline_tiered.counting_store import CountingStore, Prices, RequestCounts, monthly_cost
-from strandline_tiered.object_store import Content
+from strandline_tiered.stores.counting_store import CountingStore, Prices, RequestCounts, monthly_cost
+from strandline_tiered.stores.object_store import Content
 
 PARTITIONS = 10
 WRITE_INTERVAL_S = 30

@@ -42,7 +42,7 @@ from strandline_cluster.model import (
     new_partition_set,
 )
 from strandline_cluster.store import AlreadyExists, Unavailable
-from strandline_operator.controller.loop import Controller
+from strandline_operator.controller.runtime.loop import Controller
 
 MAX_CHANGED_SHARE = 0.15
 _ROLES = ("controller", "leases", "watches")

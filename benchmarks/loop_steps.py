@@ -51,7 +51,7 @@ from strandline_cluster.model import (
 )
 from strandline_cluster.patches import swap_annotation
 from strandline_cluster.watch_probe import ANNOTATION_WATCH_PROBE
-from strandline_tiered.keys import PointName
+from strandline_tiered.formats.keys import PointName
 
 TARGET_MS = 20
 _ROUTES = ("/readyz", "/metrics", "/v1/problems", "/v1/tiers", "/v1/overview")

@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 
 import orjson
 
-from strandline_broker.cluster.lease_keeper import LeaseKeeper
+from strandline_broker.membership.lease_keeper import LeaseKeeper
 from strandline_cluster.formats import FORMAT_VERSION
 from strandline_cluster.kubernetes_access import from_kubeconfig
 from strandline_cluster.kubernetes_api import ApiRejection, KubernetesApi, collection_path, selector

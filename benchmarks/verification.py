@@ -20,12 +20,12 @@ from strandline_broker.log.verify import verify_segment
 from strandline_broker.seams.local_disk import LocalDisk
 from strandline_broker.tiering.uploader import FileSource, GuardedFile
 from strandline_broker.wire.batch import Record, build_batch
-from strandline_tiered.directory_store import DirectoryStore
-from strandline_tiered.keys import PartitionKeys, SegmentName
-from strandline_tiered.manifest import Entry
-from strandline_tiered.object_store import Source, pieces
-from strandline_tiered.segment_object import ChecksummedLog, Companions, SegmentInfo, build
-from strandline_tiered.verify import check_deeply
+from strandline_tiered.formats.keys import PartitionKeys, SegmentName
+from strandline_tiered.formats.manifest import Entry
+from strandline_tiered.formats.segment_object import ChecksummedLog, Companions, SegmentInfo, build
+from strandline_tiered.reading.verify import check_deeply
+from strandline_tiered.stores.directory_store import DirectoryStore
+from strandline_tiered.stores.object_store import Source, pieces
 
 SEGMENT_BYTES = 128 << 20
 BATCH_BYTES = (1 << 10, 16 << 10, 256 << 10)

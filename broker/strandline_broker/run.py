@@ -22,9 +22,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from strandline_broker import audit
-from strandline_broker.cluster.lease_keeper import LeaseThread
 from strandline_broker.config.listeners import WILDCARD_HOSTS
 from strandline_broker.errors import IdentityError
+from strandline_broker.membership.lease_keeper import LeaseThread
 from strandline_broker.seams.clock import SystemClock
 from strandline_broker.seams.collector import raise_gc_threshold
 from strandline_broker.seams.event_loop import new_event_loop

@@ -1,4 +1,7 @@
-"""Reads an object in the shape of a Cluster's `spec.tiering`. `strandline_tiered.bucket_url` parses the resulting URL."""
+"""Reads an object in the shape of a Cluster's `spec.tiering`.
+
+`strandline_tiered.stores.bucket_url` parses the resulting URL.
+"""
 
 from __future__ import annotations
 

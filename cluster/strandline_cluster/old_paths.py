@@ -49,7 +49,11 @@ _CONTRACT_MODULES: Final = (
 )
 MOVED: Final = {
     **{f"strandline_broker.cluster.{name}": f"strandline_cluster.{name}" for name in _CONTRACT_MODULES},
-    "strandline_broker.api.share_delivery.cache": "strandline_broker.delivery.cache",
+    "strandline_broker.cluster": "strandline_broker.membership",
+    "strandline_broker.cluster.dead_letters": "strandline_broker.share.dead_letters",
+    "strandline_broker.delivery": "strandline_broker.share_delivery",
+    "strandline_broker.recovery": "strandline_broker.rollback",
+    "strandline_broker.api.share_delivery.cache": "strandline_broker.share_delivery.cache",
     "strandline_broker.security.acl": "strandline_cluster.acl",
     "strandline_broker.yaml_text": "strandline_cluster.yaml_text",
     "strandline_operator.validation": "strandline_cluster.validation",
@@ -62,7 +66,9 @@ class _OldPaths(Loader):
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
         package, _, module = name.rpartition(".")
-        new_name = f"{MOVED[package]}.{module}" if package in MOVED else MOVED.get(name)
+        new_name = MOVED.get(name)
+        if new_name is None and package in MOVED:
+            new_name = f"{MOVED[package]}.{module}"
         if new_name is None or find_spec(new_name) is None:
             return None
         return ModuleSpec(name, self, loader_state=new_name)

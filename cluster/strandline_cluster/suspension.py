@@ -17,7 +17,7 @@ RETENTION_PAUSE_MS: Final = 24 * 3_600_000
 
 
 class SuspensionPhase(StrEnum):
-    """The phase of a suspension. `controller.suspension` has the transitions."""
+    """The phase of a suspension. `controller.brokers.suspension` has the transitions."""
 
     AWAKE = ""
     FLUSHING = "Flushing"

@@ -12,10 +12,10 @@ from tests.harness.tiered.cloud_contract import CloudContract
 from tests.harness.tiered.gcs_mock import serve
 from tests.harness.tiered.store_contract import MIB, keys, pattern, run
 
-from strandline_tiered.bucket_url import BucketUrl
-from strandline_tiered.cloud_client import CloudConfig
-from strandline_tiered.cloud_store import CloudStore
-from strandline_tiered.object_store import Rejected, Unavailable
+from strandline_tiered.stores.bucket_url import BucketUrl
+from strandline_tiered.stores.cloud_client import CloudConfig
+from strandline_tiered.stores.cloud_store import CloudStore
+from strandline_tiered.stores.object_store import Rejected, Unavailable
 
 pytestmark = pytest.mark.azure
 

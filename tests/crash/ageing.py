@@ -30,8 +30,8 @@ import psutil
 from tests.crash.ageing_load import Load
 from tests.harness.dev_cluster import DevCluster
 
-from strandline_tiered.keys import parse_key
-from strandline_tiered.topic_manifest import FINAL
+from strandline_tiered.formats.keys import parse_key
+from strandline_tiered.formats.topic_manifest import FINAL
 
 BROKERS = 2
 _ROUND_INTERVAL_S = 2.0

@@ -37,7 +37,7 @@ from tests.crash.restore_run import restore
 from tests.harness.dev_cluster import DevCluster
 
 from strandline_cluster.validation.quantity import format_time
-from strandline_tiered.restore_point import decode_point
+from strandline_tiered.formats.restore_point import decode_point
 
 INTERVAL_S = 4
 PHASE_S = 15

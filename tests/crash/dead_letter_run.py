@@ -29,8 +29,8 @@ from tests.crash.restore_run import restore
 from tests.harness.commands import invoke
 from tests.harness.dev_cluster import DevCluster
 
-from strandline_tiered.directory_store import DirectoryStore
-from strandline_tiered.restore_point import load_newest_point
+from strandline_tiered.formats.restore_point import load_newest_point
+from strandline_tiered.stores.directory_store import DirectoryStore
 
 QUEUE, LETTERS, GROUP = "jobs", "dlq.jobs", "workers"
 JOBS, JOBS_PER_BATCH, WORKERS = 2_000, 20, 2

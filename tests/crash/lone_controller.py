@@ -12,7 +12,7 @@ import time
 
 from strandline_cli.store.layout import CLUSTER_NAME
 from strandline_cluster.sqlite_store import SqliteStore
-from strandline_operator.controller.loop import Controller
+from strandline_operator.controller.runtime.loop import Controller
 
 
 async def control(store_file: str) -> None:

@@ -28,8 +28,8 @@ from tests.crash import point_load
 from tests.crash.restore_run import restore
 from tests.harness.dev_cluster import DevCluster
 
-from strandline_tiered.directory_store import DirectoryStore
-from strandline_tiered.restore_point import load_newest_point
+from strandline_tiered.formats.restore_point import load_newest_point
+from strandline_tiered.stores.directory_store import DirectoryStore
 
 BROKERS = 3
 

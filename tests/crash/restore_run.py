@@ -36,11 +36,11 @@ from tests.crash.tiering_run import TOPIC, create_topic, write
 from tests.crash.tiering_run import Outcome as Written
 from tests.harness.dev_cluster import DevCluster
 
-from strandline_tiered.directory_store import DirectoryStore
-from strandline_tiered.inspection import clusters, newest_manifest, read_manifest
-from strandline_tiered.inspection import scan as scan_bucket
-from strandline_tiered.listing import PartitionListing
-from strandline_tiered.newest_objects import load_newest_offsets
+from strandline_tiered.protocol.newest_objects import load_newest_offsets
+from strandline_tiered.reading.inspection import clusters, newest_manifest, read_manifest
+from strandline_tiered.reading.inspection import scan as scan_bucket
+from strandline_tiered.reading.listing import PartitionListing
+from strandline_tiered.stores.directory_store import DirectoryStore
 
 PARTITIONS = 3
 SEGMENT_BYTES = 1 << 20

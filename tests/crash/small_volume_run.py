@@ -32,7 +32,7 @@ from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, C
 from confluent_kafka.cimpl import NewTopic
 from tests.harness.dev_cluster import DevCluster
 
-from strandline_tiered.keys import SegmentName, parse_key
+from strandline_tiered.formats.keys import SegmentName, parse_key
 
 PARTITIONS = 20
 VOLUMES_WRITTEN = 5

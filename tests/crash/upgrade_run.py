@@ -37,9 +37,9 @@ from tests.crash.nemesis_cluster import NemesisCluster
 from tests.harness.dev_cluster import DevCluster
 
 from strandline_cluster.formats import FORMAT_5, FORMAT_VERSION
-from strandline_tiered.keys import parse_key
-from strandline_tiered.manifest import Manifest
-from strandline_tiered.manifest_format import decode_manifest
+from strandline_tiered.formats.keys import parse_key
+from strandline_tiered.formats.manifest import Manifest
+from strandline_tiered.formats.manifest_format import decode_manifest
 
 PLAIN, TRANSACTIONAL = "table", "ledger"
 PARTITIONS = 3

@@ -22,9 +22,9 @@ from tests.harness import search
 from tests.harness.access_control import AccessWorld, Rule, Spec
 
 from strandline_broker.api.authorization import Access
-from strandline_operator.controller import user_plans
-from strandline_operator.controller.user_writes import Enforcement
-from strandline_operator.controller.users import UserController
+from strandline_operator.controller.users import user_plans
+from strandline_operator.controller.users.controller import UserController
+from strandline_operator.controller.users.user_writes import Enforcement
 
 STEPS = 30
 NAMES = ("a", "b", "c")

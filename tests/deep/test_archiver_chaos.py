@@ -7,9 +7,9 @@ from dataclasses import replace
 import pytest
 from tests.harness.histories.archiver import Chaos, check_uploads
 
-from strandline_tiered.manifest import PageRef
-from strandline_tiered.protocol import ArchiverPhase
-from strandline_tiered.protocol_rules import RULES, Rules
+from strandline_tiered.formats.manifest import PageRef
+from strandline_tiered.protocol.machine import ArchiverPhase
+from strandline_tiered.protocol.rules import RULES, Rules
 
 
 def run_all(seeds: range, rules: Rules) -> None:

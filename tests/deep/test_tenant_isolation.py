@@ -22,7 +22,7 @@ from tests.harness.tenants import BY_LABEL, HOME, account, acls, tenant_site
 from strandline_cluster import tenancy
 from strandline_cluster.model import TOPIC, USER
 from strandline_cluster.validation.schema import ManifestError
-from strandline_operator.controller import user_plans
+from strandline_operator.controller.users import user_plans
 
 TENANTS = ("shop", "bank")
 # `vault` matches the selector, but the Cluster's author already has a topic under its prefix. `eu` requests `shop.eu.`.

@@ -28,7 +28,7 @@ from tests.harness.ports import reserve_ports
 from tests.harness.waiting import HANG_TIMEOUT_S, wait_for
 
 from strandline_broker.config.broker import STANDARD_AUTHORIZER
-from strandline_operator.controller.user_passwords import Connection, client_settings
+from strandline_operator.controller.users.user_passwords import Connection, client_settings
 
 pytestmark = pytest.mark.foreign
 PAGE = "docs/guides/migration.md"

@@ -9,10 +9,9 @@ from crc32c import crc32c
 from tests.fuzz.target import Target
 from tests.harness.doubles.bucket_objects import verify_segment
 
-from strandline_tiered.envelope import FormatError
-from strandline_tiered.epochs import history_of
-from strandline_tiered.object_store import PartsSource, pieces
-from strandline_tiered.segment_object import (
+from strandline_tiered.formats.envelope import FormatError
+from strandline_tiered.formats.epochs import history_of
+from strandline_tiered.formats.segment_object import (
     FOOTER_BYTES,
     Companions,
     SegmentInfo,
@@ -20,6 +19,7 @@ from strandline_tiered.segment_object import (
     build,
     parse_tail,
 )
+from strandline_tiered.stores.object_store import PartsSource, pieces
 
 _CHECKSUM_AT = FOOTER_BYTES - 16
 

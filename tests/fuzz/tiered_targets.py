@@ -7,9 +7,9 @@ from uuid import UUID
 
 from tests.fuzz.target import Target
 
-from strandline_tiered.envelope import HEADER_SIZE, FormatError, seal
-from strandline_tiered.epochs import EpochStart
-from strandline_tiered.keys import (
+from strandline_tiered.formats.envelope import HEADER_SIZE, FormatError, seal
+from strandline_tiered.formats.epochs import EpochStart
+from strandline_tiered.formats.keys import (
     ManifestName,
     OffsetsName,
     PartitionKeys,
@@ -17,8 +17,8 @@ from strandline_tiered.keys import (
     TopicManifestName,
     parse_key,
 )
-from strandline_tiered.manifest import Entry, Spilled, Stamped, Uploaded, apply, empty_manifest
-from strandline_tiered.manifest_format import (
+from strandline_tiered.formats.manifest import Entry, Spilled, Stamped, Uploaded, apply, empty_manifest
+from strandline_tiered.formats.manifest_format import (
     MANIFEST_MAGIC,
     PAGE_MAGIC,
     decode_manifest,
@@ -27,16 +27,20 @@ from strandline_tiered.manifest_format import (
     encode_page,
     make_page,
 )
-from strandline_tiered.offsets_snapshot import MAGIC as OFFSETS_MAGIC
-from strandline_tiered.offsets_snapshot import (
+from strandline_tiered.formats.offsets_snapshot import MAGIC as OFFSETS_MAGIC
+from strandline_tiered.formats.offsets_snapshot import (
     CommittedOffset,
     OffsetsSnapshot,
     TopicPartition,
     decode_offsets,
     encode_offsets,
 )
-from strandline_tiered.topic_manifest import MAGIC as TOPIC_MAGIC
-from strandline_tiered.topic_manifest import TopicManifest, decode_topic_manifest, encode_topic_manifest
+from strandline_tiered.formats.topic_manifest import MAGIC as TOPIC_MAGIC
+from strandline_tiered.formats.topic_manifest import (
+    TopicManifest,
+    decode_topic_manifest,
+    encode_topic_manifest,
+)
 
 _KEYS = PartitionKeys(UUID(int=1), "orders", UUID(int=2), 3)
 

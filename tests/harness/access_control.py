@@ -44,7 +44,7 @@ from strandline_cluster.model import (
 from strandline_cluster.store import Invalid, NotFound, Unavailable
 from strandline_cluster.user_credentials import UserEntry, change_credentials, client_key
 from strandline_cluster.view import ClusterView
-from strandline_operator.controller.users import Connection, UserController
+from strandline_operator.controller.users.controller import Connection, UserController
 from strandline_operator.kubernetes.client import KubernetesClient
 from strandline_operator.kubernetes.passwords import SecretPasswords, login_connection
 

@@ -16,12 +16,12 @@ from strandline_broker.replica.partition import Partition, Recovery
 from strandline_broker.wire.batch import Record, build_batch
 from strandline_cli.restore.objects import make_objects, tiers
 from strandline_cluster import model
-from strandline_tiered.keys import ManifestName, SegmentName, parse_key
-from strandline_tiered.manifest import Manifest
-from strandline_tiered.manifest_format import decode_manifest
-from strandline_tiered.object_store import ObjectStore
-from strandline_tiered.restore import BucketRestore, read_cluster
-from strandline_tiered.restore_plan import Choice, OffsetsPlan, plan_topics
+from strandline_tiered.formats.keys import ManifestName, SegmentName, parse_key
+from strandline_tiered.formats.manifest import Manifest
+from strandline_tiered.formats.manifest_format import decode_manifest
+from strandline_tiered.restore.plan import Choice, OffsetsPlan, plan_topics
+from strandline_tiered.restore.restorer import BucketRestore, read_cluster
+from strandline_tiered.stores.object_store import ObjectStore
 
 CONFIG = {
     "cleanup.policy": "compact",

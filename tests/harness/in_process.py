@@ -26,8 +26,8 @@ from strandline_broker.server.broker import Broker
 from strandline_cluster.cluster_settings import OFFSETS_PARTITIONS, TRANSACTIONS_PARTITIONS
 from strandline_cluster.model import CLUSTER, TOPIC, new_object
 from strandline_cluster.store import AlreadyExists, ClusterStore
-from strandline_operator.controller.loop import Controller
-from strandline_tiered.object_store import ObjectStore
+from strandline_operator.controller.runtime.loop import Controller
+from strandline_tiered.stores.object_store import ObjectStore
 
 T = TypeVar("T")
 

@@ -8,9 +8,9 @@ from tests.harness.dead_letters import letters_in
 from tests.harness.share_client import REJECT, Ack, acquired
 from tests.harness.share_queue import Queue
 
-from strandline_broker.cluster.dead_letters import ACCEPTS_DEAD_LETTERS
 from strandline_broker.errors import ErrorCode
 from strandline_broker.problems import Kind
+from strandline_broker.share.dead_letters import ACCEPTS_DEAD_LETTERS
 from strandline_broker.wire.apis import ApiKey
 from strandline_cluster.group_config import DEAD_LETTER_COPY, DEAD_LETTER_TOPIC
 

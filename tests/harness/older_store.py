@@ -25,7 +25,7 @@ from strandline_cluster.model import (
 )
 from strandline_cluster.patches import swap_annotation
 from strandline_cluster.recovery import recovery_of
-from strandline_operator.controller.loop import Controller
+from strandline_operator.controller.runtime.loop import Controller
 
 STAMPS_ADVANCE_S = 2.0
 """After this time, every running broker's stamp is beyond an earlier snapshot."""

@@ -24,9 +24,9 @@ from strandline_cluster.model import CLUSTER, NAMESPACE, TOPIC, USER, new_object
 from strandline_cluster.store import NotFound, Unavailable
 from strandline_cluster.user_credentials import entries_of, read_credentials
 from strandline_cluster.validation.manifests import validate
-from strandline_operator.controller.loop import Controller
-from strandline_operator.controller.outsiders import reject_outsiders
-from strandline_operator.controller.users import Connection, UserController
+from strandline_operator.controller.runtime.loop import Controller
+from strandline_operator.controller.users.controller import Connection, UserController
+from strandline_operator.controller.users.outsiders import reject_outsiders
 from strandline_operator.kubernetes.client import KubernetesClient
 from strandline_operator.kubernetes.passwords import SecretPasswords
 

@@ -18,7 +18,7 @@ from strandline_broker.wire.apis import ApiKey
 from strandline_cluster.cluster_settings import AUTO_LEADER_REBALANCE
 from strandline_cluster.model import PartitionState
 from strandline_cluster.store import ClusterStore
-from strandline_tiered.object_store import ObjectStore
+from strandline_tiered.stores.object_store import ObjectStore
 
 TOPIC = "t"
 

@@ -14,8 +14,8 @@ from tests.kubernetes.api import CRDS, install_definitions, open_api, post
 from strandline_cluster.kubernetes_store import KubernetesStore
 from strandline_cluster.model import API_VERSION, CLUSTER, USER, Cluster, new_object
 from strandline_cluster.store import Invalid
-from strandline_operator.controller.crd_gaps import CrdGaps
-from strandline_operator.controller.crd_problems import first_start_obstacle
+from strandline_operator.controller.status.crd_gaps import CrdGaps
+from strandline_operator.controller.status.crd_problems import first_start_obstacle
 from strandline_operator.controller.world import World
 from strandline_operator.kopf_app.crd_check import CrdCheck
 from strandline_operator.kubernetes.client import KubernetesClient

@@ -16,7 +16,7 @@ from tests.kubernetes import api as cluster
 
 from strandline_broker.api.changes import create_rules, delete_rules, write_quotas
 from strandline_broker.api.client_quotas import quotas_in
-from strandline_broker.cluster.lease_keeper import LeaseKeeper, micro_time
+from strandline_broker.membership.lease_keeper import LeaseKeeper, micro_time
 from strandline_cluster.acl import AclRule, Operation, ResourceType
 from strandline_cluster.kubernetes_store import KubernetesStore
 from strandline_cluster.model import (

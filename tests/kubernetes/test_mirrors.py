@@ -20,7 +20,7 @@ from strandline_cluster.kubernetes_api import Denied
 from strandline_cluster.kubernetes_store import KubernetesStore
 from strandline_cluster.model import CLUSTER, MIRROR, SECRET, new_object, new_secret
 from strandline_cluster.store import Invalid
-from strandline_operator.controller.work_queue import Key
+from strandline_operator.controller.runtime.work_queue import Key
 from strandline_operator.kopf_app.mirrors import Mirrors
 from strandline_operator.kubernetes.client import KubernetesClient
 

@@ -34,8 +34,8 @@ from tests.kubernetes.api import open_api
 
 from strandline_cluster.kubernetes_store import KubernetesStore
 from strandline_cluster.model import CLUSTER, Cluster
-from strandline_operator.controller.user_passwords import Connection
-from strandline_operator.controller.users import UserController
+from strandline_operator.controller.users.controller import UserController
+from strandline_operator.controller.users.user_passwords import Connection
 from strandline_operator.kopf_app.issuer import issue_certificates
 from strandline_operator.kubernetes.blueprint import Blueprint, OperatorSettings
 from strandline_operator.kubernetes.client import KubernetesClient

@@ -21,7 +21,7 @@ from strandline_cluster.kubernetes_store import KubernetesStore
 from strandline_cluster.model import CLUSTER, SECRET, TABLE, new_object, new_secret
 from strandline_cluster.model.table import OpenTransaction, TableSpec, TableStatus
 from strandline_cluster.store import Invalid
-from strandline_operator.controller.work_queue import Key
+from strandline_operator.controller.runtime.work_queue import Key
 from strandline_operator.kopf_app.tables import Tables
 from strandline_operator.kubernetes.client import KubernetesClient
 

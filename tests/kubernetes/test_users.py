@@ -41,7 +41,7 @@ from strandline_cluster.user_credentials import (
     entries_of,
     read_credentials,
 )
-from strandline_operator.controller.users import Connection, UserController
+from strandline_operator.controller.users.controller import Connection, UserController
 from strandline_operator.kubernetes.blueprint import Blueprint, OperatorSettings
 from strandline_operator.kubernetes.client import KubernetesClient
 from strandline_operator.kubernetes.objects import credentials_secret, role, role_binding, service_account

@@ -22,7 +22,7 @@ _PRIVATE_MEMBER = re.compile(
 _FILES_THAT_BUILD_TLS_CLIENTS = (
     "strandline_cluster/tls.py",
     "authentication/peer_tls.py",
-    "strandline_tiered/s3_client.py",
+    "strandline_tiered/stores/s3_client.py",
 )
 _FILES_THAT_LIST_BANNED_WORDS = ("tests/lint/source_rules.py", "tests/unit/repository/test_lint.py")
 

@@ -2,8 +2,8 @@
 
 There is one partition, on the leaving broker or elsewhere. A writer with a stale view can assign it to that broker at any
 time, because no write can have preconditions on both a PartitionSet and a ClusterState. Records that the broker
-acknowledged are lost if it is removed before the partition has moved. The broker's rules come from `cluster.leaving`, and
-the controller's rules are restated from `controller.scaling`.
+acknowledged are lost if it is removed before the partition has moved. The broker's rules come from `membership.leaving`,
+and the controller's rules are restated from `controller.brokers.scaling`.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from tests.harness.cluster.support import partition, partition_set
 
-from strandline_broker.cluster.leaving import is_retired, retirement_round
+from strandline_broker.membership.leaving import is_retired, retirement_round
 from strandline_cluster.model import ClusterState, Leaving
 
 BROKER = 4

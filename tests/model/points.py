@@ -15,13 +15,13 @@ from uuid import UUID
 from tests.model.tiering_replication import name_of
 from tests.model.tiering_state import Numbers
 
-from strandline_tiered import protocol_messages as messages
-from strandline_tiered.epochs import EpochStart
-from strandline_tiered.keys import ClaimName, ManifestName, Name, PointName, SegmentName
-from strandline_tiered.manifest import Entry, Manifest
-from strandline_tiered.point_pins import Pins
-from strandline_tiered.protocol import ArchiverState, Context, LocalLog, begin, step
-from strandline_tiered.protocol_messages import Effect, Event, SealedSegment
+from strandline_tiered.formats.epochs import EpochStart
+from strandline_tiered.formats.keys import ClaimName, ManifestName, Name, PointName, SegmentName
+from strandline_tiered.formats.manifest import Entry, Manifest
+from strandline_tiered.protocol import messages
+from strandline_tiered.protocol.machine import ArchiverState, Context, LocalLog, begin, step
+from strandline_tiered.protocol.messages import Effect, Event, SealedSegment
+from strandline_tiered.protocol.point_pins import Pins
 
 CLAIMED, PREPARED, VERIFIED, NAMED, STORED, WITHDRAWING, WITHDRAWN = range(7)
 

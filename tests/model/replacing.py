@@ -16,13 +16,13 @@ from uuid import UUID
 from tests.model.tiering_replication import name_of
 from tests.model.tiering_state import Numbers
 
-from strandline_tiered import protocol_messages as messages
-from strandline_tiered.epochs import EpochStart
-from strandline_tiered.keys import ClaimName, ManifestName, Name, SegmentName
-from strandline_tiered.manifest import Entry, Manifest
-from strandline_tiered.protocol import ArchiverPhase, ArchiverState, Context, LocalLog, begin, step
-from strandline_tiered.protocol_messages import UNCOMPACTED, Compaction, Effect, Event
-from strandline_tiered.protocol_rules import RULES, Rules
+from strandline_tiered.formats.epochs import EpochStart
+from strandline_tiered.formats.keys import ClaimName, ManifestName, Name, SegmentName
+from strandline_tiered.formats.manifest import Entry, Manifest
+from strandline_tiered.protocol import messages
+from strandline_tiered.protocol.machine import ArchiverPhase, ArchiverState, Context, LocalLog, begin, step
+from strandline_tiered.protocol.messages import UNCOMPACTED, Compaction, Effect, Event
+from strandline_tiered.protocol.rules import RULES, Rules
 
 # A record is a key followed by its kind. A marker aborts the transaction of the `ABORTED` record with its key.
 VALUE, TOMBSTONE, ABORTED, MARKER = "=", "-", "?", "!"

@@ -25,11 +25,11 @@ from tests.model.tiering_state import (
     local_log,
 )
 
-from strandline_tiered.epochs import EpochStart
-from strandline_tiered.keys import ClaimName, ManifestName, Name, SegmentName
-from strandline_tiered.manifest import Entry, Manifest, Stamped, Uploaded, apply, empty_manifest
-from strandline_tiered.protocol import ArchiverState, Context, LocalLog, begin, step
-from strandline_tiered.protocol_messages import (
+from strandline_tiered.formats.epochs import EpochStart
+from strandline_tiered.formats.keys import ClaimName, ManifestName, Name, SegmentName
+from strandline_tiered.formats.manifest import Entry, Manifest, Stamped, Uploaded, apply, empty_manifest
+from strandline_tiered.protocol.machine import ArchiverState, Context, LocalLog, begin, step
+from strandline_tiered.protocol.messages import (
     CheckSuccessor,
     Delete,
     Deleted,

@@ -8,7 +8,7 @@ from pathlib import Path
 from tests.model.tiering_settings import Bounds, Looking, Switches
 from tests.model.tiering_world import World
 
-from strandline_tiered.protocol_rules import RULES, Rules
+from strandline_tiered.protocol.rules import RULES, Rules
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,7 +16,7 @@ from tests.model.tiering_broker import Tiering
 from tests.model.tiering_replication import name_of
 from tests.model.tiering_state import GONE, NO_MACHINE, Broker, Bucket, Records, Shared
 
-from strandline_tiered.protocol import ArchiverPhase, ArchiverState
+from strandline_tiered.protocol.machine import ArchiverPhase, ArchiverState
 
 
 class Judge(NamedTuple):

@@ -12,9 +12,9 @@ from typing import NamedTuple
 from tests.model.tiering_broker import After, Tiering
 from tests.model.tiering_state import NO_MACHINE, Broker, Bucket, Control, Records
 
-from strandline_tiered.keys import ClaimName, ManifestName, Name, SegmentName
-from strandline_tiered.protocol import may_append
-from strandline_tiered.protocol_messages import LogChanged
+from strandline_tiered.formats.keys import ClaimName, ManifestName, Name, SegmentName
+from strandline_tiered.protocol.machine import may_append
+from strandline_tiered.protocol.messages import LogChanged
 
 
 class Promise(NamedTuple):

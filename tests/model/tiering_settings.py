@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from enum import Enum
 
-from strandline_tiered.protocol_rules import RULES, Rules
+from strandline_tiered.protocol.rules import RULES, Rules
 
 
 class Looking(Enum):

@@ -8,11 +8,11 @@ from __future__ import annotations
 from collections.abc import Hashable
 from typing import Generic, NamedTuple, TypeAlias, TypeVar
 
-from strandline_tiered.epochs import EpochStart, History
-from strandline_tiered.keys import Name
-from strandline_tiered.manifest import Manifest
-from strandline_tiered.protocol import LocalLog
-from strandline_tiered.protocol_messages import Effect, Event, SealedSegment
+from strandline_tiered.formats.epochs import EpochStart, History
+from strandline_tiered.formats.keys import Name
+from strandline_tiered.formats.manifest import Manifest
+from strandline_tiered.protocol.machine import LocalLog
+from strandline_tiered.protocol.messages import Effect, Event, SealedSegment
 
 NO_MACHINE = -1
 

@@ -23,8 +23,8 @@ from tests.model.tiering_state import (
     Shared,
 )
 
-from strandline_tiered.protocol import ArchiverPhase, may_append
-from strandline_tiered.protocol_messages import (
+from strandline_tiered.protocol.machine import ArchiverPhase, may_append
+from strandline_tiered.protocol.messages import (
     CheckSuccessor,
     Effect,
     ListAll,

@@ -18,8 +18,8 @@ from tests.harness.dev_cluster import DevCluster
 from tests.harness.tiered.store_contract import keys, run
 from tests.harness.waiting import wait_for
 
-from strandline_tiered.s3_client import MIN_PART_BYTES, S3Config
-from strandline_tiered.s3_store import S3Store
+from strandline_tiered.stores.s3_client import MIN_PART_BYTES, S3Config
+from strandline_tiered.stores.s3_store import S3Store
 
 pytestmark = [pytest.mark.s3, pytest.mark.usefixtures("bucket")]
 

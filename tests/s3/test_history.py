@@ -8,12 +8,12 @@ from uuid import uuid4
 import pytest
 from tests.harness.tiered.store_contract import keys, run
 
-from strandline_tiered.history import AsOfStore
-from strandline_tiered.long_keys import LongKeyStore
-from strandline_tiered.object_store import NoSuchObject
-from strandline_tiered.s3_client import MIN_PART_BYTES, S3Config
-from strandline_tiered.s3_history import S3History
-from strandline_tiered.s3_store import S3Store
+from strandline_tiered.stores.history import AsOfStore
+from strandline_tiered.stores.long_keys import LongKeyStore
+from strandline_tiered.stores.object_store import NoSuchObject
+from strandline_tiered.stores.s3_client import MIN_PART_BYTES, S3Config
+from strandline_tiered.stores.s3_history import S3History
+from strandline_tiered.stores.s3_store import S3Store
 
 pytestmark = [pytest.mark.s3, pytest.mark.usefixtures("bucket")]
 

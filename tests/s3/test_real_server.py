@@ -13,11 +13,11 @@ import pytest
 from tests.harness.tiered.s3_fault_proxy import Harm, Request, S3FaultProxy
 from tests.harness.tiered.store_contract import MIB, FileLike, StoreContract, keys, pattern, run
 
-from strandline_tiered.object_store import InvalidKey, ObjectExists, ObjectStore, Rejected
-from strandline_tiered.probe import probe
-from strandline_tiered.retrying_store import RetryingStore, RetryPolicy
-from strandline_tiered.s3_client import MIN_PART_BYTES, S3Config
-from strandline_tiered.s3_store import S3Store
+from strandline_tiered.stores.object_store import InvalidKey, ObjectExists, ObjectStore, Rejected
+from strandline_tiered.stores.probe import probe
+from strandline_tiered.stores.retrying_store import RetryingStore, RetryPolicy
+from strandline_tiered.stores.s3_client import MIN_PART_BYTES, S3Config
+from strandline_tiered.stores.s3_store import S3Store
 
 pytestmark = pytest.mark.s3
 

@@ -21,7 +21,7 @@ from tests.harness.doubles.versioned_store import VersionedStore
 from tests.simulation.loop import VirtualLoop, current_process
 from tests.simulation.seams import EPOCH_MS
 
-from strandline_tiered.keys import (
+from strandline_tiered.formats.keys import (
     ClaimName,
     ManifestName,
     PageName,
@@ -34,7 +34,7 @@ from strandline_tiered.keys import (
     parse_record_key,
     parse_stamp_key,
 )
-from strandline_tiered.object_store import (
+from strandline_tiered.stores.object_store import (
     Content,
     NoSuchObject,
     ObjectExists,
@@ -44,8 +44,8 @@ from strandline_tiered.object_store import (
     check_key,
     pieces,
 )
-from strandline_tiered.probe import PROBE_PREFIX
-from strandline_tiered.retrying_store import RetryingStore, RetryPolicy
+from strandline_tiered.stores.probe import PROBE_PREFIX
+from strandline_tiered.stores.retrying_store import RetryingStore, RetryPolicy
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

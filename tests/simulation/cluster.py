@@ -31,9 +31,9 @@ from strandline_cluster.model import (
 from strandline_cluster.recovery import is_store_older
 from strandline_cluster.store import Unavailable
 from strandline_cluster.suspension import Suspension, suspension_of
-from strandline_operator.controller.loop import Controller
-from strandline_operator.controller.scaling import broker_count, may_remove, member_count
-from strandline_operator.controller.users import UserController
+from strandline_operator.controller.brokers.scaling import broker_count, may_remove, member_count
+from strandline_operator.controller.runtime.loop import Controller
+from strandline_operator.controller.users.controller import UserController
 from strandline_operator.kubernetes.client import KubernetesClient
 from strandline_operator.kubernetes.passwords import SecretPasswords
 

@@ -22,11 +22,11 @@ from tests.harness.doubles.bucket_objects import verify_segment
 
 from strandline_broker.errors import DecodeError
 from strandline_broker.wire.batch import crc_ok, iter_batches, iter_records
-from strandline_tiered.envelope import FormatError
-from strandline_tiered.keys import MAX_OFFSET, ManifestName, Name, ParsedKey, SegmentName
-from strandline_tiered.manifest import Entry, Manifest, PageRef
-from strandline_tiered.manifest_format import decode_manifest, load_page
-from strandline_tiered.object_store import PartsSource
+from strandline_tiered.formats.envelope import FormatError
+from strandline_tiered.formats.keys import MAX_OFFSET, ManifestName, Name, ParsedKey, SegmentName
+from strandline_tiered.formats.manifest import Entry, Manifest, PageRef
+from strandline_tiered.formats.manifest_format import decode_manifest, load_page
+from strandline_tiered.stores.object_store import PartsSource
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

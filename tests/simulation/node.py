@@ -21,7 +21,7 @@ from strandline_broker.server.broker import Broker
 if TYPE_CHECKING:
     from tests.simulation.cluster import Cluster
 
-    from strandline_tiered.object_store import ObjectStore
+    from strandline_tiered.stores.object_store import ObjectStore
 
 PORT = 9092
 PEER_PORT = 19092

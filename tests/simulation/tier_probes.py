@@ -19,7 +19,7 @@ from strandline_broker.log.names import parse_log_directory
 from strandline_broker.replica.partition import Partition
 from strandline_broker.replica.tier import PartitionTier
 from strandline_broker.tiering import archiver
-from strandline_tiered.protocol import Context
+from strandline_tiered.protocol.machine import Context
 
 if TYPE_CHECKING:
     from tests.simulation.cluster import Cluster

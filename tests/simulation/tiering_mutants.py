@@ -18,10 +18,10 @@ from strandline_broker.tiering import archiver, bucket
 from strandline_broker.tiering.archiver import Archiver
 from strandline_broker.tiering.bucket import Tiering
 from strandline_broker.wire.fetch import TierUpdate
-from strandline_tiered import protocol
-from strandline_tiered.protocol import ArchiverPhase
-from strandline_tiered.protocol_messages import ListManifests
-from strandline_tiered.protocol_rules import RULES
+from strandline_tiered.protocol import machine as protocol
+from strandline_tiered.protocol.machine import ArchiverPhase
+from strandline_tiered.protocol.messages import ListManifests
+from strandline_tiered.protocol.rules import RULES
 
 
 @dataclass(frozen=True)

@@ -14,7 +14,7 @@ from tests.simulation.probes import read_batches
 from tests.simulation.tier_probes import TierProbes
 
 from strandline_broker.wire.batch import iter_records, read_header
-from strandline_tiered.protocol import ArchiverPhase
+from strandline_tiered.protocol.machine import ArchiverPhase
 
 if TYPE_CHECKING:
     from tests.simulation.client import SimClient

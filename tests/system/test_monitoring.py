@@ -26,7 +26,7 @@ from strandline_broker.monitoring.http import HttpServer
 from strandline_broker.replica.transaction_watch import HangingTransaction
 from strandline_broker.wire.apis import ApiKey
 from strandline_cluster.restore_points import points_of
-from strandline_operator.controller.pending_retention import Delay
+from strandline_operator.controller.topics.pending_retention import Delay
 from strandline_operator.kopf_app.metrics import OperatorMetrics
 
 ROOT = Path(__file__).resolve().parents[2]

@@ -39,12 +39,12 @@ from strandline_cli.mirror import checkpoint
 from strandline_cluster.model import ClusterState
 from strandline_cluster.restore_points import points_of
 from strandline_cluster.suspension import suspension_of
-from strandline_tiered.envelope import FormatError
-from strandline_tiered.long_keys import LongKeyStore
-from strandline_tiered.manifest_format import decode_manifest
-from strandline_tiered.offsets_snapshot import decode_offsets
-from strandline_tiered.restore_point import load_newest_point
-from strandline_tiered.verify import Verifier
+from strandline_tiered.formats.envelope import FormatError
+from strandline_tiered.formats.manifest_format import decode_manifest
+from strandline_tiered.formats.offsets_snapshot import decode_offsets
+from strandline_tiered.formats.restore_point import load_newest_point
+from strandline_tiered.reading.verify import Verifier
+from strandline_tiered.stores.long_keys import LongKeyStore
 
 ARCHIVE = Path(__file__).with_name("data") / "format-6.tar.xz"
 AWAKE = "{apiVersion: strandline.io/v1alpha1, kind: Cluster, metadata: {name: demo}, spec: {replicas: 1}}"

@@ -32,12 +32,12 @@ from tests.harness.share_client import ShareMember
 from tests.harness.trio import ask
 from tests.simulation.store_server import Snapshot
 
-from strandline_broker.cluster.dead_letters import HOST, PRINCIPAL
 from strandline_broker.errors import ErrorCode
 from strandline_broker.log.append_times import decode_times
 from strandline_broker.log.checksums import is_intact
 from strandline_broker.security.users import ScramMechanism, stored_users
 from strandline_broker.server import volume
+from strandline_broker.share.dead_letters import HOST, PRINCIPAL
 from strandline_broker.tiering.batch_check import BatchCheck
 from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.batch import iter_batches
@@ -47,9 +47,9 @@ from strandline_cluster.cache import ClusterCache
 from strandline_cluster.group_config import LOST_KEY
 from strandline_cluster.model import KINDS, BrokerLease, ClusterState, FrozenView, Recovery
 from strandline_cluster.user_credentials import entries_of
-from strandline_tiered.cluster_catalog import read_clusters
-from strandline_tiered.keys import parse_key
-from strandline_tiered.verify import Verifier
+from strandline_tiered.formats.keys import parse_key
+from strandline_tiered.reading.verify import Verifier
+from strandline_tiered.restore.cluster_catalog import read_clusters
 
 ARCHIVE = Path(__file__).with_name("data") / "format-7.tar.xz"
 WRITTEN_WITHIN_S = 300

@@ -15,9 +15,9 @@ from tests.harness.net.certificates import Authority
 from strandline_broker.authentication.token_issuer import _trust
 from strandline_broker.net.tls import TlsConfig, server_context
 from strandline_cluster.kubernetes_access import _tls
-from strandline_tiered.object_store import ObjectStoreError
-from strandline_tiered.s3_client import S3Config
-from strandline_tiered.s3_store import S3Store
+from strandline_tiered.stores.object_store import ObjectStoreError
+from strandline_tiered.stores.s3_client import S3Config
+from strandline_tiered.stores.s3_store import S3Store
 
 pytestmark = pytest.mark.parametrize("is_trusted", [True, False], ids=["own CA", "sibling CA"])
 

@@ -1,1 +1,10 @@
-"""Tiered storage: object stores, manifests, upload, ranged reads and restore."""
+"""Tiered storage: everything that Strandline keeps in a bucket. It imports no other Strandline package.
+
+| folder | content |
+|---|---|
+| `stores` | the object store interface, and its backends |
+| `formats` | the keys and encodings of objects |
+| `protocol` | how a leader uploads and deletes |
+| `reading` | reads for consumers, inspection and verification |
+| `restore` | the restore of a lost cluster |
+"""

@@ -49,8 +49,8 @@ from strandline_broker.api.changes import (
 from strandline_broker.api.context import BrokerApi
 from strandline_broker.api.retention_approval import approve_on_topic, settings_to_approve
 from strandline_broker.api.topics import check_min_isr
-from strandline_broker.cluster import dead_letters
 from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.share import dead_letters
 from strandline_cluster import broker_config, group_config, tenancy, topic_config
 from strandline_cluster.acl import normal_host
 from strandline_cluster.cache import TopicView

@@ -28,9 +28,9 @@ from typing import Any
 from strandline_broker.api.brokers import is_live
 from strandline_broker.api.context import BrokerSettings
 from strandline_broker.api.repeated_defaults import omit_default_min_isr, omit_default_uploads
-from strandline_broker.cluster.leaving import placement_obstacle
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.limits import LimitReached
+from strandline_broker.membership.leaving import placement_obstacle
 from strandline_cluster import tenancy, topic_config
 from strandline_cluster.cache import ClusterCache, TopicView
 from strandline_cluster.cluster_settings import PartitionCapacity, config_defaults, has_tiering

@@ -31,7 +31,7 @@ from typing import TYPE_CHECKING, Final
 from strandline_broker.net.tls import NotTlsError
 from strandline_broker.seams import system
 from strandline_cluster.model import LEASE
-from strandline_tiered.file_sync import sync_file
+from strandline_tiered.stores.file_sync import sync_file
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

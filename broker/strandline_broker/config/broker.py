@@ -27,9 +27,9 @@ from strandline_broker.txn.config import TransactionConfig
 from strandline_cluster.cluster_settings import CLUSTER_SETTINGS
 from strandline_cluster.model import Authorization
 from strandline_cluster.topic_config import TOPIC_CONFIGS, Unit, parse_whole_number, suggest
-from strandline_tiered.bucket_url import URL_FORMS, BucketUrl, is_bucket_url
-from strandline_tiered.counting_store import Prices
-from strandline_tiered.encryption import ENCRYPTION_TYPES, Encryption
+from strandline_tiered.stores.bucket_url import URL_FORMS, BucketUrl, is_bucket_url
+from strandline_tiered.stores.counting_store import Prices
+from strandline_tiered.stores.encryption import ENCRYPTION_TYPES, Encryption
 
 logger = logging.getLogger(__name__)
 

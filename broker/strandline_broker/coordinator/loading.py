@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from strandline_broker.log.log import Log
     from strandline_broker.seams.clock import Clock
     from strandline_broker.wire.batch import BatchHeader
-    from strandline_tiered.offsets_snapshot import OffsetsSnapshot
+    from strandline_tiered.formats.offsets_snapshot import OffsetsSnapshot
 
 logger = logging.getLogger(__name__)
 FIRST_RETRY_S = 0.2

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 from strandline_broker.share.lineage import with_epochs
 from strandline_broker.share.state import UNSET, DeliveryState, SharePartitionKey, ShareState, StateBatch
 from strandline_cluster.internal_topics import SHARE_GROUP_STATE
-from strandline_tiered.share_ranges import decode_ranges
+from strandline_tiered.formats.share_ranges import decode_ranges
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
     from strandline_broker.coordinator.loading import SnapshotSource
     from strandline_cluster.view import ClusterView
-    from strandline_tiered.offsets_snapshot import CommittedOffset, OffsetsSnapshot
+    from strandline_tiered.formats.offsets_snapshot import CommittedOffset, OffsetsSnapshot
 
 Groups: TypeAlias = "dict[str, list[tuple[str, UUID, int]]]"
 """The (topic name, topic id, partition) of each share group."""

@@ -59,7 +59,7 @@ from strandline_broker.machine import Body, Ticket
 
 if TYPE_CHECKING:
     from strandline_broker.group.registry import Group
-    from strandline_tiered.offsets_snapshot import CommittedOffset, Groups
+    from strandline_tiered.formats.offsets_snapshot import CommittedOffset, Groups
 
 #: topic -> partition -> (write order, offset)
 _Topics: TypeAlias = "dict[str, dict[int, tuple[int, OffsetValue]]]"

@@ -58,7 +58,7 @@ from strandline_broker.group.share import records as share_records
 from strandline_broker.group.share.group import ShareGroup
 from strandline_broker.group.share.lifecycle import NamedPartition
 from strandline_broker.machine import Body, Effects, ProducerEpoch, Ticket, TimerKey, TimerTable
-from strandline_tiered.offsets_snapshot import Groups
+from strandline_tiered.formats.offsets_snapshot import Groups
 
 #: Keys of the shard's own timers. The key of a group's timer has the group id as its second element.
 EXPIRY: TimerKey = ("expiry",)

@@ -43,7 +43,7 @@ from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.scanner import IS_COMPILED
 from strandline_cluster.restore_points import points_of
 from strandline_cluster.suspension import suspension_of
-from strandline_tiered.counting_store import MonthlyCost, monthly_cost
+from strandline_tiered.stores.counting_store import MonthlyCost, monthly_cost
 
 if TYPE_CHECKING:
     from strandline_broker.monitoring.group_lag import Lags

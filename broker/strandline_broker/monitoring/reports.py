@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from uuid import UUID
 
 from strandline_broker.replica.partition import Partition
-from strandline_tiered.protocol import ArchiverPhase
+from strandline_tiered.protocol.machine import ArchiverPhase
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator

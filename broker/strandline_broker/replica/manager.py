@@ -27,12 +27,12 @@ from itertools import takewhile
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias, cast
 from uuid import UUID
 
-from strandline_broker.cluster.leaving import is_retired, retirement_round
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import DamageWatcher
 from strandline_broker.log.manager import NewLog
 from strandline_broker.log.names import hidden_log_key
+from strandline_broker.membership.leaving import is_retired, retirement_round
 from strandline_broker.problems import Tier
 from strandline_broker.replica.compaction import prepare_adoption
 from strandline_broker.replica.former_copies import may_delete
@@ -331,7 +331,7 @@ class ReplicaManager:
 
     @property
     def has_retired(self) -> bool:
-        """Whether this broker accepts no more roles because it is leaving the cluster (`cluster.leaving`)."""
+        """Whether this broker accepts no more roles because it is leaving the cluster (`membership.leaving`)."""
         return is_retired(self._view.state, self._broker_id, self._retired)
 
     def stay_retired(self, leaving_round: int) -> None:

@@ -20,7 +20,7 @@ from pathlib import Path
 from strandline_broker.seams import system
 from strandline_broker.seams.disk import Buffer, DiskError
 from strandline_broker.seams.shrinking import shrink
-from strandline_tiered.file_sync import sync_file
+from strandline_tiered.stores.file_sync import sync_file
 
 _IOV_MAX = 1024
 _MODE_FILE = 0o640

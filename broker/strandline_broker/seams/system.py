@@ -1,7 +1,7 @@
 """The system calls that not every operating system has, each with its fallback.
 
 Features are detected one by one, because sandboxes, old kernels and some builds of Python lack them on Linux too.
-`strandline_tiered.file_sync` has the sync of one file. `make test-portable` runs the fallbacks.
+`strandline_tiered.stores.file_sync` has the sync of one file. `make test-portable` runs the fallbacks.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any, Final
 
-from strandline_tiered.file_sync import sync_file
+from strandline_tiered.stores.file_sync import sync_file
 
 _libc = ctypes.CDLL(None, use_errno=True)
 

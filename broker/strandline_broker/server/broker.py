@@ -53,15 +53,15 @@ from strandline_broker.log.retention import load_timestamps
 from strandline_broker.log.verify import verify_range
 from strandline_broker.net.server import Server
 from strandline_broker.problems import Kind
-from strandline_broker.recovery.guard import StoreGuard
-from strandline_broker.recovery.guarded_store import GuardedStore
-from strandline_broker.recovery.participant import Participant
-from strandline_broker.recovery.stamp import VolumeStamp
 from strandline_broker.replica.compaction import removal_limit
 from strandline_broker.replica.copy_sizes import CopySize, copy_size
 from strandline_broker.replica.copying import UPDATE_INTERVAL_S
 from strandline_broker.replica.repair import Repairs
 from strandline_broker.replica.transaction_watch import WATCH_INTERVAL_S, TransactionWatch
+from strandline_broker.rollback.guard import StoreGuard
+from strandline_broker.rollback.guarded_store import GuardedStore
+from strandline_broker.rollback.participant import Participant
+from strandline_broker.rollback.stamp import VolumeStamp
 from strandline_broker.seams.local_disk import LocalDisk
 from strandline_broker.seams.loop_time import LoopTime
 from strandline_broker.server import certificate_watch, log_dirs
@@ -110,7 +110,6 @@ if TYPE_CHECKING:
     from strandline_broker.api.error_causes import ErrorCounts
     from strandline_broker.api.handlers.fetch_replica import ReplicaFetchHandler
     from strandline_broker.api.share_delivery.service import ShareDelivery
-    from strandline_broker.cluster.lease_keeper import LeaseThread
     from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.coordinator.groups import GroupCoordinator
     from strandline_broker.coordinator.share import ShareCoordinator
@@ -118,6 +117,7 @@ if TYPE_CHECKING:
     from strandline_broker.coordinator.transactions import TransactionCoordinator
     from strandline_broker.log.log import Log
     from strandline_broker.machine import Ticket, TxnPartition
+    from strandline_broker.membership.lease_keeper import LeaseThread
     from strandline_broker.net.peers import Peers
     from strandline_broker.replica.disk_pressure import DiskPressure
     from strandline_broker.replica.isr_keeper import TopicIdPartition
@@ -130,7 +130,7 @@ if TYPE_CHECKING:
     from strandline_broker.share.failures import FailedRecords
     from strandline_broker.share.state import ShareStateStore
     from strandline_cluster.store import ClusterStore
-    from strandline_tiered.object_store import ObjectStore
+    from strandline_tiered.stores.object_store import ObjectStore
 
 logger = logging.getLogger(__name__)
 
@@ -575,7 +575,7 @@ class Broker:
         """Return the handler of share consumers. Its code is loaded on first use."""
         if self.share_delivery is None:
             from strandline_broker.api.share_delivery.service import ShareDelivery
-            from strandline_broker.delivery.producer import BrokerProducer
+            from strandline_broker.share_delivery.producer import BrokerProducer
 
             producer = BrokerProducer(
                 self.replicas, self.disk_watch.pressure, self.replication.fetchers.connect, self.clock

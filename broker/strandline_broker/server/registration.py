@@ -16,7 +16,7 @@ import contextlib
 import logging
 from typing import TYPE_CHECKING, Final
 
-from strandline_broker.cluster.lease_keeper import LeaseGuard, LeaseKeeper, LeaseLost, micro_time
+from strandline_broker.membership.lease_keeper import LeaseGuard, LeaseKeeper, LeaseLost, micro_time
 from strandline_broker.txn.transaction import EPOCH_PER_TRANSACTION
 from strandline_cluster.formats import FORMAT_VERSION
 from strandline_cluster.model import (
@@ -34,8 +34,8 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable
 
     from strandline_broker.config.broker import BrokerConfig
-    from strandline_broker.recovery.stamp import VolumeStamp
     from strandline_broker.replica.manager import ReplicaManager
+    from strandline_broker.rollback.stamp import VolumeStamp
     from strandline_broker.seams.clock import Clock
     from strandline_broker.server.endpoints import Advertised
     from strandline_broker.server.volume import Volume

@@ -32,14 +32,14 @@ from strandline_broker.errors import IdentityError
 from strandline_broker.log.checkpoints import HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS
 from strandline_broker.log.checksums import verified, with_checksum
 from strandline_broker.log.names import parse_log_directory
-from strandline_broker.recovery.empty_volume import wait_for_cluster_id
-from strandline_broker.recovery.reads import read_lease
-from strandline_broker.recovery.stamp import is_volume_older
+from strandline_broker.rollback.empty_volume import wait_for_cluster_id
+from strandline_broker.rollback.reads import read_lease
+from strandline_broker.rollback.stamp import is_volume_older
 from strandline_broker.seams.randomness import new_id, new_uuid
 from strandline_cluster.cache import ClusterCache
 from strandline_cluster.model import MALFORMED
 from strandline_cluster.store import Unavailable
-from strandline_tiered.bucket_location import BucketLocation
+from strandline_tiered.stores.bucket_location import BucketLocation
 
 if TYPE_CHECKING:
     import random
@@ -239,7 +239,7 @@ async def _check_bucket(identity: Identity, config: BrokerConfig) -> None:
         return
     problem = "no bucket is configured"
     if configured is not None:
-        from strandline_tiered.bucket_move import move_problem
+        from strandline_tiered.reading.bucket_move import move_problem
 
         problem = await move_problem(
             recorded,
@@ -335,7 +335,7 @@ class Identity:
     replicated: bool = False
     bucket: str | None = None
     endpoint_url: str | None = None
-    # See `recovery.stamp`. It is 0 on a new volume, and after an earlier version has run.
+    # See `rollback.stamp`. It is 0 on a new volume, and after an earlier version has run.
     stamp: int = 0
 
     @property

@@ -35,13 +35,19 @@ from strandline_broker.tiering.scrub import BucketScrub
 from strandline_broker.tiering.uploader import compaction_of, producers_at, stable_sealed_end
 from strandline_broker.wire.fetch import TierStart
 from strandline_cluster.backoff import Backoff
-from strandline_tiered.epochs import history_of
-from strandline_tiered.keys import ClaimName, ManifestName, SegmentName
-from strandline_tiered.manifest import Entry
-from strandline_tiered.object_store import ObjectStoreError
-from strandline_tiered.point_pins import Pins
-from strandline_tiered.protocol import ArchiverPhase, Context, LocalLog, Mismatch, begin, may_append, step
-from strandline_tiered.protocol_messages import (
+from strandline_tiered.formats.epochs import history_of
+from strandline_tiered.formats.keys import ClaimName, ManifestName, SegmentName
+from strandline_tiered.formats.manifest import Entry
+from strandline_tiered.protocol.machine import (
+    ArchiverPhase,
+    Context,
+    LocalLog,
+    Mismatch,
+    begin,
+    may_append,
+    step,
+)
+from strandline_tiered.protocol.messages import (
     Damaged,
     Delete,
     Deleted,
@@ -69,7 +75,9 @@ from strandline_tiered.protocol_messages import (
     Upload,
     UploadRange,
 )
-from strandline_tiered.rebuild import rebuild_manifest
+from strandline_tiered.protocol.point_pins import Pins
+from strandline_tiered.protocol.rebuild import rebuild_manifest
+from strandline_tiered.stores.object_store import ObjectStoreError
 
 if TYPE_CHECKING:
     import random
@@ -80,13 +88,13 @@ if TYPE_CHECKING:
     from strandline_broker.seams.clock import Clock
     from strandline_broker.tiering.bucket_log import BucketLog, BucketReader
     from strandline_broker.tiering.uploader import SegmentUploader
-    from strandline_tiered.effects import BucketEffects
-    from strandline_tiered.epochs import History
-    from strandline_tiered.keys import PartitionKeys
-    from strandline_tiered.losses import Loss
-    from strandline_tiered.manifest import Manifest
-    from strandline_tiered.protocol import ArchiverState
-    from strandline_tiered.protocol_messages import Effect
+    from strandline_tiered.formats.epochs import History
+    from strandline_tiered.formats.keys import PartitionKeys
+    from strandline_tiered.formats.manifest import Manifest
+    from strandline_tiered.protocol.effects import BucketEffects
+    from strandline_tiered.protocol.machine import ArchiverState
+    from strandline_tiered.protocol.messages import Effect
+    from strandline_tiered.reading.losses import Loss
 
 logger = logging.getLogger(__name__)
 

@@ -14,11 +14,11 @@ if TYPE_CHECKING:
     from strandline_broker.seams.clock import Clock
     from strandline_broker.tiering.bucket_log import BucketLog, BucketReader
     from strandline_broker.tiering.uploader import SegmentUploader
-    from strandline_tiered.effects import BucketEffects
-    from strandline_tiered.epochs import History
-    from strandline_tiered.keys import PartitionKeys
-    from strandline_tiered.protocol import ArchiverState
-    from strandline_tiered.protocol_messages import Event
+    from strandline_tiered.formats.epochs import History
+    from strandline_tiered.formats.keys import PartitionKeys
+    from strandline_tiered.protocol.effects import BucketEffects
+    from strandline_tiered.protocol.machine import ArchiverState
+    from strandline_tiered.protocol.messages import Event
 
 
 class ArchiverInterface(Protocol):

@@ -5,15 +5,15 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from strandline_broker.wire.batch import HEADER_SIZE, MAGIC, crc_ok, read_header
-from strandline_tiered.envelope import FormatError
-from strandline_tiered.verify import WrongIndex
+from strandline_tiered.formats.envelope import FormatError
+from strandline_tiered.reading.verify import WrongIndex
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from strandline_broker.wire.batch import BatchHeader
-    from strandline_tiered.manifest import Entry
-    from strandline_tiered.segment_object import Tail
+    from strandline_tiered.formats.manifest import Entry
+    from strandline_tiered.formats.segment_object import Tail
 
 
 class BatchCheck:

@@ -47,21 +47,21 @@ from strandline_cluster.internal_topics import INTERNAL_TOPICS
 from strandline_cluster.model import ANNOTATION_ACCEPT
 from strandline_cluster.restore_points import points_of
 from strandline_cluster.suspension import RETENTION_PAUSE_MS, Suspension, suspension_of
-from strandline_tiered.bucket_url import BucketUrl, is_bucket_url
-from strandline_tiered.chunk_cache import DiskCache
-from strandline_tiered.counting_store import CountingStore
-from strandline_tiered.effects import BucketEffects
-from strandline_tiered.envelope import FormatError
-from strandline_tiered.inventory import Inventory
-from strandline_tiered.keys import PartitionKeys, PointName, TopicKeys
-from strandline_tiered.manifest import Policy, remote_retention
-from strandline_tiered.newest_objects import load_newest_offsets
-from strandline_tiered.object_store import ObjectStoreError
-from strandline_tiered.open_store import open_bucket
-from strandline_tiered.probe import Capabilities, probe
-from strandline_tiered.protocol import ArchiverPhase
-from strandline_tiered.protocol_messages import PageNeeded
-from strandline_tiered.workers import run_workers
+from strandline_tiered.formats.envelope import FormatError
+from strandline_tiered.formats.inventory import Inventory
+from strandline_tiered.formats.keys import PartitionKeys, PointName, TopicKeys
+from strandline_tiered.formats.manifest import Policy, remote_retention
+from strandline_tiered.protocol.effects import BucketEffects
+from strandline_tiered.protocol.machine import ArchiverPhase
+from strandline_tiered.protocol.messages import PageNeeded
+from strandline_tiered.protocol.newest_objects import load_newest_offsets
+from strandline_tiered.reading.chunk_cache import DiskCache
+from strandline_tiered.stores.bucket_url import BucketUrl, is_bucket_url
+from strandline_tiered.stores.counting_store import CountingStore
+from strandline_tiered.stores.object_store import ObjectStoreError
+from strandline_tiered.stores.open_store import open_bucket
+from strandline_tiered.stores.probe import Capabilities, probe
+from strandline_tiered.stores.workers import run_workers
 
 if TYPE_CHECKING:
     import random
@@ -79,9 +79,9 @@ if TYPE_CHECKING:
     from strandline_broker.tiering.offset_snapshots import OffsetsSlot
     from strandline_cluster.store import ClusterStore
     from strandline_cluster.view import ClusterView
-    from strandline_tiered.counting_store import RequestCounts
-    from strandline_tiered.object_store import ObjectStore
-    from strandline_tiered.offsets_snapshot import OffsetsSnapshot
+    from strandline_tiered.formats.offsets_snapshot import OffsetsSnapshot
+    from strandline_tiered.stores.counting_store import RequestCounts
+    from strandline_tiered.stores.object_store import ObjectStore
 
 logger = logging.getLogger(__name__)
 KEEPER_INTERVAL_S = 1.0

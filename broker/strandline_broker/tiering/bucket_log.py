@@ -1,8 +1,8 @@
 """Implements `RemoteLog` and `TierBootstrap` on a partition's objects in the bucket.
 
 A read finds the object in the manifest, an approximate position in the object's offset index, and the exact position by
-scanning batch headers. A read that continues an earlier one needs no index. `strandline_tiered.remote_reader` fetches,
-verifies and caches chunks and tails. `BucketCache` caches manifest pages.
+scanning batch headers. A read that continues an earlier one needs no index. `strandline_tiered.reading.remote_reader`
+fetches, verifies and caches chunks and tails. `BucketCache` caches manifest pages.
 
 Each broker has one `BucketReader`, which creates a `BucketLog` for each partition that it leads. Store errors become
 RemoteUnavailable, and decoding or checksum errors become RemoteCorrupt.
@@ -32,26 +32,26 @@ from strandline_broker.replica.remote import (
 )
 from strandline_broker.tiering.object_times import ObjectTimes
 from strandline_broker.wire.batch import HEADER_SIZE, MAGIC, read_header
-from strandline_tiered.envelope import FormatError
-from strandline_tiered.losses import readable_from
-from strandline_tiered.manifest import Entry, PageRef, find_in
-from strandline_tiered.manifest_format import load_page
-from strandline_tiered.object_store import NoSuchObject, ObjectStoreError
-from strandline_tiered.remote_reader import ReaderConfig, RemoteReader, SegmentRef
-from strandline_tiered.scans import MAX_SCANS
-from strandline_tiered.segment_object import FOOTER_BYTES, parse_footer, parse_tail
+from strandline_tiered.formats.envelope import FormatError
+from strandline_tiered.formats.manifest import Entry, PageRef, find_in
+from strandline_tiered.formats.manifest_format import load_page
+from strandline_tiered.formats.segment_object import FOOTER_BYTES, parse_footer, parse_tail
+from strandline_tiered.reading.losses import readable_from
+from strandline_tiered.reading.remote_reader import ReaderConfig, RemoteReader, SegmentRef
+from strandline_tiered.reading.scans import MAX_SCANS
+from strandline_tiered.stores.object_store import NoSuchObject, ObjectStoreError
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
 
     from strandline_broker.log.transactions import AbortedTransaction
     from strandline_broker.wire.batch import BatchHeader
-    from strandline_tiered.chunk_cache import DiskCache
-    from strandline_tiered.epochs import History
-    from strandline_tiered.keys import PartitionKeys
-    from strandline_tiered.losses import Loss
-    from strandline_tiered.manifest import Manifest
-    from strandline_tiered.object_store import ObjectStore
+    from strandline_tiered.formats.epochs import History
+    from strandline_tiered.formats.keys import PartitionKeys
+    from strandline_tiered.formats.manifest import Manifest
+    from strandline_tiered.reading.chunk_cache import DiskCache
+    from strandline_tiered.reading.losses import Loss
+    from strandline_tiered.stores.object_store import ObjectStore
 
 T = TypeVar("T")
 V = TypeVar("V")

@@ -15,22 +15,22 @@ import logging
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
-from strandline_broker.cluster.lease_keeper import LeaseLost, micro_time
+from strandline_broker.membership.lease_keeper import LeaseLost, micro_time
 from strandline_broker.problems import Kind
 from strandline_broker.tasks import in_groups
 from strandline_cluster.model import BUCKET_READY, MAX_MESSAGE, StorageReport
-from strandline_tiered.object_store import NoSuchObject, ObjectStoreError, Rejected
-from strandline_tiered.probe import PROBE_PREFIX
-from strandline_tiered.protocol import ArchiverPhase
+from strandline_tiered.protocol.machine import ArchiverPhase
+from strandline_tiered.stores.object_store import NoSuchObject, ObjectStoreError, Rejected
+from strandline_tiered.stores.probe import PROBE_PREFIX
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from strandline_broker.cluster.lease_keeper import LeaseKeeper
+    from strandline_broker.membership.lease_keeper import LeaseKeeper
     from strandline_broker.replica.disk_pressure import DiskPressure
     from strandline_broker.seams.clock import Clock
     from strandline_broker.tiering.bucket import Tiering
-    from strandline_tiered.probe import Capabilities
+    from strandline_tiered.stores.probe import Capabilities
 
 logger = logging.getLogger(__name__)
 

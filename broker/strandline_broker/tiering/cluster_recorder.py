@@ -48,7 +48,7 @@ from strandline_cluster.model import (
 )
 from strandline_cluster.store import StoreError, Unavailable
 from strandline_cluster.user_credentials import CLIENT_KEY_PREFIX, entries_of, read_credentials
-from strandline_tiered.cluster_record import (
+from strandline_tiered.formats.cluster_record import (
     REFRESH_INTERVAL_MS,
     BlockedFlush,
     ClusterRecord,
@@ -56,10 +56,10 @@ from strandline_tiered.cluster_record import (
     Flush,
     encode_record,
 )
-from strandline_tiered.envelope import FormatError, UnsupportedVersion
-from strandline_tiered.keys import RecordName
-from strandline_tiered.newest_objects import collect_records, load_newest_record, problem_of
-from strandline_tiered.object_store import ObjectStoreError, put_verified
+from strandline_tiered.formats.envelope import FormatError, UnsupportedVersion
+from strandline_tiered.formats.keys import RecordName
+from strandline_tiered.protocol.newest_objects import collect_records, load_newest_record, problem_of
+from strandline_tiered.stores.object_store import ObjectStoreError, put_verified
 
 if TYPE_CHECKING:
     import random
@@ -73,7 +73,7 @@ if TYPE_CHECKING:
     from strandline_cluster.model import Cluster
     from strandline_cluster.store import ClusterStore
     from strandline_cluster.view import ClusterView
-    from strandline_tiered.object_store import ObjectStore
+    from strandline_tiered.stores.object_store import ObjectStore
 
 logger = logging.getLogger(__name__)
 

@@ -8,11 +8,11 @@ from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.config import LONG_MAX
 from strandline_broker.log.record_times import is_older
 from strandline_broker.log.scan import CorruptBatch
-from strandline_tiered.replacement import rewrite_starts, worthwhile_rewrite
+from strandline_tiered.protocol.replacement import rewrite_starts, worthwhile_rewrite
 
 if TYPE_CHECKING:
     from strandline_broker.log.log import Log
-    from strandline_tiered.manifest import Manifest
+    from strandline_tiered.formats.manifest import Manifest
 
 MIN_REFRESH_MS = 24 * 3_600_000
 """Minimum time between the rewrites that `max.compaction.lag.ms` causes. It limits their cost to one log per day."""

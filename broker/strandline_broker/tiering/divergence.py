@@ -11,20 +11,20 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from strandline_broker.wire.batch import read_header
-from strandline_tiered.envelope import FormatError
-from strandline_tiered.epochs import epoch_at, extended, history_of
-from strandline_tiered.keys import MANIFESTS, ManifestName
-from strandline_tiered.manifest import PageRef, empty_manifest
-from strandline_tiered.manifest_format import decode_manifest, load_page
-from strandline_tiered.object_store import NoSuchObject
+from strandline_tiered.formats.envelope import FormatError
+from strandline_tiered.formats.epochs import epoch_at, extended, history_of
+from strandline_tiered.formats.keys import MANIFESTS, ManifestName
+from strandline_tiered.formats.manifest import PageRef, empty_manifest
+from strandline_tiered.formats.manifest_format import decode_manifest, load_page
+from strandline_tiered.stores.object_store import NoSuchObject
 
 if TYPE_CHECKING:
     from strandline_broker.log.log import Log
     from strandline_broker.replica.remote import RemoteLog
     from strandline_broker.wire.batch import BatchHeader
-    from strandline_tiered.keys import PartitionKeys
-    from strandline_tiered.manifest import Manifest
-    from strandline_tiered.object_store import ObjectStore
+    from strandline_tiered.formats.keys import PartitionKeys
+    from strandline_tiered.formats.manifest import Manifest
+    from strandline_tiered.stores.object_store import ObjectStore
 
 _MAX_MANIFESTS = 8
 """How many of the newest manifests are tried. Each takeover of the bucket leaves about one."""

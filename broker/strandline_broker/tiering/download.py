@@ -25,14 +25,14 @@ from strandline_broker.wire.batch import (
     crc_ok,
     read_header,
 )
-from strandline_tiered.epochs import epoch_at
+from strandline_tiered.formats.epochs import epoch_at
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from strandline_broker.replica.partition import Partition
     from strandline_broker.tiering.bucket_log import BucketLog
-    from strandline_tiered.protocol_messages import ResetLocalLog
+    from strandline_tiered.protocol.messages import ResetLocalLog
 
 PIECE_BYTES = 1 << 20
 """Bytes per append. Other requests are served between two appends."""

@@ -23,8 +23,8 @@ from strandline_broker.errors import KafkaError
 from strandline_broker.replica.compaction import adopt_incomplete_log, prepare_adoption
 from strandline_broker.tiering.archiver import FIRST_RETRY_S, LONGEST_RETRY_S
 from strandline_cluster.backoff import Backoff
-from strandline_tiered.keys import ManifestName
-from strandline_tiered.protocol_messages import Listed, ListManifests
+from strandline_tiered.formats.keys import ManifestName
+from strandline_tiered.protocol.messages import Listed, ListManifests
 
 if TYPE_CHECKING:
     import random
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
     from strandline_broker.replica.partition import Partition
     from strandline_broker.seams.clock import Clock
-    from strandline_tiered.effects import BucketEffects
+    from strandline_tiered.protocol.effects import BucketEffects
 
 logger = logging.getLogger(__name__)
 

@@ -12,7 +12,7 @@ import contextlib
 import logging
 from typing import TYPE_CHECKING
 
-from strandline_broker.cluster.lease_keeper import LeaseLost
+from strandline_broker.membership.lease_keeper import LeaseLost
 from strandline_broker.tiering.flush_duties import DutyTable
 from strandline_broker.tiering.flush_progress import FlushProgress, has_unflushed_writes
 from strandline_cluster.flush import (
@@ -46,14 +46,14 @@ from strandline_cluster.model import (
 )
 from strandline_cluster.patches import annotate_state, swap_annotation
 from strandline_cluster.store import Conflict, StoreError, Unavailable
-from strandline_tiered.envelope import UnsupportedVersion
-from strandline_tiered.flush_digest import combine, format_digest
-from strandline_tiered.object_store import ObjectStoreError
+from strandline_tiered.formats.envelope import UnsupportedVersion
+from strandline_tiered.formats.flush_digest import combine, format_digest
+from strandline_tiered.stores.object_store import ObjectStoreError
 
 if TYPE_CHECKING:
     import random
 
-    from strandline_broker.cluster.lease_keeper import LeaseKeeper
+    from strandline_broker.membership.lease_keeper import LeaseKeeper
     from strandline_broker.replica.manager import ReplicaManager
     from strandline_broker.seams.clock import Clock
     from strandline_broker.tiering.bucket import BucketKeeper, Tiering

@@ -21,9 +21,9 @@ from strandline_broker.replica.partition import Marker, Recovery
 from strandline_broker.tiering.scrub import BucketScrub
 from strandline_cluster.flush import FlushReport, describe, uploads_records
 from strandline_cluster.internal_topics import SNAPSHOT_TOPICS
-from strandline_tiered.flush_digest import combine, format_digest, partition_digest
-from strandline_tiered.object_store import ObjectStoreError
-from strandline_tiered.protocol import ArchiverPhase
+from strandline_tiered.formats.flush_digest import combine, format_digest, partition_digest
+from strandline_tiered.protocol.machine import ArchiverPhase
+from strandline_tiered.stores.object_store import ObjectStoreError
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable

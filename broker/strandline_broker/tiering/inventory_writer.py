@@ -14,25 +14,25 @@ import asyncio
 import logging
 from typing import TYPE_CHECKING
 
-from strandline_tiered.envelope import FormatError
-from strandline_tiered.inventory import (
+from strandline_tiered.formats.envelope import FormatError
+from strandline_tiered.formats.inventory import (
     Inventory,
     highest_keys,
     list_inventories,
     read_inventory,
     write_inventory,
 )
-from strandline_tiered.keys import POINT_SUFFIX, topic_id_of
-from strandline_tiered.newest_objects import delete_all
-from strandline_tiered.object_store import NoSuchObject, ObjectStoreError
+from strandline_tiered.formats.keys import POINT_SUFFIX, topic_id_of
+from strandline_tiered.protocol.newest_objects import delete_all
+from strandline_tiered.stores.object_store import NoSuchObject, ObjectStoreError
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection
     from uuid import UUID
 
     from strandline_broker.seams.clock import Clock
-    from strandline_tiered.keys import InventoryName
-    from strandline_tiered.object_store import ObjectStore
+    from strandline_tiered.formats.keys import InventoryName
+    from strandline_tiered.stores.object_store import ObjectStore
 
 logger = logging.getLogger(__name__)
 

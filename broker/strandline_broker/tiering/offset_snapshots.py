@@ -32,12 +32,12 @@ from strandline_broker.problems import Kind, Problems, Tier
 from strandline_broker.tiering.gate import UNDISPUTED, Ownership
 from strandline_cluster.backoff import Backoff
 from strandline_cluster.internal_topics import SHARE_GROUP_STATE
-from strandline_tiered.flush_digest import offsets_digest
-from strandline_tiered.keys import OffsetsName, PartitionKeys
-from strandline_tiered.newest_objects import collect_offsets, problem_of
-from strandline_tiered.object_store import ObjectStoreError, put_verified
-from strandline_tiered.offsets_snapshot import CommittedOffset, OffsetsEncoder, encode_topic
-from strandline_tiered.share_ranges import encode_ranges
+from strandline_tiered.formats.flush_digest import offsets_digest
+from strandline_tiered.formats.keys import OffsetsName, PartitionKeys
+from strandline_tiered.formats.offsets_snapshot import CommittedOffset, OffsetsEncoder, encode_topic
+from strandline_tiered.formats.share_ranges import encode_ranges
+from strandline_tiered.protocol.newest_objects import collect_offsets, problem_of
+from strandline_tiered.stores.object_store import ObjectStoreError, put_verified
 
 if TYPE_CHECKING:
     import random
@@ -52,7 +52,7 @@ if TYPE_CHECKING:
     from strandline_broker.share.coordinator.operations import Stored
     from strandline_broker.share.coordinator.shard import ShareShard
     from strandline_broker.share.state import SharePartitionKey
-    from strandline_tiered.object_store import ObjectStore
+    from strandline_tiered.stores.object_store import ObjectStore
 
 logger = logging.getLogger(__name__)
 

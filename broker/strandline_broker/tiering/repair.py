@@ -19,22 +19,22 @@ from strandline_broker.errors import KafkaError
 from strandline_broker.problems import Kind, Tier
 from strandline_broker.replica.partition import Recovery
 from strandline_broker.replica.remote import RemoteError
-from strandline_tiered.envelope import FormatError
-from strandline_tiered.keys import ClaimName, ManifestName
-from strandline_tiered.losses import Loss, above, merged, readable_from
-from strandline_tiered.manifest import Entry, PageRef, find_in
-from strandline_tiered.object_store import ObjectStoreError
-from strandline_tiered.protocol_messages import Failed, PutClaim, RepairDue, Repaired, RewriteDue
-from strandline_tiered.rebuild import find_entries, store_page
-from strandline_tiered.replacement import rewrite_starts
+from strandline_tiered.formats.envelope import FormatError
+from strandline_tiered.formats.keys import ClaimName, ManifestName
+from strandline_tiered.formats.manifest import Entry, PageRef, find_in
+from strandline_tiered.protocol.messages import Failed, PutClaim, RepairDue, Repaired, RewriteDue
+from strandline_tiered.protocol.rebuild import find_entries, store_page
+from strandline_tiered.protocol.replacement import rewrite_starts
+from strandline_tiered.reading.losses import Loss, above, merged, readable_from
+from strandline_tiered.stores.object_store import ObjectStoreError
 
 if TYPE_CHECKING:
     from collections.abc import Collection
 
     from strandline_broker.tiering.archiver_interface import ArchiverInterface
-    from strandline_tiered.keys import Name
-    from strandline_tiered.manifest import Manifest, Part
-    from strandline_tiered.protocol_messages import Event, MetadataLost, PutManifest, Repair
+    from strandline_tiered.formats.keys import Name
+    from strandline_tiered.formats.manifest import Manifest, Part
+    from strandline_tiered.protocol.messages import Event, MetadataLost, PutManifest, Repair
 
 logger = logging.getLogger(__name__)
 

@@ -14,23 +14,23 @@ from typing import TYPE_CHECKING
 
 from strandline_broker.problems import Tier
 from strandline_broker.tiering.batch_check import BatchCheck
-from strandline_tiered.envelope import FormatError
-from strandline_tiered.keys import ClaimName
-from strandline_tiered.manifest import Entry, PageRef
-from strandline_tiered.manifest_format import load_page
-from strandline_tiered.newest_objects import problem_of
-from strandline_tiered.object_store import NoSuchObject, ObjectStoreError
-from strandline_tiered.protocol_messages import ListAll, Listed, MetadataLost
-from strandline_tiered.protocol_rules import RULES
-from strandline_tiered.verify import check_deeply, check_segment
+from strandline_tiered.formats.envelope import FormatError
+from strandline_tiered.formats.keys import ClaimName
+from strandline_tiered.formats.manifest import Entry, PageRef
+from strandline_tiered.formats.manifest_format import load_page
+from strandline_tiered.protocol.messages import ListAll, Listed, MetadataLost
+from strandline_tiered.protocol.newest_objects import problem_of
+from strandline_tiered.protocol.rules import RULES
+from strandline_tiered.reading.verify import check_deeply, check_segment
+from strandline_tiered.stores.object_store import NoSuchObject, ObjectStoreError
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
     from strandline_broker.tiering.archiver_interface import ArchiverInterface
     from strandline_broker.tiering.repair import BucketRepair
-    from strandline_tiered.keys import Name
-    from strandline_tiered.manifest import Manifest, Part
+    from strandline_tiered.formats.keys import Name
+    from strandline_tiered.formats.manifest import Manifest, Part
 
 logger = logging.getLogger(__name__)
 

@@ -43,9 +43,15 @@ from strandline_cluster.model import (
 )
 from strandline_cluster.recovery import is_accepted, recovery_of
 from strandline_cluster.store import Conflict, Invalid, StoreError
-from strandline_tiered.keys import contest_key, parse_contest_key, parse_stamp_key, stamp_key, stamps_prefix
-from strandline_tiered.newest_objects import delete_all
-from strandline_tiered.object_store import ObjectStoreError, Unavailable
+from strandline_tiered.formats.keys import (
+    contest_key,
+    parse_contest_key,
+    parse_stamp_key,
+    stamp_key,
+    stamps_prefix,
+)
+from strandline_tiered.protocol.newest_objects import delete_all
+from strandline_tiered.stores.object_store import ObjectStoreError, Unavailable
 
 if TYPE_CHECKING:
     import random

@@ -10,9 +10,9 @@ import logging
 from typing import TYPE_CHECKING, Final
 
 from strandline_broker.problems import Kind
-from strandline_tiered.cluster_catalog import read_clusters
-from strandline_tiered.cluster_record import REFRESH_INTERVAL_MS
-from strandline_tiered.object_store import ObjectStoreError
+from strandline_tiered.formats.cluster_record import REFRESH_INTERVAL_MS
+from strandline_tiered.restore.cluster_catalog import read_clusters
+from strandline_tiered.stores.object_store import ObjectStoreError
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -20,9 +20,9 @@ if TYPE_CHECKING:
     from strandline_broker.problems import Problems
     from strandline_broker.seams.clock import Clock
     from strandline_broker.tiering.cluster_recorder import ClusterRecorder
-    from strandline_tiered.cluster_record import ClusterRecord
-    from strandline_tiered.lineage import StoredCluster
-    from strandline_tiered.object_store import ObjectStore
+    from strandline_tiered.formats.cluster_record import ClusterRecord
+    from strandline_tiered.restore.lineage import StoredCluster
+    from strandline_tiered.stores.object_store import ObjectStore
 
 logger = logging.getLogger(__name__)
 

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Final
 
 from strandline_cluster.model import LABEL_CLUSTER, PARTITION_SET, PartitionSet
 from strandline_cluster.patches import patch_partitions
-from strandline_tiered.keys import TopicKeys, parse_key, parse_point_key, parse_record_key
-from strandline_tiered.newest_objects import delete_all
-from strandline_tiered.topic_manifest import FINAL
+from strandline_tiered.formats.keys import TopicKeys, parse_key, parse_point_key, parse_record_key
+from strandline_tiered.formats.topic_manifest import FINAL
+from strandline_tiered.protocol.newest_objects import delete_all
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
     from strandline_cluster.store import ClusterStore
     from strandline_cluster.view import ClusterView
-    from strandline_tiered.object_store import ObjectStore
+    from strandline_tiered.stores.object_store import ObjectStore
 
 _EPOCH_GAP: Final = 1000
 """Clients and transaction markers may have later epochs of the other cluster, which left no object in the bucket."""

@@ -33,17 +33,17 @@ from strandline_broker.tiering.gate import UNDISPUTED, Ownership
 from strandline_cluster.backoff import Backoff
 from strandline_cluster.model import CLUSTER_STATE, PARTITION_SET, BrokerPhase, PartitionSet
 from strandline_cluster.transitions import target_of
-from strandline_tiered.keys import TopicKeys, TopicManifestName
-from strandline_tiered.newest_objects import (
+from strandline_tiered.formats.keys import TopicKeys, TopicManifestName
+from strandline_tiered.formats.topic_manifest import TopicManifest, same_definition
+from strandline_tiered.protocol.newest_objects import (
     collect_topic_manifests,
     problem_of,
     sweep_if_needed,
     sweep_purged,
     write_topic_manifest,
 )
-from strandline_tiered.object_store import ObjectStoreError
-from strandline_tiered.topic_manifest import TopicManifest, same_definition
-from strandline_tiered.workers import run_workers
+from strandline_tiered.stores.object_store import ObjectStoreError
+from strandline_tiered.stores.workers import run_workers
 
 if TYPE_CHECKING:
     import random
@@ -54,7 +54,7 @@ if TYPE_CHECKING:
     from strandline_cluster.cache import Change
     from strandline_cluster.model import BrokerLease
     from strandline_cluster.view import ClusterView
-    from strandline_tiered.object_store import ObjectStore
+    from strandline_tiered.stores.object_store import ObjectStore
 
 logger = logging.getLogger(__name__)
 

@@ -25,14 +25,20 @@ from strandline_broker.log.transactions import encode_aborted
 from strandline_broker.log.verify import verify_segment
 from strandline_broker.replica.remote import RemoteUnavailable
 from strandline_broker.seams.threads import sharing_gil
-from strandline_tiered.envelope import FormatError
-from strandline_tiered.epochs import history_of
-from strandline_tiered.keys import SegmentName
-from strandline_tiered.manifest import Entry
-from strandline_tiered.object_store import PIECE_BYTES, CorruptResponse, ObjectStoreError, SourceFailed
-from strandline_tiered.protocol_messages import Compaction, RangeUploaded
-from strandline_tiered.segment_object import ChecksummedLog, Companions, SegmentInfo, build, indexes_of
-from strandline_tiered.verify import check_deeply
+from strandline_tiered.formats.envelope import FormatError
+from strandline_tiered.formats.epochs import history_of
+from strandline_tiered.formats.keys import SegmentName
+from strandline_tiered.formats.manifest import Entry
+from strandline_tiered.formats.segment_object import (
+    ChecksummedLog,
+    Companions,
+    SegmentInfo,
+    build,
+    indexes_of,
+)
+from strandline_tiered.protocol.messages import Compaction, RangeUploaded
+from strandline_tiered.reading.verify import check_deeply
+from strandline_tiered.stores.object_store import PIECE_BYTES, CorruptResponse, ObjectStoreError, SourceFailed
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
@@ -44,10 +50,10 @@ if TYPE_CHECKING:
     from strandline_broker.replica.partition import Partition
     from strandline_broker.seams.clock import Clock
     from strandline_broker.seams.disk import File
-    from strandline_tiered.keys import PartitionKeys
-    from strandline_tiered.object_store import ObjectStore
-    from strandline_tiered.protocol_messages import Upload, UploadRange
-    from strandline_tiered.segment_object import SegmentObject
+    from strandline_tiered.formats.keys import PartitionKeys
+    from strandline_tiered.formats.segment_object import SegmentObject
+    from strandline_tiered.protocol.messages import Upload, UploadRange
+    from strandline_tiered.stores.object_store import ObjectStore
 
 
 def compaction_of(log: Log) -> Compaction:
@@ -344,7 +350,7 @@ def producers_at(
 
 
 class FileSource:
-    """See `strandline_tiered.object_store.Source`: `size` bytes of a sealed segment's file, from `position` on."""
+    """See `strandline_tiered.stores.object_store.Source`: `size` bytes of a sealed segment's file, from `position` on."""
 
     __slots__ = ("_file", "_position", "size")
 

@@ -37,7 +37,7 @@ from strandline_cli.store.layout import (
     LayoutError,
     choose_ports,
 )
-from strandline_tiered.bucket_url import URL_FORMS
+from strandline_tiered.stores.bucket_url import URL_FORMS
 
 _WILDCARDS = ("", "0.0.0.0", "::")  # noqa: S104 - only compared, never bound
 _PLAINTEXT = "PLAINTEXT://"

@@ -52,7 +52,7 @@ from strandline_cluster.reasons import Reason
 from strandline_cluster.sqlite_store import SqliteStore
 from strandline_cluster.store import NotFound
 from strandline_cluster.validation.quantity import parse_time_ms
-from strandline_operator.controller.conditions import plural
+from strandline_operator.controller.status.conditions import plural
 
 Command = Callable[..., Any]
 _MAX_REASSIGNMENTS = 20

@@ -31,9 +31,9 @@ from strandline_cluster.validation.quantity import size
 if TYPE_CHECKING:
     from contextlib import AbstractAsyncContextManager
 
-    from strandline_tiered.inspection import PartitionOverview, TopicOverview
-    from strandline_tiered.lineage import StoredCluster
-    from strandline_tiered.verify import Finding, Totals
+    from strandline_tiered.reading.inspection import PartitionOverview, TopicOverview
+    from strandline_tiered.reading.verify import Finding, Totals
+    from strandline_tiered.restore.lineage import StoredCluster
 
 PARTITION_COLUMNS = (
     "PARTITION",
@@ -81,8 +81,8 @@ def list_bucket(
 ) -> None:
     """List clusters, topics and partitions: offsets, segments, bytes, times, manifests, claims."""
     from strandline_cli.restore.source import describe
-    from strandline_tiered.cluster_catalog import read_stored_cluster
-    from strandline_tiered.inspection import read_overview
+    from strandline_tiered.reading.inspection import read_overview
+    from strandline_tiered.restore.cluster_catalog import read_stored_cluster
 
     async def read() -> tuple[list[TopicOverview], list[StoredCluster]]:
         async with opened_as_of(choice, as_of_ms, cluster_id) as view:
@@ -128,7 +128,7 @@ def verify(
     With --as-of, each cluster must also have a restore point and a cluster record of that time.
     """
     from strandline_broker.tiering.batch_check import BatchCheck
-    from strandline_tiered.verify import Verifier
+    from strandline_tiered.reading.verify import Verifier
 
     def report(finding: Finding) -> None:
         if as_json:
@@ -172,7 +172,7 @@ def scrub(choice: BucketChoice, cluster_id: UUID | None, topic: str | None, as_j
     Only a partition's leader can distinguish garbage from objects that are about to be published. It deletes garbage
     every tiering_scrub_interval_ms, after it has written its own manifest and found no successor.
     """
-    from strandline_tiered.inspection import report_leftovers
+    from strandline_tiered.reading.inspection import report_leftovers
 
     async def run() -> tuple[int, int]:
         async with opened(choice) as store:
@@ -263,7 +263,7 @@ def restore(
     which never replaces the old one and applies no retention.
     """
     from strandline_cluster.restore_status import RecoveryTarget
-    from strandline_tiered.restore_plan import Choice
+    from strandline_tiered.restore.plan import Choice
 
     in_kubernetes = namespace is not None or cluster_name is not None
     if in_kubernetes and (cluster_name is None or choice.bucket is None):

@@ -16,12 +16,12 @@ from strandline_cli.restore.source import StalledError
 from strandline_cli.restore.target import read_source
 from strandline_cluster.restore_status import RecoveryTarget
 from strandline_cluster.validation.quantity import format_time
-from strandline_tiered.cluster_catalog import read_clusters
-from strandline_tiered.envelope import FormatError
-from strandline_tiered.keys import root_prefix
-from strandline_tiered.object_store import ObjectStore
-from strandline_tiered.restore_point import load_newest_point
-from strandline_tiered.verify import Finding
+from strandline_tiered.formats.envelope import FormatError
+from strandline_tiered.formats.keys import root_prefix
+from strandline_tiered.formats.restore_point import load_newest_point
+from strandline_tiered.reading.verify import Finding
+from strandline_tiered.restore.cluster_catalog import read_clusters
+from strandline_tiered.stores.object_store import ObjectStore
 
 
 def _parse(_context: click.Context, _option: click.Parameter, text: str | None) -> int | None:

@@ -13,12 +13,12 @@ import click
 
 from strandline_cli.dev.bucket import given_bucket, recorded_bucket
 from strandline_cli.store.layout import DEFAULT_DATA_DIR, DataDir, LayoutError
-from strandline_tiered.bucket_location import BucketLocation
-from strandline_tiered.bucket_url import URL_FORMS
-from strandline_tiered.encryption import ENCRYPTION_TYPES, Encryption
+from strandline_tiered.stores.bucket_location import BucketLocation
+from strandline_tiered.stores.bucket_url import URL_FORMS
+from strandline_tiered.stores.encryption import ENCRYPTION_TYPES, Encryption
 
 if TYPE_CHECKING:
-    from strandline_tiered.object_store import ObjectStore
+    from strandline_tiered.stores.object_store import ObjectStore
 
 Command = Callable[..., Any]
 ACCESS_OPTIONS = (
@@ -153,8 +153,8 @@ def encryption_options(command: Command) -> Command:
 @contextlib.asynccontextmanager
 async def opened(choice: BucketChoice) -> AsyncIterator[ObjectStore]:
     """Yield the bucket's object store. Raises ClickException if the bucket is missing or unreachable, or denies access."""
-    from strandline_tiered.object_store import Rejected, Unavailable
-    from strandline_tiered.open_store import open_bucket
+    from strandline_tiered.stores.object_store import Rejected, Unavailable
+    from strandline_tiered.stores.open_store import open_bucket
 
     location = choice.location
     if location.directory is not None and not _is_directory(location.name):

@@ -18,7 +18,7 @@ from strandline_cluster.validation.quantity import parse_duration_ms
 
 if TYPE_CHECKING:
     from strandline_cluster.store import ClusterStore
-    from strandline_operator.controller.flush import FlushStatus
+    from strandline_operator.controller.bucket.flush import FlushStatus
 
 
 class _Seconds(click.ParamType[float]):
@@ -75,7 +75,7 @@ def flush(
     """
     from strandline_cluster.model import CLUSTER, Cluster
     from strandline_cluster.store import NotFound, StoreError
-    from strandline_operator.controller.flush import request_flush
+    from strandline_operator.controller.bucket.flush import request_flush
 
     if namespace is not None and cluster_name is None:
         raise click.UsageError("Kubernetes needs --cluster-name")

@@ -52,12 +52,12 @@ from strandline_cluster.restore_status import ANNOTATION_RESTORED_AS_OF, Recover
 from strandline_cluster.sqlite_store import SqliteStore
 from strandline_cluster.store import ClusterStore, StoreError
 from strandline_cluster.validation.quantity import format_time, size
-from strandline_operator.controller.conditions import first_names
+from strandline_operator.controller.status.conditions import first_names
 from strandline_operator.controller.world import World
-from strandline_tiered.cluster_catalog import next_attempt, read_clusters
-from strandline_tiered.object_store import ObjectStore, SourceFailed
-from strandline_tiered.restore import Progress
-from strandline_tiered.restore_plan import Choice
+from strandline_tiered.restore.cluster_catalog import next_attempt, read_clusters
+from strandline_tiered.restore.plan import Choice
+from strandline_tiered.restore.restorer import Progress
+from strandline_tiered.stores.object_store import ObjectStore, SourceFailed
 
 PROGRESS_INTERVAL_S = 2.0
 _NOT_EMPTY = "NotEmpty"

@@ -30,8 +30,8 @@ from strandline_cluster.store import ClusterStore, Conflict, NotFound, StoreErro
 from strandline_cluster.validation.manifests import validate
 from strandline_cluster.validation.quantity import format_time, parse_duration_ms
 from strandline_cluster.validation.schema import ManifestError
-from strandline_operator.controller.adoption import adoption_patch
-from strandline_operator.controller.undelete import describe_deleted, parse_topic_id
+from strandline_operator.controller.topics.adoption import adoption_patch
+from strandline_operator.controller.topics.undelete import describe_deleted, parse_topic_id
 from strandline_operator.controller.world import (
     ANNOTATION_UNDELETE,
     DEFAULT_GRACE_PERIOD_MS,

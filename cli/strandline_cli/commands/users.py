@@ -56,7 +56,7 @@ from strandline_cluster.user_credentials import (
     read_credentials,
 )
 from strandline_cluster.yaml_text import TextError, decode
-from strandline_tiered.file_sync import sync_file
+from strandline_tiered.stores.file_sync import sync_file
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence

@@ -16,9 +16,9 @@ import click
 
 from strandline_cli.store.layout import DataDir, LayoutError
 from strandline_cluster.bucket_spec import url_of
-from strandline_tiered.bucket_location import BucketLocation
-from strandline_tiered.bucket_url import URL_FORMS, BucketUrl, is_bucket_url
-from strandline_tiered.file_sync import sync_file
+from strandline_tiered.stores.bucket_location import BucketLocation
+from strandline_tiered.stores.bucket_url import URL_FORMS, BucketUrl, is_bucket_url
+from strandline_tiered.stores.file_sync import sync_file
 
 if TYPE_CHECKING:
     from strandline_cli.dev.processes import Stored
@@ -135,7 +135,7 @@ def _check_move(
     import asyncio
     from uuid import UUID
 
-    from strandline_tiered.bucket_move import move_problem
+    from strandline_tiered.reading.bucket_move import move_problem
 
     problem = asyncio.run(move_problem(old, new, UUID(cluster_id), **access))
     if problem and old is None:

@@ -31,7 +31,7 @@ from strandline_cli.store.layout import (
     LayoutError,
     choose_ports,
 )
-from strandline_tiered.bucket_url import BucketUrl, is_bucket_url
+from strandline_tiered.stores.bucket_url import BucketUrl, is_bucket_url
 
 if TYPE_CHECKING:
     import asyncio
@@ -268,7 +268,7 @@ def read_stored(layout: DataDir, wanted: int | None) -> Stored:
     from strandline_cluster.sqlite_store import SqliteStore
     from strandline_cluster.store import StoreError
     from strandline_cluster.suspension import suspension_of
-    from strandline_operator.controller.scaling import member_count
+    from strandline_operator.controller.brokers.scaling import member_count
 
     async def read() -> Stored:
         store = SqliteStore(layout.store_file)

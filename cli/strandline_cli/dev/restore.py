@@ -12,10 +12,10 @@ from strandline_cli.restore.runner import Platform, open_source, run_restore
 from strandline_cli.restore.source import StalledError
 from strandline_cli.store.layout import LayoutError
 from strandline_cluster.store import ClusterStore
-from strandline_tiered.bucket_location import DIRECTORY_SCHEME
-from strandline_tiered.encryption import Encryption
-from strandline_tiered.object_store import ObjectStore
-from strandline_tiered.open_store import open_bucket
+from strandline_tiered.stores.bucket_location import DIRECTORY_SCHEME
+from strandline_tiered.stores.encryption import Encryption
+from strandline_tiered.stores.object_store import ObjectStore
+from strandline_tiered.stores.open_store import open_bucket
 
 
 async def restore(options: DevOptions, store: ClusterStore) -> None:

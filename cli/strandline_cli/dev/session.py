@@ -66,15 +66,15 @@ from strandline_cluster.sqlite_store import SqliteStore
 from strandline_cluster.store import AlreadyExists, Conflict, NotFound, Operation, StoreError
 from strandline_cluster.suspension import suspension_of
 from strandline_cluster.view import ClusterView
-from strandline_operator.controller import mirror_status, table_status
 from strandline_operator.controller.actions import Notice
-from strandline_operator.controller.conditions import Problem
-from strandline_operator.controller.loop import Controller
+from strandline_operator.controller.brokers.scaling import broker_count, may_remove
 from strandline_operator.controller.losses import ambiguous_settings
-from strandline_operator.controller.manager import Environment, build_controllers
-from strandline_operator.controller.objects import run_objects
-from strandline_operator.controller.scaling import broker_count, may_remove
-from strandline_operator.controller.user_writes import in_background
+from strandline_operator.controller.runtime.loop import Controller
+from strandline_operator.controller.runtime.manager import Environment, build_controllers
+from strandline_operator.controller.runtime.objects import run_objects
+from strandline_operator.controller.status import mirror_status, table_status
+from strandline_operator.controller.status.conditions import Problem
+from strandline_operator.controller.users.user_writes import in_background
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -30,11 +30,11 @@ from strandline_cli.export.model import (
     choose_partitions,
     covered_offsets,
 )
-from strandline_tiered.envelope import FormatError
-from strandline_tiered.inspection import newest_manifest, read_manifest
-from strandline_tiered.keys import PartitionKeys, SegmentName
-from strandline_tiered.manifest import Manifest
-from strandline_tiered.object_store import NoSuchObject, ObjectStore
+from strandline_tiered.formats.envelope import FormatError
+from strandline_tiered.formats.keys import PartitionKeys, SegmentName
+from strandline_tiered.formats.manifest import Manifest
+from strandline_tiered.reading.inspection import newest_manifest, read_manifest
+from strandline_tiered.stores.object_store import NoSuchObject, ObjectStore
 
 T = TypeVar("T")
 OpenStore = Callable[[], AbstractAsyncContextManager[ObjectStore]]

@@ -8,14 +8,14 @@ from typing import Final, NamedTuple
 from uuid import UUID
 
 from strandline_cli.errors import CommandError
-from strandline_tiered.cluster_catalog import read_clusters
-from strandline_tiered.envelope import FormatError
-from strandline_tiered.keys import TopicKeys, cluster_prefix, parse_key
-from strandline_tiered.lineage import AmbiguousPredecessorError, StoredCluster, predecessor
-from strandline_tiered.newest_objects import load_newest_topic_manifest
-from strandline_tiered.object_store import ObjectStore
-from strandline_tiered.restore_plan import TIERING
-from strandline_tiered.topic_manifest import FINAL, TopicManifest
+from strandline_tiered.formats.envelope import FormatError
+from strandline_tiered.formats.keys import TopicKeys, cluster_prefix, parse_key
+from strandline_tiered.formats.topic_manifest import FINAL, TopicManifest
+from strandline_tiered.protocol.newest_objects import load_newest_topic_manifest
+from strandline_tiered.restore.cluster_catalog import read_clusters
+from strandline_tiered.restore.lineage import AmbiguousPredecessorError, StoredCluster, predecessor
+from strandline_tiered.restore.plan import TIERING
+from strandline_tiered.stores.object_store import ObjectStore
 
 _LABEL: Final = re.compile(r"(?P<name>.+)-(?P<id>[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12})")
 _NO_IDENTITY: Final = ("", "")

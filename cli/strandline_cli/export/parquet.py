@@ -14,7 +14,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 from strandline_cli.errors import CommandError
-from strandline_tiered.file_sync import sync_file
+from strandline_tiered.stores.file_sync import sync_file
 
 _COMPRESSION: Final = "zstd"
 

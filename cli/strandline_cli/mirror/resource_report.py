@@ -14,9 +14,9 @@ import orjson
 from strandline_cli.mirror.spec import MirrorSpec, selects
 from strandline_cli.mirror.status import MirrorStatus, Reason, TopicState, TopicStatus, format_time
 from strandline_cli.text import plural
-from strandline_operator.controller.conditions import first_names
-from strandline_operator.controller.mirror_status import PROMOTED
-from strandline_operator.controller.worker_status import NOTE, STALLED, WAITING, finding
+from strandline_operator.controller.status.conditions import first_names
+from strandline_operator.controller.status.mirror_status import PROMOTED
+from strandline_operator.controller.status.worker_status import NOTE, STALLED, WAITING, finding
 
 # A mirror that is further behind is not ready.
 MAX_LAG_S: Final = 60

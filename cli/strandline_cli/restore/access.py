@@ -19,8 +19,8 @@ from strandline_cluster.model import (
 )
 from strandline_cluster.store import ClusterStore
 from strandline_cluster.user_credentials import UserEntry, change_credentials, entries_of
-from strandline_tiered.cluster_record import Contents
-from strandline_tiered.envelope import FormatError
+from strandline_tiered.formats.cluster_record import Contents
+from strandline_tiered.formats.envelope import FormatError
 
 _PRODUCER_ID_MARGIN = 100_000
 """Blocks of producer ids that the source may have allocated after its last record."""

@@ -15,15 +15,15 @@ import orjson
 from strandline_cli.restore.source import AsOf, Source, StalledError, describe, find_by_id, source_of
 from strandline_cli.text import plural
 from strandline_cluster.validation.quantity import format_time
-from strandline_operator.controller.conditions import first_names
-from strandline_tiered.cluster_catalog import read_clusters, read_stored_cluster
-from strandline_tiered.cluster_record import Contents
-from strandline_tiered.copied_history import find_history_gap
-from strandline_tiered.history import AsOfStore, HasHistory, UndeletedStore
-from strandline_tiered.keys import root_prefix
-from strandline_tiered.lineage import StoredCluster, last_seen, successors, with_copies
-from strandline_tiered.long_keys import LongKeyStore
-from strandline_tiered.object_store import ObjectStore, Rejected
+from strandline_operator.controller.status.conditions import first_names
+from strandline_tiered.formats.cluster_record import Contents
+from strandline_tiered.formats.keys import root_prefix
+from strandline_tiered.restore.cluster_catalog import read_clusters, read_stored_cluster
+from strandline_tiered.restore.copied_history import find_history_gap
+from strandline_tiered.restore.lineage import StoredCluster, last_seen, successors, with_copies
+from strandline_tiered.stores.history import AsOfStore, HasHistory, UndeletedStore
+from strandline_tiered.stores.long_keys import LongKeyStore
+from strandline_tiered.stores.object_store import ObjectStore, Rejected
 
 NO_HISTORY = "NoHistory"
 _CAUSES = "the cluster or the versioning began later, the objects were already deleted, or their versions have expired"

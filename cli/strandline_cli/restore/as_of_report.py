@@ -9,8 +9,8 @@ from strandline_cli.restore.copy import Copy
 from strandline_cluster import topic_config
 from strandline_cluster.suspension import RETENTION_PAUSE_MS
 from strandline_cluster.validation.quantity import format_time
-from strandline_operator.controller.conditions import first_names
-from strandline_tiered.restore_plan import TopicPlan
+from strandline_operator.controller.status.conditions import first_names
+from strandline_tiered.restore.plan import TopicPlan
 
 _DEAD_LETTER_TOPIC = "errors.deadletterqueue.topic.name"
 _HORIZON_MS = 100 * 365 * 86_400_000

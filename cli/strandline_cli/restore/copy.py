@@ -13,12 +13,10 @@ from strandline_cli.restore.source import Source, StalledError, UnusableObjectsE
 from strandline_cli.restore.target import SourceChangedError, SourceState, check_point, read_source, unusable
 from strandline_cluster.internal_topics import partition_for
 from strandline_cluster.restore_status import RecoveryTarget
-from strandline_tiered.envelope import FormatError
-from strandline_tiered.inventory_check import MissingObject
-from strandline_tiered.keys import PartitionKeys, TopicKeys
-from strandline_tiered.object_store import ObjectStore
-from strandline_tiered.restore import READS_AT_ONCE, BucketRestore, has_changed, read_cluster, read_partition
-from strandline_tiered.restore_plan import (
+from strandline_tiered.formats.envelope import FormatError
+from strandline_tiered.formats.keys import PartitionKeys, TopicKeys
+from strandline_tiered.reading.inventory_check import MissingObject
+from strandline_tiered.restore.plan import (
     INTERNAL_TOPICS,
     Choice,
     FoundPartition,
@@ -30,7 +28,15 @@ from strandline_tiered.restore_plan import (
     plan_topics,
     with_sequence,
 )
-from strandline_tiered.workers import run_workers
+from strandline_tiered.restore.restorer import (
+    READS_AT_ONCE,
+    BucketRestore,
+    has_changed,
+    read_cluster,
+    read_partition,
+)
+from strandline_tiered.stores.object_store import ObjectStore
+from strandline_tiered.stores.workers import run_workers
 
 _MAX_ROUNDS = 20
 _MAX_PROBLEMS = 5

@@ -26,15 +26,15 @@ from strandline_broker.wire.batch import (
     read_end_txn_marker,
     set_max_timestamp_and_crc,
 )
-from strandline_tiered.envelope import FormatError
-from strandline_tiered.epochs import epoch_at
-from strandline_tiered.keys import SegmentName
-from strandline_tiered.manifest import Entry, Manifest
-from strandline_tiered.object_store import ObjectStore, PartsSource, pieces
-from strandline_tiered.point_objects import derive
-from strandline_tiered.restore_plan import FoundPartition
-from strandline_tiered.segment_object import Companions, SegmentInfo, build, parse_tail
-from strandline_tiered.verify import READ_BYTES
+from strandline_tiered.formats.envelope import FormatError
+from strandline_tiered.formats.epochs import epoch_at
+from strandline_tiered.formats.keys import SegmentName
+from strandline_tiered.formats.manifest import Entry, Manifest
+from strandline_tiered.formats.segment_object import Companions, SegmentInfo, build, parse_tail
+from strandline_tiered.reading.verify import READ_BYTES
+from strandline_tiered.restore.plan import FoundPartition
+from strandline_tiered.restore.point_objects import derive
+from strandline_tiered.stores.object_store import ObjectStore, PartsSource, pieces
 
 _MAX_BATCH_OFFSETS = 1 << 30
 

@@ -7,9 +7,9 @@ from typing import Any, NamedTuple
 
 from strandline_cli.text import plural
 from strandline_cluster.mirroring import is_following
-from strandline_operator.controller.conditions import first_names
-from strandline_tiered.keys import PartitionKeys
-from strandline_tiered.restore_plan import FoundTopic, Gap
+from strandline_operator.controller.status.conditions import first_names
+from strandline_tiered.formats.keys import PartitionKeys
+from strandline_tiered.restore.plan import FoundTopic, Gap
 
 
 class MissingRange(NamedTuple):

@@ -17,14 +17,14 @@ from dataclasses import replace
 
 from strandline_broker.tiering.batch_check import BatchCheck
 from strandline_cli.restore.filler import ObjectEnd, build_filler, has_marker, lost_markers, read_object_end
-from strandline_tiered.envelope import FormatError, UnsupportedVersion
-from strandline_tiered.epochs import epoch_at
-from strandline_tiered.inspection import newest_manifest, read_manifest, read_page
-from strandline_tiered.keys import ManifestName, Name
-from strandline_tiered.manifest import Entry, PageRef, Part, PartT
-from strandline_tiered.object_store import NoSuchObject, ObjectStore
-from strandline_tiered.restore_plan import FoundPartition, Gap
-from strandline_tiered.verify import check_deeply, check_segment
+from strandline_tiered.formats.envelope import FormatError, UnsupportedVersion
+from strandline_tiered.formats.epochs import epoch_at
+from strandline_tiered.formats.keys import ManifestName, Name
+from strandline_tiered.formats.manifest import Entry, PageRef, Part, PartT
+from strandline_tiered.reading.inspection import newest_manifest, read_manifest, read_page
+from strandline_tiered.reading.verify import check_deeply, check_segment
+from strandline_tiered.restore.plan import FoundPartition, Gap
+from strandline_tiered.stores.object_store import NoSuchObject, ObjectStore
 
 MAX_OLDER_MANIFESTS = 100
 """A replica of a bucket may keep every manifest that was ever written, so only the newest ones are searched."""

@@ -16,11 +16,11 @@ from uuid import UUID
 
 from strandline_cli.restore.source import StalledError
 from strandline_cli.text import plural
-from strandline_tiered.envelope import FormatError
-from strandline_tiered.inventory_check import InventoryCheck, MissingObject, check_inventories
-from strandline_tiered.keys import PartitionKeys, TopicKeys
-from strandline_tiered.object_store import NoSuchObject, ObjectStore
-from strandline_tiered.restore_plan import FoundPartition, FoundTopic
+from strandline_tiered.formats.envelope import FormatError
+from strandline_tiered.formats.keys import PartitionKeys, TopicKeys
+from strandline_tiered.reading.inventory_check import InventoryCheck, MissingObject, check_inventories
+from strandline_tiered.restore.plan import FoundPartition, FoundTopic
+from strandline_tiered.stores.object_store import NoSuchObject, ObjectStore
 
 _MAX_LISTED = 10
 

@@ -40,9 +40,9 @@ from strandline_cluster.store import AlreadyExists, ClusterStore, Conflict, NotF
 from strandline_cluster.validation.manifests import validate
 from strandline_cluster.validation.quantity import format_time
 from strandline_operator.controller.world import ANNOTATION_GRACE_PERIOD, DEFAULT_GRACE_PERIOD_MS
-from strandline_tiered.keys import TopicManifestName
-from strandline_tiered.restore_plan import TIERING, OffsetsPlan, Tiers, TopicPlan
-from strandline_tiered.topic_manifest import TopicManifest
+from strandline_tiered.formats.keys import TopicManifestName
+from strandline_tiered.formats.topic_manifest import TopicManifest
+from strandline_tiered.restore.plan import TIERING, OffsetsPlan, Tiers, TopicPlan
 
 _MIN_ISR = "min.insync.replicas"
 

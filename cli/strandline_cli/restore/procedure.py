@@ -28,11 +28,11 @@ from strandline_cluster.store import ClusterStore, Operation
 from strandline_cluster.topic_config import InvalidTopicConfig
 from strandline_cluster.validation.quantity import format_time
 from strandline_cluster.validation.schema import ManifestError
-from strandline_tiered.cluster_catalog import read_clusters, register_restore
-from strandline_tiered.cluster_record import ClusterRecord, Contents, Lineage
-from strandline_tiered.envelope import FormatError
-from strandline_tiered.lineage import StoredCluster, superseded_by_restore
-from strandline_tiered.newest_objects import delete_all
+from strandline_tiered.formats.cluster_record import ClusterRecord, Contents, Lineage
+from strandline_tiered.formats.envelope import FormatError
+from strandline_tiered.protocol.newest_objects import delete_all
+from strandline_tiered.restore.cluster_catalog import read_clusters, register_restore
+from strandline_tiered.restore.lineage import StoredCluster, superseded_by_restore
 
 DEFAULT_BROKERS = 3
 

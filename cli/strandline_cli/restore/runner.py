@@ -50,11 +50,11 @@ from strandline_cluster.store import (
     Unavailable,
 )
 from strandline_cluster.validation.quantity import format_time, parse_time_ms, size
-from strandline_tiered.cluster_catalog import read_clusters
-from strandline_tiered.lineage import StoredCluster
-from strandline_tiered.object_store import ObjectStore, ObjectStoreError, Rejected, SourceFailed
-from strandline_tiered.open_store import open_bucket
-from strandline_tiered.restore_plan import Choice
+from strandline_tiered.restore.cluster_catalog import read_clusters
+from strandline_tiered.restore.lineage import StoredCluster
+from strandline_tiered.restore.plan import Choice
+from strandline_tiered.stores.object_store import ObjectStore, ObjectStoreError, Rejected, SourceFailed
+from strandline_tiered.stores.open_store import open_bucket
 
 logger = logging.getLogger(__name__)
 

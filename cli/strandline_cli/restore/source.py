@@ -9,9 +9,14 @@ from uuid import UUID
 from strandline_cluster.model import Cluster
 from strandline_cluster.restore_status import REQUIRED, BootstrapSpec, RestoreStatus
 from strandline_cluster.validation.quantity import format_time
-from strandline_tiered.cluster_record import ClusterRecord, Contents
-from strandline_tiered.lineage import AmbiguousPredecessorError, StoredCluster, access_origin, predecessor
-from strandline_tiered.object_store import ObjectStore
+from strandline_tiered.formats.cluster_record import ClusterRecord, Contents
+from strandline_tiered.restore.lineage import (
+    AmbiguousPredecessorError,
+    StoredCluster,
+    access_origin,
+    predecessor,
+)
+from strandline_tiered.stores.object_store import ObjectStore
 
 _MAX_LISTED = 10
 

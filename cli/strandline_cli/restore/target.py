@@ -10,15 +10,15 @@ from strandline_cli.restore.missing import check_record, find_missing, with_miss
 from strandline_cli.restore.source import Source, StalledError
 from strandline_cluster.restore_status import RecoveryTarget
 from strandline_cluster.validation.quantity import format_time
-from strandline_tiered.envelope import FormatError
-from strandline_tiered.flush_digest import contents_digest
-from strandline_tiered.inventory_check import InventoryCheck
-from strandline_tiered.keys import PartitionKeys, TopicKeys
-from strandline_tiered.object_store import NoSuchObject
-from strandline_tiered.point_restore import at_point, write_after_expiry
-from strandline_tiered.restore import read_cluster
-from strandline_tiered.restore_plan import INTERNAL_TOPICS, FoundTopic
-from strandline_tiered.restore_point import Point, load_newest_point
+from strandline_tiered.formats.envelope import FormatError
+from strandline_tiered.formats.flush_digest import contents_digest
+from strandline_tiered.formats.keys import PartitionKeys, TopicKeys
+from strandline_tiered.formats.restore_point import Point, load_newest_point
+from strandline_tiered.reading.inventory_check import InventoryCheck
+from strandline_tiered.restore.plan import INTERNAL_TOPICS, FoundTopic
+from strandline_tiered.restore.point_restore import at_point, write_after_expiry
+from strandline_tiered.restore.restorer import read_cluster
+from strandline_tiered.stores.object_store import NoSuchObject
 
 POINT_UNUSABLE = "PointUnusable"
 _LOST_PART = "a part of the restore point is missing or unreadable"

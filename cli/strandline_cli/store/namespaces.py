@@ -19,7 +19,7 @@ from strandline_cluster.sqlite_store import SqliteStore
 from strandline_cluster.store import AlreadyExists, Operation
 from strandline_cluster.tenancy import DEFAULT_NAMESPACE
 from strandline_cluster.view import ClusterView
-from strandline_operator.controller.outsiders import reject_outsiders
+from strandline_operator.controller.users.outsiders import reject_outsiders
 
 _NAME_LABEL: Final = "kubernetes.io/metadata.name"
 _MAX_NAME_LENGTH: Final = 63

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from strandline_cluster.store import Unavailable
-from strandline_operator.controller.user_passwords import Connection, StoredPassword
+from strandline_operator.controller.users.user_passwords import Connection, StoredPassword
 
 if TYPE_CHECKING:
     from strandline_cluster.model import User
@@ -22,7 +22,7 @@ _SUFFIX = ".properties"
 
 
 class FolderPasswords:
-    """See `controller.user_passwords.Passwords`."""
+    """See `controller.users.user_passwords.Passwords`."""
 
     advice = "start strandline dev with --listener SASL_PLAINTEXT://127.0.0.1:9192, for example"
     secret_reader = None

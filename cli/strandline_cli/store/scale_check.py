@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from strandline_cluster.model import BrokerIdentity, Cluster, Topic
-from strandline_operator.controller import planner
-from strandline_operator.controller.adoption import current_replicas
-from strandline_operator.controller.conditions import first_names
-from strandline_operator.controller.default_replicas import scale_down_floors
+from strandline_operator.controller.brokers import planner
+from strandline_operator.controller.status.conditions import first_names
+from strandline_operator.controller.topics.adoption import current_replicas
+from strandline_operator.controller.topics.default_replicas import scale_down_floors
 from strandline_operator.controller.world import TopicSets, World
 
 _MAX_NAMES = 10

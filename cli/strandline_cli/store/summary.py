@@ -27,10 +27,10 @@ from strandline_cluster.model import (
 from strandline_cluster.reasons import POSITIVE, Reason
 from strandline_cluster.validation.quantity import format_time, parse_time_ms
 from strandline_cluster.validation.schema import definitions
-from strandline_operator.controller.health import describe
-from strandline_operator.controller.rebalances import CREATED_BY_OPERATOR, remaining_work
-from strandline_operator.controller.restore import RESTORED
-from strandline_operator.controller.status import (
+from strandline_operator.controller.brokers.rebalances import CREATED_BY_OPERATOR, remaining_work
+from strandline_operator.controller.bucket.restore import RESTORED
+from strandline_operator.controller.status.health import describe
+from strandline_operator.controller.status.summaries import (
     BUCKET_UNUSABLE,
     DISK_PRESSURE,
     PROTECTED,

@@ -1,4 +1,5 @@
 """The controllers: pure decisions about observed state, and the runtime that applies them to a cluster store.
 
-`manager` builds them, `work_queue` schedules them, `decisions` decides, and `loop` and `writer` apply the result.
+`runtime` observes the cluster and builds a `world`. `decisions` turns it into `actions`, which `runtime` applies. The
+decisions themselves are in the folders `topics`, `brokers`, `users`, `bucket`, `rollback` and `status`.
 """

@@ -12,7 +12,7 @@ from enum import IntEnum
 from typing import Any, Literal, NamedTuple
 
 from strandline_cluster.model import Object, Topic
-from strandline_operator.controller.work_queue import Key
+from strandline_operator.controller.runtime.work_queue import Key
 
 
 class Priority(IntEnum):

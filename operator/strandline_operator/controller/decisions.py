@@ -33,30 +33,31 @@ from strandline_cluster.model import (
 from strandline_cluster.reasons import Effect, Reason
 from strandline_cluster.tenancy import Usage
 from strandline_cluster.topic_config import InvalidTopicConfig
-from strandline_operator.controller import hold, lost_topics, restore, suspension, tenants, topic_hold
 from strandline_operator.controller.actions import Action, Create, Patch, StatusWrite, target_of
-from strandline_operator.controller.client_users import lost_user_problems
-from strandline_operator.controller.conditions import Problem, flipped, internal_error, rejection
-from strandline_operator.controller.crd_problems import crd_problems, first_start_obstacle
-from strandline_operator.controller.deadlines import next_deadline_ms, platform_problems
-from strandline_operator.controller.elections import Elections, decide_urgent, has_non_preferred_leader
-from strandline_operator.controller.flush import flush_status
-from strandline_operator.controller.internal_topics import InternalOutcome, decide_internal
-from strandline_operator.controller.pending_retention import Delay, with_retention_writes
-from strandline_operator.controller.reassignments import Reassigner
-from strandline_operator.controller.rebalances import Goals
-from strandline_operator.controller.recovery import (
+from strandline_operator.controller.brokers import suspension
+from strandline_operator.controller.brokers.elections import (
+    Elections,
+    decide_urgent,
+    has_non_preferred_leader,
+)
+from strandline_operator.controller.brokers.reassignments import Reassigner
+from strandline_operator.controller.brokers.rebalances import Goals
+from strandline_operator.controller.brokers.scaling import decide_scaling
+from strandline_operator.controller.bucket import restore
+from strandline_operator.controller.bucket.flush import flush_status
+from strandline_operator.controller.bucket.restore_points import point_status
+from strandline_operator.controller.rollback import hold, lost_topics, topic_hold
+from strandline_operator.controller.rollback.recovery import (
     begin_recovery,
     decide_recovery,
     is_recovering,
     recovery_statuses,
 )
-from strandline_operator.controller.restore_points import point_status
-from strandline_operator.controller.retained_topics import is_retained, retained_problems
-from strandline_operator.controller.retention_period import decide_period
-from strandline_operator.controller.scaling import decide_scaling
-from strandline_operator.controller.slices import Placer
-from strandline_operator.controller.status import (
+from strandline_operator.controller.runtime.work_queue import Key
+from strandline_operator.controller.status.conditions import Problem, flipped, internal_error, rejection
+from strandline_operator.controller.status.crd_problems import crd_problems, first_start_obstacle
+from strandline_operator.controller.status.deadlines import next_deadline_ms, platform_problems
+from strandline_operator.controller.status.summaries import (
     Tally,
     bucket_findings,
     bucket_notices,
@@ -65,8 +66,14 @@ from strandline_operator.controller.status import (
     status_patch,
     topic_status,
 )
-from strandline_operator.controller.topics import Outcome, decide_purges, decide_topic
-from strandline_operator.controller.work_queue import Key
+from strandline_operator.controller.topics.internal_topics import InternalOutcome, decide_internal
+from strandline_operator.controller.topics.lifecycle import Outcome, decide_purges, decide_topic
+from strandline_operator.controller.topics.pending_retention import Delay, with_retention_writes
+from strandline_operator.controller.topics.retained_topics import is_retained, retained_problems
+from strandline_operator.controller.topics.retention_period import decide_period
+from strandline_operator.controller.topics.slices import Placer
+from strandline_operator.controller.users import tenants
+from strandline_operator.controller.users.client_users import lost_user_problems
 from strandline_operator.controller.world import ANNOTATION_PAUSED, TopicSets, World, is_paused
 
 logger = logging.getLogger(__name__)

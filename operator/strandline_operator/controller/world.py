@@ -43,15 +43,15 @@ from strandline_cluster.tenancy import (
 )
 from strandline_cluster.topic_config import is_compacted
 from strandline_cluster.validation.quantity import parse_duration_ms, parse_time_ms
-from strandline_operator.controller.crd_gaps import CrdGaps
-from strandline_operator.controller.health import Health
-from strandline_operator.controller.load_history import Measurements
-from strandline_operator.controller.planner import Sizes
-from strandline_operator.controller.work_queue import Key
+from strandline_operator.controller.brokers.load_history import Measurements
+from strandline_operator.controller.brokers.planner import Sizes
+from strandline_operator.controller.runtime.work_queue import Key
+from strandline_operator.controller.status.crd_gaps import CrdGaps
+from strandline_operator.controller.status.health import Health
 
 if TYPE_CHECKING:
-    from strandline_operator.controller.conditions import Problem
-    from strandline_operator.controller.topic_sizes import TopicProblems, TopicSizes
+    from strandline_operator.controller.status.conditions import Problem
+    from strandline_operator.controller.status.topic_sizes import TopicProblems, TopicSizes
 
 ANNOTATION_UNDELETE = "strandline.io/undelete"
 ANNOTATION_PAUSED = "strandline.io/paused"

@@ -26,9 +26,9 @@ from strandline_cluster.model import API_VERSION, CLUSTER, TOPIC, Object
 from strandline_cluster.store import Unavailable
 from strandline_cluster.tenancy import MAX_TENANTS
 from strandline_operator.controller.actions import Notice
-from strandline_operator.controller.lease_monitor import Observation
-from strandline_operator.controller.loop import Controller
-from strandline_operator.controller.manager import Environment, build_controllers
+from strandline_operator.controller.runtime.lease_monitor import Observation
+from strandline_operator.controller.runtime.loop import Controller
+from strandline_operator.controller.runtime.manager import Environment, build_controllers
 from strandline_operator.kopf_app.crd_check import CrdCheck
 from strandline_operator.kopf_app.deletion import delete_cluster
 from strandline_operator.kopf_app.events import EventPoster

@@ -1,7 +1,7 @@
 """Compares the schemas that the API server serves with the packaged CRDs, at the operator's start and every minute.
 
 The schemas come from `/openapi/v3`, which every authenticated client may read. The operator therefore needs no permission
-for CustomResourceDefinitions. `controller.crd_problems` decides what follows from a difference.
+for CustomResourceDefinitions. `controller.status.crd_problems` decides what follows from a difference.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from strandline_cluster.kubernetes_api import ApiRejection
 from strandline_cluster.model import API_VERSION, MALFORMED
 from strandline_cluster.store import Unavailable
 from strandline_cluster.validation.schema import definitions
-from strandline_operator.controller.crd_gaps import CrdGaps, Schema, missing_fields
+from strandline_operator.controller.status.crd_gaps import CrdGaps, Schema, missing_fields
 from strandline_operator.kubernetes.client import KubernetesClient
 
 logger = logging.getLogger(__name__)

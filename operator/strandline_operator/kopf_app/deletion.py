@@ -44,9 +44,9 @@ from strandline_cluster.suspension import suspension_of
 from strandline_cluster.user_credentials import credentials_secret_name, new_credentials_secret
 from strandline_cluster.view import ClusterView
 from strandline_operator.controller.actions import Notice
-from strandline_operator.controller.flush import request_flush
-from strandline_operator.controller.suspension import describe_flush, is_flushed
-from strandline_operator.controller.user_writes import in_background
+from strandline_operator.controller.brokers.suspension import describe_flush, is_flushed
+from strandline_operator.controller.bucket.flush import request_flush
+from strandline_operator.controller.users.user_writes import in_background
 from strandline_operator.kopf_app.events import EventPoster
 from strandline_operator.kopf_app.foreground import RESTART_TIMEOUT_S, needs_restart_to_flush
 from strandline_operator.kopf_app.volumes import list_own_claims

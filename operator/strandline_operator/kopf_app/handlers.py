@@ -22,7 +22,7 @@ import kopf
 
 from strandline_cluster.kubernetes_access import Access
 from strandline_cluster.model import GROUP
-from strandline_operator.controller.user_writes import in_background, is_done_before
+from strandline_operator.controller.users.user_writes import in_background, is_done_before
 from strandline_operator.kopf_app import http
 from strandline_operator.kopf_app.application import Application
 from strandline_operator.kopf_app.connection import Connection, restarting_failed_watches

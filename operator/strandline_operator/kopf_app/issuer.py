@@ -15,7 +15,7 @@ from strandline_cluster.kubernetes_api import ApiRejection, Denied
 from strandline_cluster.model import CLUSTER, Object
 from strandline_cluster.reasons import Effect, Reason
 from strandline_operator.controller.actions import Notice
-from strandline_operator.controller.conditions import Problem
+from strandline_operator.controller.status.conditions import Problem
 from strandline_operator.kubernetes.blueprint import Blueprint
 from strandline_operator.kubernetes.certificates import expiry_of, plan_certificates
 from strandline_operator.kubernetes.client import KubernetesClient

@@ -13,7 +13,7 @@ from typing import Final
 
 from strandline_cluster.kubernetes_api import ApiRejection, Denied
 from strandline_cluster.reasons import Reason
-from strandline_operator.controller.conditions import Problem
+from strandline_operator.controller.status.conditions import Problem
 from strandline_operator.kubernetes.authority import trust_anchor
 from strandline_operator.kubernetes.blueprint import Blueprint
 from strandline_operator.kubernetes.client import KubernetesClient

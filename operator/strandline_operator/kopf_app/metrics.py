@@ -11,8 +11,8 @@ from prometheus_client.registry import Collector
 
 from strandline_cluster.model import CLUSTER, REBALANCE, TOPIC, USER, ObjectMeta
 from strandline_cluster.validation.quantity import parse_time_ms
-from strandline_operator.controller.loop import Controller
-from strandline_operator.controller.users import UserController
+from strandline_operator.controller.runtime.loop import Controller
+from strandline_operator.controller.users.controller import UserController
 from strandline_operator.kopf_app.retention_metrics import RetentionCollector
 
 # Prometheus reserves `namespace` for the scraped pod, and `cluster` usually names the Kubernetes cluster.

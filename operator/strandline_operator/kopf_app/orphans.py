@@ -30,14 +30,14 @@ from strandline_cluster.reasons import Reason
 from strandline_cluster.store import ClusterStore, StoreError
 from strandline_cluster.tenancy import Labels, recorded_tenants, uses_selectors
 from strandline_operator.controller.actions import Patch
-from strandline_operator.controller.conditions import Problem, is_rejected_as_outsider
 from strandline_operator.controller.decisions import decide
-from strandline_operator.controller.outsiders import reject_outsiders, report_to_users
-from strandline_operator.controller.user_writes import Enforcement
-from strandline_operator.controller.users import declared_users
-from strandline_operator.controller.work_queue import Key, Result, WorkQueue
+from strandline_operator.controller.runtime.work_queue import Key, Result, WorkQueue
+from strandline_operator.controller.runtime.writer import write
+from strandline_operator.controller.status.conditions import Problem, is_rejected_as_outsider
+from strandline_operator.controller.users.controller import declared_users
+from strandline_operator.controller.users.outsiders import reject_outsiders, report_to_users
+from strandline_operator.controller.users.user_writes import Enforcement
 from strandline_operator.controller.world import World
-from strandline_operator.controller.writer import write
 from strandline_operator.kopf_app.events import EventPoster
 from strandline_operator.kopf_app.metrics import Observed, ObservedByCluster
 from strandline_operator.kubernetes.client import KubernetesClient

@@ -15,8 +15,8 @@ from strandline_cluster.model import (
 )
 from strandline_cluster.reasons import Effect, Reason
 from strandline_cluster.validation.quantity import parse_time_ms
-from strandline_operator.controller.conditions import NEVER, Problem
-from strandline_operator.controller.scaling import may_remove
+from strandline_operator.controller.brokers.scaling import may_remove
+from strandline_operator.controller.status.conditions import NEVER, Problem
 from strandline_operator.kopf_app.rolling import is_settled
 from strandline_operator.kubernetes.addresses import (
     disallowed_rack_key,

@@ -37,8 +37,13 @@ from strandline_cluster.reasons import Effect, Reason
 from strandline_cluster.store import Unavailable
 from strandline_cluster.suspension import suspension_of
 from strandline_operator.controller.actions import Notice
-from strandline_operator.controller.conditions import Problem, is_namespace_terminating, plural, rejection
-from strandline_operator.controller.loop import Controller
+from strandline_operator.controller.runtime.loop import Controller
+from strandline_operator.controller.status.conditions import (
+    Problem,
+    is_namespace_terminating,
+    plural,
+    rejection,
+)
 from strandline_operator.controller.world import ANNOTATION_PAUSED, is_paused
 from strandline_operator.kopf_app.issuer import Issuance, issue_certificates
 from strandline_operator.kopf_app.listener_cas import expiring_cas

@@ -10,9 +10,9 @@ from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.registry import Collector
 
 from strandline_cluster.retention_grace import RecordedPeriod
-from strandline_operator.controller.loop import Controller
-from strandline_operator.controller.pending_retention import Delay
-from strandline_operator.controller.retention_period import describe_period
+from strandline_operator.controller.runtime.loop import Controller
+from strandline_operator.controller.topics.pending_retention import Delay
+from strandline_operator.controller.topics.retention_period import describe_period
 
 # A default of the Cluster can affect thousands of topics, and each series becomes an alert.
 MAX_TOPICS: Final = 100

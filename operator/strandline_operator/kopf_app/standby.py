@@ -16,7 +16,7 @@ from strandline_cluster.kubernetes_api import ApiRejection
 from strandline_cluster.model import CLUSTER, LEASE
 from strandline_cluster.store import ClusterStore, Unavailable
 from strandline_cluster.view import ClusterView
-from strandline_operator.controller.lease_monitor import LeaseMonitor, Observation
+from strandline_operator.controller.runtime.lease_monitor import LeaseMonitor, Observation
 from strandline_operator.kopf_app.orphans import ClusterKey
 from strandline_operator.kubernetes.client import KubernetesClient
 

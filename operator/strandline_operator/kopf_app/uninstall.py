@@ -19,7 +19,7 @@ from strandline_cluster.kubernetes_api import ApiRejection
 from strandline_cluster.model import CLUSTER, Object
 from strandline_cluster.reasons import Reason
 from strandline_cluster.store import ClusterStore, StoreError
-from strandline_operator.controller.conditions import Problem, conditions
+from strandline_operator.controller.status.conditions import Problem, conditions
 from strandline_operator.kubernetes.blueprint import OperatorSettings
 from strandline_operator.kubernetes.client import KubernetesClient
 

@@ -18,7 +18,7 @@ from strandline_cluster.reasons import Effect, Reason
 from strandline_cluster.store import Unavailable
 from strandline_cluster.validation.quantity import parse_quantity
 from strandline_operator.controller.actions import Notice
-from strandline_operator.controller.conditions import Problem
+from strandline_operator.controller.status.conditions import Problem
 from strandline_operator.kubernetes.blueprint import DATA_VOLUME, Blueprint
 from strandline_operator.kubernetes.client import KubernetesClient
 from strandline_operator.kubernetes.objects import DEFAULT_SIZE

@@ -35,7 +35,7 @@ from strandline_cluster.model import (
 )
 from strandline_cluster.recovery import recovery_of
 from strandline_cluster.user_credentials import credentials_secret_name
-from strandline_operator.controller.scaling import broker_count, member_count
+from strandline_operator.controller.brokers.scaling import broker_count, member_count
 from strandline_operator.kubernetes.config_maps import config_checksum, mounted_config, stored_settings
 from strandline_operator.kubernetes.pod_security import PodPermissions
 

@@ -19,7 +19,7 @@ from cryptography import x509
 
 from strandline_cluster.model import LABEL_CLUSTER, Object
 from strandline_cluster.reasons import Reason
-from strandline_operator.controller.conditions import Problem
+from strandline_operator.controller.status.conditions import Problem
 from strandline_operator.controller.world import is_paused
 from strandline_operator.kubernetes.authority import (
     ROOTS_FILE,

@@ -28,7 +28,7 @@ from strandline_cluster.model import (
 from strandline_cluster.model.user import SecretKey
 from strandline_cluster.store import Conflict, Invalid
 from strandline_cluster.user_credentials import credentials_secret_name
-from strandline_operator.controller.user_passwords import (
+from strandline_operator.controller.users.user_passwords import (
     CA_KEY,
     KEYS_WITH_PASSWORD,
     LABEL_PASSWORD_SOURCE,
@@ -87,7 +87,7 @@ def _named_secrets(value: object) -> Iterator[str]:
 
 
 class ApiSecretReader:
-    """See `controller.user_passwords.SecretReader`."""
+    """See `controller.users.user_passwords.SecretReader`."""
 
     def __init__(self, client: KubernetesClient) -> None:
         self._client = client
@@ -113,7 +113,7 @@ class ApiSecretReader:
 
 
 class SecretPasswords:
-    """See `controller.user_passwords.Passwords`."""
+    """See `controller.users.user_passwords.Passwords`."""
 
     advice = "add a listener with authentication.type scram-sha-512"
 

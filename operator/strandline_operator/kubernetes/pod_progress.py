@@ -18,7 +18,7 @@ from typing import Final
 
 from strandline_cluster.model import Object
 from strandline_cluster.validation.quantity import parse_time_ms
-from strandline_operator.controller.conditions import NEVER
+from strandline_operator.controller.status.conditions import NEVER
 from strandline_operator.kubernetes.pods import (
     broker_status,
     container_failure,

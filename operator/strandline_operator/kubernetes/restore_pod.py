@@ -20,7 +20,7 @@ _SOURCE_KEYS_DIRECTORY: Final = "/etc/strandline/source-credentials"
 _SOURCE_CA_DIRECTORY: Final = "/etc/strandline/source-ca"
 _BROKER_ONLY: Final = ("ports", "startupProbe", "readinessProbe", "livenessProbe", "lifecycle")
 _STORAGE: Final = "ephemeral-storage"
-# The temporary files of a restore (`strandline_tiered.spool.SPOOL_BYTES`), plus 1 GiB for logs and /tmp.
+# The temporary files of a restore (`strandline_tiered.restore.spool.SPOOL_BYTES`), plus 1 GiB for logs and /tmp.
 STORAGE_REQUEST: Final = "5Gi"
 
 

@@ -34,8 +34,8 @@ from strandline_cluster.model import (
     TopicOwner,
 )
 from strandline_cluster.model.declaration import ANNOTATION_LAST_APPLIED
-from strandline_operator.controller.flush import request_flush
-from strandline_operator.controller.outsiders import reject_outsiders
+from strandline_operator.controller.bucket.flush import request_flush
+from strandline_operator.controller.users.outsiders import reject_outsiders
 from strandline_operator.kopf_app.metrics import OperatorMetrics
 
 SHOP, BILLING = account("shop"), account("billing")

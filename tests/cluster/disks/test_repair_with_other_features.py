@@ -14,7 +14,7 @@ from tests.harness.txn.cluster import FIRST, SECOND, Producer, create, delete, r
 from strandline_broker.tiering.batch_check import BatchCheck
 from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.batch import Record, build_batch, iter_batches
-from strandline_tiered.verify import Verifier
+from strandline_tiered.reading.verify import Verifier
 
 CONFIG = {"internal.segment.bytes": "4000", "retention.ms": "-1"}
 

@@ -21,7 +21,7 @@ from tests.harness.mirrors import site
 import strandline
 from strandline_broker.wire.batch import Record, build_batch
 from strandline_cli.schemas import codec
-from strandline_tiered.directory_store import DirectoryStore
+from strandline_tiered.stores.directory_store import DirectoryStore
 
 NOON = datetime(2025, 1, 1, 12, tzinfo=UTC)
 RECORDS = [(b"a", b"one"), (None, b"\xff"), (b"\xfe", None), (b"\xfd", b"\xfc"), (b"b", b"five")]

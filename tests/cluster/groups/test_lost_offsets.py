@@ -14,8 +14,8 @@ from strandline_broker.tiering import offset_snapshots
 from strandline_broker.wire.apis import ApiKey
 from strandline_cluster.internal_topics import CONSUMER_OFFSETS
 from strandline_cluster.model import PARTITION_SET
-from strandline_operator.controller.loop import Controller
-from strandline_tiered.offsets_snapshot import TopicPartition, decode_offsets
+from strandline_operator.controller.runtime.loop import Controller
+from strandline_tiered.formats.offsets_snapshot import TopicPartition, decode_offsets
 
 
 async def commit_and_save(three, offset):

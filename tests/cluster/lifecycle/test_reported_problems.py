@@ -31,9 +31,9 @@ from strandline_cli.store import summary
 from strandline_cluster.internal_topics import CONSUMER_OFFSETS
 from strandline_cluster.model import CLUSTER, TOPIC
 from strandline_cluster.reasons import ADVICE
-from strandline_operator.controller.health_poller import HealthPoller
-from strandline_tiered.cluster_record import Lineage, encode_record
-from strandline_tiered.keys import RecordName
+from strandline_operator.controller.runtime.health_poller import HealthPoller
+from strandline_tiered.formats.cluster_record import Lineage, encode_record
+from strandline_tiered.formats.keys import RecordName
 
 
 class Site:

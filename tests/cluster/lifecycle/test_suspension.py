@@ -16,7 +16,7 @@ from strandline_broker.errors import ErrorCode
 from strandline_broker.monitoring.metrics import MetricsRegistry, take_snapshot
 from strandline_cluster.model import CLUSTER, NO_LEADER
 from strandline_cluster.suspension import suspension_of
-from strandline_operator.controller import suspension
+from strandline_operator.controller.brokers import suspension
 from strandline_operator.kopf_app.deletion import delete_cluster
 
 ALERTS = (Path(__file__).resolve().parents[3] / "charts/strandline/files/alerts.yaml").read_text()

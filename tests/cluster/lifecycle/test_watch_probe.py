@@ -33,8 +33,8 @@ from strandline_cluster.patches import swap_annotation
 from strandline_cluster.store import Gone, Unavailable
 from strandline_cluster.view import ClusterView
 from strandline_cluster.watch_probe import ANNOTATION_WATCH_PROBE
-from strandline_operator.controller.loop import Controller
-from strandline_operator.controller.probe_writer import write_probes
+from strandline_operator.controller.runtime.loop import Controller
+from strandline_operator.controller.runtime.probe_writer import write_probes
 from strandline_operator.controller.world import ANNOTATION_PAUSED
 
 MINUTE = 60

@@ -24,9 +24,9 @@ from strandline_broker.server.broker import Broker
 from strandline_broker.wire.apis import ApiKey
 from strandline_cluster.internal_topics import CONSUMER_OFFSETS
 from strandline_cluster.model import PARTITION_SET, PartitionState, new_partition_set
-from strandline_tiered.directory_store import DirectoryStore
-from strandline_tiered.keys import ClaimName, OffsetsName, PartitionKeys
-from strandline_tiered.offsets_snapshot import CommittedOffset, OffsetsSnapshot, TopicPartition
+from strandline_tiered.formats.keys import ClaimName, OffsetsName, PartitionKeys
+from strandline_tiered.formats.offsets_snapshot import CommittedOffset, OffsetsSnapshot, TopicPartition
+from strandline_tiered.stores.directory_store import DirectoryStore
 
 FAST: dict[str, Any] = {
     "log_retention_check_interval_ms": "100",

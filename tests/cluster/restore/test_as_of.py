@@ -40,10 +40,10 @@ from strandline_cluster.restore_status import (
     ANNOTATION_TEMPORARY,
 )
 from strandline_cluster.validation.quantity import format_time, parse_time_ms
-from strandline_tiered.cluster_record import decode_record, encode_record
-from strandline_tiered.history import AsOfStore
-from strandline_tiered.keys import RecordName
-from strandline_tiered.object_store import Rejected
+from strandline_tiered.formats.cluster_record import decode_record, encode_record
+from strandline_tiered.formats.keys import RecordName
+from strandline_tiered.stores.history import AsOfStore
+from strandline_tiered.stores.object_store import Rejected
 
 DIRECTORY = Path("/as-of")
 MONTH_MS = str(30 * 86_400_000)

@@ -15,8 +15,8 @@ from strandline_broker.wire.apis import ApiKey
 from strandline_cluster.acl import AclRule
 from strandline_cluster.model import ACCESS_RULES, CLUSTER, CREATED_BY_KAFKA_ADMIN, TOPIC, AccessRules
 from strandline_cluster.user_credentials import UserEntry, change_credentials, client_key
-from strandline_operator.controller.flush import request_flush
-from strandline_tiered.newest_objects import load_newest_record
+from strandline_operator.controller.bucket.flush import request_flush
+from strandline_tiered.protocol.newest_objects import load_newest_record
 
 CLOSED = {"type": "simple", "superUsers": ["ANONYMOUS"]}
 

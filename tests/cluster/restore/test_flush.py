@@ -36,17 +36,23 @@ from strandline_cluster.model import (
 from strandline_cluster.patches import swap_annotation
 from strandline_cluster.store import retry_on_conflict
 from strandline_cluster.view import ClusterView
-from strandline_operator.controller.flush import request_flush
+from strandline_operator.controller.bucket.flush import request_flush
 from strandline_operator.kopf_app.deletion import (
     DEADLINE_S,
     flush_before_deletion,
     wait_for_deletion_mark,
 )
-from strandline_tiered.flush_digest import contents_digest
-from strandline_tiered.keys import ManifestName, OffsetsName, SegmentName, TopicManifestName, parse_key
-from strandline_tiered.newest_objects import load_newest_record
-from strandline_tiered.offsets_snapshot import TopicPartition
-from strandline_tiered.restore import read_cluster
+from strandline_tiered.formats.flush_digest import contents_digest
+from strandline_tiered.formats.keys import (
+    ManifestName,
+    OffsetsName,
+    SegmentName,
+    TopicManifestName,
+    parse_key,
+)
+from strandline_tiered.formats.offsets_snapshot import TopicPartition
+from strandline_tiered.protocol.newest_objects import load_newest_record
+from strandline_tiered.restore.restorer import read_cluster
 
 
 class Flushing:

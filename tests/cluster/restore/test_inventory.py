@@ -17,12 +17,12 @@ from tests.harness.trio import patch_spec
 from strandline_broker.tiering import cluster_recorder, inventory_writer
 from strandline_cli.commands import tier_inventory
 from strandline_cluster.model import TOPIC, new_object
-from strandline_operator.controller.flush import request_flush
+from strandline_operator.controller.bucket.flush import request_flush
 from strandline_operator.controller.world import ANNOTATION_UNDELETE
-from strandline_tiered import open_store
-from strandline_tiered.inventory_check import check_inventories
-from strandline_tiered.keys import parse_key, series_of
-from strandline_tiered.topic_manifest import FINAL, decode_topic_manifest, encode_topic_manifest
+from strandline_tiered.formats.keys import parse_key, series_of
+from strandline_tiered.formats.topic_manifest import FINAL, decode_topic_manifest, encode_topic_manifest
+from strandline_tiered.reading.inventory_check import check_inventories
+from strandline_tiered.stores import open_store
 
 
 class RecordingStore(MemoryStore):

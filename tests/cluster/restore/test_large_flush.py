@@ -28,7 +28,7 @@ from strandline_cluster.model import (
     new_object,
 )
 from strandline_cluster.store import Event, EventType
-from strandline_operator.controller.flush import request_flush
+from strandline_operator.controller.bucket.flush import request_flush
 
 
 def stored(number, *replicas, count=100):
@@ -63,7 +63,7 @@ def test_the_table_of_duties_reads_only_changed_slices_and_in_steps(monkeypatch)
 
 
 def test_the_caller_of_a_flush_lists_many_slices_again_only_to_confirm_a_problem(monkeypatch):
-    monkeypatch.setattr("strandline_operator.controller.flush._REUSE_S_PER_SLICE", 100)
+    monkeypatch.setattr("strandline_operator.controller.bucket.flush._REUSE_S_PER_SLICE", 100)
     lists = []
 
     class Store(MemoryStore):

@@ -10,11 +10,11 @@ from tests.harness.points.cluster import source
 from tests.harness.points.lagging_bucket import check_restores
 from tests.harness.txn.cluster import leader_of
 
-from strandline_tiered.keys import ManifestName, TopicManifestName, parse_key
-from strandline_tiered.manifest import Spilled, apply
-from strandline_tiered.manifest_format import encode_manifest, make_page
-from strandline_tiered.restore import read_cluster
-from strandline_tiered.topic_manifest import decode_topic_manifest, encode_topic_manifest
+from strandline_tiered.formats.keys import ManifestName, TopicManifestName, parse_key
+from strandline_tiered.formats.manifest import Spilled, apply
+from strandline_tiered.formats.manifest_format import encode_manifest, make_page
+from strandline_tiered.formats.topic_manifest import decode_topic_manifest, encode_topic_manifest
+from strandline_tiered.restore.restorer import read_cluster
 
 DAY_MS = 86_400_000
 

@@ -22,10 +22,10 @@ from strandline_broker.wire.apis import RESTORE_POINT_KEY
 from strandline_cluster import restore_points
 from strandline_cluster.cache import ClusterCache
 from strandline_cluster.model import CLUSTER, PARTITION_SET, TOPIC
-from strandline_operator.controller.flush import request_flush
+from strandline_operator.controller.bucket.flush import request_flush
 from strandline_operator.kopf_app.deletion import flush_before_deletion
-from strandline_tiered.keys import PointName
-from strandline_tiered.verify import Verifier
+from strandline_tiered.formats.keys import PointName
+from strandline_tiered.reading.verify import Verifier
 
 
 @pytest.mark.parametrize("name", HAZARDS)

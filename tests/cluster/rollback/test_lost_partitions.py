@@ -25,7 +25,7 @@ from strandline_cluster.model import (
     new_object,
 )
 from strandline_cluster.model import TOPIC as TOPIC_KIND
-from strandline_operator.controller.flush import request_flush
+from strandline_operator.controller.bucket.flush import request_flush
 
 
 async def describe(site, name=TOPIC, *, auto_create=False):

@@ -17,7 +17,7 @@ from strandline_broker.monitoring import load_report
 from strandline_broker.wire.apis import ApiKey
 from strandline_cluster.cluster_settings import LEADER_IMBALANCE_CHECK_INTERVAL, LOAD_WINDOW
 from strandline_cluster.model import CLUSTER, REBALANCE, new_object
-from strandline_operator.controller.tier_poller import TierPoller
+from strandline_operator.controller.runtime.tier_poller import TierPoller
 
 WINDOW_S = 10
 WRITES_PER_S = 1

@@ -23,7 +23,7 @@ from strandline_broker.server.broker import Broker
 from strandline_broker.wire.apis import ApiKey
 from strandline_cluster.cluster_settings import REASSIGNMENT_MAX_PARTITIONS
 from strandline_cluster.model import CLUSTER, REBALANCE, TOPIC
-from strandline_operator.controller.health_poller import HealthPoller
+from strandline_operator.controller.runtime.health_poller import HealthPoller
 
 RECORD_BYTES = 100 << 10
 MIB = 1 << 20

@@ -49,14 +49,14 @@ from tests.harness.tenants import account, acls, tenant_site
 from tests.harness.trio import TOPIC, patch_spec, trio
 
 from strandline_broker.api.group_counts import share_group_counts
-from strandline_broker.cluster.dead_letters import ACCEPTS_DEAD_LETTERS, PRINCIPAL
-from strandline_broker.delivery.dead_letters import MAX_LETTER_BYTES
 from strandline_broker.errors import ErrorCode
 from strandline_broker.monitoring.group_losses import ShareFailure, failed_in_share_groups
 from strandline_broker.server import registration
 from strandline_broker.share import letters as letter_format
 from strandline_broker.share.coordinator.records import encode_batches, read_batches
+from strandline_broker.share.dead_letters import ACCEPTS_DEAD_LETTERS, PRINCIPAL
 from strandline_broker.share.state import DeliveryState
+from strandline_broker.share_delivery.dead_letters import MAX_LETTER_BYTES
 from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.batch import HEADER_SIZE, Record, build_batch, iter_records
 from strandline_broker.wire.compression import Compression
@@ -70,7 +70,7 @@ from strandline_cluster.group_config import (
     SHARE_LOST_KEY,
 )
 from strandline_cluster.store import Event, EventType, Unavailable
-from strandline_operator.controller.flush import request_flush
+from strandline_operator.controller.bucket.flush import request_flush
 
 
 async def write(client, data, topic=TOPIC):

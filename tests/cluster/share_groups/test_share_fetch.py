@@ -28,12 +28,12 @@ from tests.harness.trio import TOPIC
 
 from strandline_broker.api.share_delivery import operation, sessions
 from strandline_broker.config.broker import STANDARD_AUTHORIZER
-from strandline_broker.delivery import cache
-from strandline_broker.delivery.leader import VERIFY_INTERVAL_S
 from strandline_broker.errors import ErrorCode
 from strandline_broker.server import registration
 from strandline_broker.share.coordinator.operations import READ, WRITE
 from strandline_broker.share.state import UNSET, DeliveryState, StateBatch
+from strandline_broker.share_delivery import cache
+from strandline_broker.share_delivery.leader import VERIFY_INTERVAL_S
 from strandline_broker.wire import primitives
 from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.batch import MAGIC_OFFSET, iter_batches

@@ -24,7 +24,7 @@ from strandline_broker.errors import ErrorCode
 from strandline_broker.server import registration
 from strandline_broker.wire.apis import ApiKey
 from strandline_cluster.internal_topics import SHARE_GROUP_STATE
-from strandline_operator.controller.flush import request_flush
+from strandline_operator.controller.bucket.flush import request_flush
 
 
 async def started(place, phase, partitions=1):

@@ -16,7 +16,7 @@ from strandline_broker.wire.apis import ApiKey
 from strandline_cluster.cluster_settings import SHARE_STATE_PARTITIONS
 from strandline_cluster.internal_topics import SHARE_GROUP_STATE
 from strandline_cluster.model import CLUSTER, PARTITION_SET, TOPIC
-from strandline_operator.controller.flush import request_flush
+from strandline_operator.controller.bucket.flush import request_flush
 
 TOPIC_ID = UUID(int=7)
 KEYS = [SharePartitionKey(group, TOPIC_ID, index) for group in ("a", "b") for index in range(6)]

@@ -15,8 +15,8 @@ from strandline_broker.coordinator.share_recovery import saved_states
 from strandline_broker.server.coordinators import Coordinators
 from strandline_broker.share.coordinator.shard import ShareShard
 from strandline_broker.tiering import offset_snapshots
-from strandline_tiered.offsets_snapshot import TopicPartition
-from strandline_tiered.share_ranges import cut_ranges
+from strandline_tiered.formats.offsets_snapshot import TopicPartition
+from strandline_tiered.formats.share_ranges import cut_ranges
 
 UNCLEAN = {"unclean.leader.election.enable": "true", "min.insync.replicas": "1"}
 

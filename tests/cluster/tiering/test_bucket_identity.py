@@ -10,8 +10,8 @@ from tests.harness.tiered.bucket_support import ORDERS, put_partition
 
 from strandline_broker.errors import IdentityError
 from strandline_broker.server.volume import Identity, load
-from strandline_tiered.bucket_move import first_missing_key
-from strandline_tiered.directory_store import DirectoryStore
+from strandline_tiered.reading.bucket_move import first_missing_key
+from strandline_tiered.stores.directory_store import DirectoryStore
 
 
 async def use_bucket(made, directory, **keys):

@@ -20,11 +20,11 @@ from strandline_broker.server.broker import Broker
 from strandline_broker.wire.apis import ApiKey
 from strandline_cluster.internal_topics import CONSUMER_OFFSETS
 from strandline_cluster.model import TOPIC, new_object
-from strandline_tiered.directory_store import DirectoryStore
-from strandline_tiered.keys import PartitionKeys, TopicKeys
-from strandline_tiered.newest_objects import load_newest_offsets, load_newest_topic_manifest
-from strandline_tiered.offsets_snapshot import OffsetsSnapshot, TopicPartition
-from strandline_tiered.topic_manifest import FINAL, TopicManifest
+from strandline_tiered.formats.keys import PartitionKeys, TopicKeys
+from strandline_tiered.formats.offsets_snapshot import OffsetsSnapshot, TopicPartition
+from strandline_tiered.formats.topic_manifest import FINAL, TopicManifest
+from strandline_tiered.protocol.newest_objects import load_newest_offsets, load_newest_topic_manifest
+from strandline_tiered.stores.directory_store import DirectoryStore
 
 OFFSET_COMMIT_V = 9
 

@@ -23,11 +23,11 @@ from strandline_broker.problems import Tier
 from strandline_broker.tiering import archiver, scrub
 from strandline_broker.tiering.batch_check import BatchCheck
 from strandline_broker.wire.apis import ApiKey
-from strandline_operator.controller.health_poller import HealthPoller
-from strandline_tiered.newest_objects import problem_of
-from strandline_tiered.protocol import ArchiverPhase, Context
-from strandline_tiered.rebuild import find_entries
-from strandline_tiered.verify import Verifier
+from strandline_operator.controller.runtime.health_poller import HealthPoller
+from strandline_tiered.protocol.machine import ArchiverPhase, Context
+from strandline_tiered.protocol.newest_objects import problem_of
+from strandline_tiered.protocol.rebuild import find_entries
+from strandline_tiered.reading.verify import Verifier
 
 COUNT = 40
 KEEP = {"local.retention.bytes": "-1", "local.retention.ms": "-1"}

@@ -13,8 +13,8 @@ from tests.harness.trio import Trio, trio
 
 from strandline_broker.tiering import bucket_watch
 from strandline_cluster.model import CLUSTER
-from strandline_operator.controller import loop
 from strandline_operator.controller.actions import Notice
+from strandline_operator.controller.runtime import loop
 
 Shown = dict[str, tuple[str, str, str]]
 

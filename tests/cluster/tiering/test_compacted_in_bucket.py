@@ -26,13 +26,13 @@ from strandline_broker.wire.apis import ApiKey
 from strandline_cluster import model
 from strandline_cluster.internal_topics import CONSUMER_OFFSETS
 from strandline_operator.controller.world import ANNOTATION_UNDELETE
-from strandline_tiered import protocol
-from strandline_tiered.envelope import UnsupportedVersion, unseal
-from strandline_tiered.manifest_format import MANIFEST_MAGIC
-from strandline_tiered.object_store import PartsSource
-from strandline_tiered.protocol_rules import RULES
-from strandline_tiered.segment_object import build, parse_tail
-from strandline_tiered.verify import check_deeply
+from strandline_tiered.formats.envelope import UnsupportedVersion, unseal
+from strandline_tiered.formats.manifest_format import MANIFEST_MAGIC
+from strandline_tiered.formats.segment_object import build, parse_tail
+from strandline_tiered.protocol import machine as protocol
+from strandline_tiered.protocol.rules import RULES
+from strandline_tiered.reading.verify import check_deeply
+from strandline_tiered.stores.object_store import PartsSource
 
 BIG = b"v" * 2_000
 OFFLOADING = {"local.retention.bytes": "1", "retention.ms": "-1"}

@@ -13,9 +13,9 @@ from strandline_broker.errors import ErrorCode
 from strandline_broker.problems import Kind
 from strandline_broker.tiering.removals import WAIT_S
 from strandline_broker.tiering.stamps import POLL_INTERVAL_S
-from strandline_tiered.keys import TopicKeys
-from strandline_tiered.newest_objects import sweep_if_needed
-from strandline_tiered.verify import Verifier
+from strandline_tiered.formats.keys import TopicKeys
+from strandline_tiered.protocol.newest_objects import sweep_if_needed
+from strandline_tiered.reading.verify import Verifier
 
 OLD = [b"old-0", b"old-1"]
 

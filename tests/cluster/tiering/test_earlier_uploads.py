@@ -13,7 +13,7 @@ from tests.harness.trio import states
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.tiering.earlier_uploads import WAIT_S
-from strandline_tiered.protocol import Mismatch
+from strandline_tiered.protocol.machine import Mismatch
 
 ON = {"min.insync.replicas": "1", "retention.ms": "-1", "unclean.leader.election.enable": "true"}
 OFF = ON | {"remote.storage.enable": "false"}

@@ -20,7 +20,7 @@ from strandline_broker.replica.disk_pressure import Pressure
 from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.batch import Record, build_batch
 from strandline_cluster import model
-from strandline_tiered.keys import SegmentName, parse_key
+from strandline_tiered.formats.keys import SegmentName, parse_key
 
 RECORD_BYTES = 10_000
 VOLUME_BYTES = 100 * RECORD_BYTES

@@ -20,11 +20,15 @@ from strandline_broker.errors import ErrorCode
 from strandline_broker.tiering import archiver, stamps
 from strandline_broker.tiering.batch_check import BatchCheck
 from strandline_cluster.model import CLUSTER_STATE
-from strandline_tiered.keys import TopicKeys
-from strandline_tiered.newest_objects import load_newest_record, load_newest_topic_manifest, sweep_if_needed
-from strandline_tiered.object_store import Rejected
-from strandline_tiered.protocol import Context
-from strandline_tiered.verify import Verifier
+from strandline_tiered.formats.keys import TopicKeys
+from strandline_tiered.protocol.machine import Context
+from strandline_tiered.protocol.newest_objects import (
+    load_newest_record,
+    load_newest_topic_manifest,
+    sweep_if_needed,
+)
+from strandline_tiered.reading.verify import Verifier
+from strandline_tiered.stores.object_store import Rejected
 
 OK, REJECTED = {ErrorCode.NONE}, {ErrorCode.KAFKA_STORAGE_ERROR}
 OLD = [b"old-0", b"old-1"]

@@ -28,7 +28,7 @@ from tests.harness.trio import TOPIC, Trio, trio
 from strandline_broker.errors import ErrorCode
 from strandline_broker.server.broker import Broker
 from strandline_broker.wire.apis import ApiKey
-from strandline_tiered.keys import SegmentName, parse_key
+from strandline_tiered.formats.keys import SegmentName, parse_key
 
 LIST_OFFSETS_V = 9
 DELETE_RECORDS_V = 2

@@ -18,7 +18,7 @@ from strandline_broker.monitoring.reports import TopicTier
 from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.batch import Record, build_batch
 from strandline_cluster import model
-from strandline_tiered.keys import SegmentName, parse_key
+from strandline_tiered.formats.keys import SegmentName, parse_key
 
 DEADLINE_S = 40
 SLACK_S = 2

@@ -18,7 +18,7 @@ from strandline_cluster.model import CLUSTER, Object, new_object
 from strandline_cluster.model import TOPIC as TOPIC_KIND
 from strandline_cluster.reasons import Reason
 from strandline_cluster.store import Invalid
-from strandline_operator.controller.conditions import Problem
+from strandline_operator.controller.status.conditions import Problem
 
 MIN_ISR = "min.insync.replicas"
 

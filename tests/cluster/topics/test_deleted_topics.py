@@ -13,7 +13,7 @@ from tests.harness.raw_client import batch, fetch, produce, row
 from strandline_broker.server.broker import Broker
 from strandline_broker.wire.apis import ApiKey
 from strandline_cluster.model import TOPIC, new_object
-from strandline_tiered.directory_store import DirectoryStore
+from strandline_tiered.stores.directory_store import DirectoryStore
 
 UNDELETE = "strandline.io/undelete"
 

@@ -26,7 +26,7 @@ from strandline_cli.store.summary import condition, problems
 from strandline_cluster.flush import describe_exceptions
 from strandline_cluster.model import CLUSTER, NO_LEADER, PARTITION_SET, TOPIC
 from strandline_cluster.placement import ANNOTATION_REPLICA_ASSIGNMENT
-from strandline_operator.controller.flush import request_flush
+from strandline_operator.controller.bucket.flush import request_flush
 
 
 def on_brokers(*broker_ids):

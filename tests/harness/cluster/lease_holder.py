@@ -7,7 +7,7 @@ from typing import Any
 
 from tests.harness.cluster.support import rng
 
-from strandline_broker.cluster.lease_keeper import LeaseKeeper
+from strandline_broker.membership.lease_keeper import LeaseKeeper
 from strandline_cluster.model import (
     LEASE,
     BrokerLease,

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from strandline_tiered.envelope import FormatError
-from strandline_tiered.keys import PartitionKeys
-from strandline_tiered.object_store import ObjectStore, Source, pieces, read_exactly
-from strandline_tiered.offsets_snapshot import OffsetsSnapshot, encode_offsets
-from strandline_tiered.segment_object import FOOTER_BYTES, Tail, parse_footer, parse_tail
+from strandline_tiered.formats.envelope import FormatError
+from strandline_tiered.formats.keys import PartitionKeys
+from strandline_tiered.formats.offsets_snapshot import OffsetsSnapshot, encode_offsets
+from strandline_tiered.formats.segment_object import FOOTER_BYTES, Tail, parse_footer, parse_tail
+from strandline_tiered.stores.object_store import ObjectStore, Source, pieces, read_exactly
 
 
 async def write_offsets(store: ObjectStore, keys: PartitionKeys, snapshot: OffsetsSnapshot) -> None:

@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Any, Protocol, TypeVar
 
-from strandline_tiered.object_store import (
+from strandline_tiered.stores.object_store import (
     Content,
     CorruptResponse,
     ObjectInfo,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
 
-from strandline_tiered.object_store import (
+from strandline_tiered.stores.object_store import (
     Content,
     InvalidKey,
     NoSuchObject,

@@ -7,7 +7,7 @@ import asyncio
 from tests.harness.doubles.memory_store import MemoryStore
 from tests.simulation.seams import EPOCH_MS
 
-from strandline_tiered.history import Version
+from strandline_tiered.stores.history import Version
 
 
 def virtual_now_ms():

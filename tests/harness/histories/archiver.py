@@ -13,17 +13,17 @@ from uuid import UUID
 
 from tests.harness.tiered.manifest_support import TOPIC_ID
 
-from strandline_tiered.epochs import EpochStart
-from strandline_tiered.keys import ClaimName, ManifestName, Name, SegmentName
-from strandline_tiered.manifest import Entry, Manifest, PageRef
-from strandline_tiered.manifest_format import (
+from strandline_tiered.formats.epochs import EpochStart
+from strandline_tiered.formats.keys import ClaimName, ManifestName, Name, SegmentName
+from strandline_tiered.formats.manifest import Entry, Manifest, PageRef
+from strandline_tiered.formats.manifest_format import (
     decode_manifest,
     encode_manifest,
     load_page,
     make_page,
 )
-from strandline_tiered.protocol import ArchiverPhase, ArchiverState, Context, LocalLog, begin, step
-from strandline_tiered.protocol_messages import (
+from strandline_tiered.protocol.machine import ArchiverPhase, ArchiverState, Context, LocalLog, begin, step
+from strandline_tiered.protocol.messages import (
     CheckSuccessor,
     Delete,
     Deleted,
@@ -52,7 +52,7 @@ from strandline_tiered.protocol_messages import (
     Stored,
     Upload,
 )
-from strandline_tiered.protocol_rules import RULES, Rules
+from strandline_tiered.protocol.rules import RULES, Rules
 
 # An object to store or a name to delete.
 Change: TypeAlias = tuple[Name, object | None]

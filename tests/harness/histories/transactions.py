@@ -24,8 +24,8 @@ from strandline_broker.tiering.bucket_log import BucketReader
 from strandline_broker.tiering.uploader import producers_at
 from strandline_broker.wire.batch import iter_batches
 from strandline_cluster.model import ReplicaRef
-from strandline_tiered.epochs import history_of
-from strandline_tiered.manifest import (
+from strandline_tiered.formats.epochs import history_of
+from strandline_tiered.formats.manifest import (
     EntriesRemoved,
     LogStartRaised,
     Manifest,
@@ -33,7 +33,7 @@ from strandline_tiered.manifest import (
     apply,
     empty_manifest,
 )
-from strandline_tiered.protocol_messages import Upload
+from strandline_tiered.protocol.messages import Upload
 
 PRODUCERS = 4
 

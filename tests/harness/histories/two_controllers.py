@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 from tests.harness import virtual_run
 
-from strandline_broker.cluster import leaving
+from strandline_broker.membership import leaving
 from strandline_cluster import transitions
 from strandline_cluster.model import (
     CLUSTER,
@@ -38,8 +38,9 @@ from strandline_cluster.model import (
 from strandline_cluster.patches import patch_partitions
 from strandline_cluster.sqlite_store import SqliteStore
 from strandline_cluster.store import Conflict, NotFound, Operation, Subresource, Test
-from strandline_operator.controller import loop, rebalances, scaling
-from strandline_operator.controller.loop import Controller
+from strandline_operator.controller.brokers import rebalances, scaling
+from strandline_operator.controller.runtime import loop
+from strandline_operator.controller.runtime.loop import Controller
 
 BROKERS = 4
 PARTITIONS = 6

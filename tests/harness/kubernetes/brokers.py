@@ -14,7 +14,7 @@ from pathlib import Path
 
 from strandline_cluster.kubernetes_store import KubernetesStore
 from strandline_cluster.view import ClusterView
-from strandline_operator.controller.loop import Controller
+from strandline_operator.controller.runtime.loop import Controller
 
 
 def settings_of(broker_id: int, folder: Path, namespace: str) -> list[str]:

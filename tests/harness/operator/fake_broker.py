@@ -14,7 +14,7 @@ import signal
 import sys
 import uuid
 
-from strandline_broker.cluster.lease_keeper import LeaseKeeper
+from strandline_broker.membership.lease_keeper import LeaseKeeper
 from strandline_cluster.model import LEASE, BrokerLease, BrokerPhase, Endpoint
 from strandline_cluster.sqlite_store import SqliteStore
 

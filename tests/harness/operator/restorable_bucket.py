@@ -16,8 +16,8 @@ from tests.harness.tiered.bucket_support import (
 )
 
 from strandline_cluster.sqlite_store import SqliteStore
-from strandline_tiered.directory_store import DirectoryStore
-from strandline_tiered.keys import TopicKeys
+from strandline_tiered.formats.keys import TopicKeys
+from strandline_tiered.stores.directory_store import DirectoryStore
 
 KEYS = ORDERS.partition(0)
 

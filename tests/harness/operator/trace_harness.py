@@ -43,11 +43,11 @@ from strandline_cluster.reasons import POSITIVE
 from strandline_cluster.sqlite_store import SqliteStore
 from strandline_cluster.store import StoreError
 from strandline_operator.controller.actions import Action, Create, Delete, Patch
-from strandline_operator.controller.crd_gaps import CrdGaps
+from strandline_operator.controller.brokers.rebalances import MAX_MOVE_INTERVAL_MS, make_plan
+from strandline_operator.controller.brokers.scaling import decide_scaling
 from strandline_operator.controller.decisions import Decision, decide
-from strandline_operator.controller.rebalances import MAX_MOVE_INTERVAL_MS, make_plan
-from strandline_operator.controller.scaling import decide_scaling
-from strandline_operator.controller.topic_sizes import TopicBytes
+from strandline_operator.controller.status.crd_gaps import CrdGaps
+from strandline_operator.controller.status.topic_sizes import TopicBytes
 from strandline_operator.controller.world import Inventory, World, group_sets, read_grace_period_ms
 
 MAX_STEPS = 30

@@ -29,8 +29,8 @@ from strandline_cluster.user_credentials import (
     read_credentials,
 )
 from strandline_operator.controller.actions import Notice
-from strandline_operator.controller.user_passwords import Connection
-from strandline_operator.controller.users import UserController
+from strandline_operator.controller.users.controller import UserController
+from strandline_operator.controller.users.user_passwords import Connection
 from strandline_operator.kubernetes.client import KubernetesClient
 from strandline_operator.kubernetes.passwords import SecretPasswords
 

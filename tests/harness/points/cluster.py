@@ -26,7 +26,7 @@ from strandline_broker.wire.batch import Record, build_batch
 from strandline_cluster.internal_topics import INTERNAL_TOPICS
 from strandline_cluster.model import ACCESS_RULES, CLUSTER
 from strandline_cluster.restore_points import points_of
-from strandline_tiered.restore_point import load_newest_point
+from strandline_tiered.formats.restore_point import load_newest_point
 
 KEEP = {"retention.ms": "-1"}
 SMALL_SEGMENTS = {"internal.segment.bytes": "300"}

@@ -34,8 +34,8 @@ from strandline_cluster.model import (
     AccessRules,
 )
 from strandline_cluster.patches import patch_partitions
-from strandline_operator.controller.flush import request_flush
-from strandline_tiered.keys import points_prefix
+from strandline_operator.controller.bucket.flush import request_flush
+from strandline_tiered.formats.keys import points_prefix
 
 CLEANER = {"log_cleaner_backoff_ms": "200", "log_retention_check_interval_ms": "1000"}
 

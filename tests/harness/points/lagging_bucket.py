@@ -20,10 +20,10 @@ from tests.harness.txn.cluster import leader_of
 
 from strandline_broker.tiering.batch_check import BatchCheck
 from strandline_broker.wire.batch import iter_batches, iter_records
-from strandline_operator.controller.flush import request_flush
-from strandline_tiered.keys import ManifestName, TopicManifestName, parse_key
-from strandline_tiered.manifest_format import decode_manifest
-from strandline_tiered.verify import Verifier
+from strandline_operator.controller.bucket.flush import request_flush
+from strandline_tiered.formats.keys import ManifestName, TopicManifestName, parse_key
+from strandline_tiered.formats.manifest_format import decode_manifest
+from strandline_tiered.reading.verify import Verifier
 
 TOPICS = ("plain", "orders", "table")
 RESTORES_PER_HISTORY = 10

@@ -16,7 +16,7 @@ from strandline_broker.tiering.points.deletions import PinKeeper
 from strandline_broker.tiering.points.messages import Step
 from strandline_broker.tiering.points.service import RestorePoints
 from strandline_cli.restore import copy, target
-from strandline_tiered import point_restore
+from strandline_tiered.restore import point_restore
 
 
 async def _nothing(*_, **__):

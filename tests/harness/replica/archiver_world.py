@@ -25,8 +25,8 @@ from strandline_broker.tiering.archiver import Archiver
 from strandline_broker.tiering.bucket_log import BucketReader
 from strandline_broker.tiering.uploader import SegmentUploader
 from strandline_cluster.model import ReplicaRef
-from strandline_tiered.effects import BucketEffects
-from strandline_tiered.keys import PartitionKeys
+from strandline_tiered.formats.keys import PartitionKeys
+from strandline_tiered.protocol.effects import BucketEffects
 
 
 class Always:

@@ -22,11 +22,11 @@ from strandline_broker.tiering.bucket_log import BucketLog, BucketReader
 from strandline_broker.tiering.uploader import SegmentUploader
 from strandline_broker.wire.batch import Record, build_batch
 from strandline_broker.wire.produce import ProduceResult, new_result
-from strandline_tiered.epochs import history_of
-from strandline_tiered.keys import ManifestName, PartitionKeys
-from strandline_tiered.manifest import Manifest, Stamped, Uploaded, apply, empty_manifest
-from strandline_tiered.object_store import ObjectStore
-from strandline_tiered.protocol_messages import SealedSegment, Upload
+from strandline_tiered.formats.epochs import history_of
+from strandline_tiered.formats.keys import ManifestName, PartitionKeys
+from strandline_tiered.formats.manifest import Manifest, Stamped, Uploaded, apply, empty_manifest
+from strandline_tiered.protocol.messages import SealedSegment, Upload
+from strandline_tiered.stores.object_store import ObjectStore
 
 T = TypeVar("T")
 

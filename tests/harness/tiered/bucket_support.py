@@ -10,8 +10,8 @@ from uuid import UUID, uuid5
 from tests.harness.tiered.store_contract import FileLike
 
 from strandline_broker.wire.batch import Record, build_batch
-from strandline_tiered.epochs import EpochStart, History, history_of
-from strandline_tiered.keys import (
+from strandline_tiered.formats.epochs import EpochStart, History, history_of
+from strandline_tiered.formats.keys import (
     ClaimName,
     ManifestName,
     OffsetsName,
@@ -20,7 +20,7 @@ from strandline_tiered.keys import (
     TopicKeys,
     TopicManifestName,
 )
-from strandline_tiered.manifest import (
+from strandline_tiered.formats.manifest import (
     Entry,
     LogStartRaised,
     Manifest,
@@ -30,16 +30,16 @@ from strandline_tiered.manifest import (
     apply,
     empty_manifest,
 )
-from strandline_tiered.manifest_format import encode_manifest, make_page
-from strandline_tiered.object_store import ObjectStore, pieces
-from strandline_tiered.offsets_snapshot import (
+from strandline_tiered.formats.manifest_format import encode_manifest, make_page
+from strandline_tiered.formats.offsets_snapshot import (
     CommittedOffset,
     OffsetsSnapshot,
     TopicPartition,
     encode_offsets,
 )
-from strandline_tiered.segment_object import Companions, SegmentInfo, build
-from strandline_tiered.topic_manifest import TopicManifest, encode_topic_manifest
+from strandline_tiered.formats.segment_object import Companions, SegmentInfo, build
+from strandline_tiered.formats.topic_manifest import TopicManifest, encode_topic_manifest
+from strandline_tiered.stores.object_store import ObjectStore, pieces
 
 OLD = UUID("0a0b0c0d-0000-4000-8000-000000000001")
 NEW = UUID("0a0b0c0d-0000-4000-8000-000000000002")

@@ -3,8 +3,8 @@
 import pytest
 from tests.harness.tiered.store_contract import StoreContract, keys, run
 
-from strandline_tiered.object_store import ObjectInfo, Rejected
-from strandline_tiered.probe import probe
+from strandline_tiered.stores.object_store import ObjectInfo, Rejected
+from strandline_tiered.stores.probe import probe
 
 
 class CloudContract(StoreContract):

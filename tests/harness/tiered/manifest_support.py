@@ -6,9 +6,9 @@ from uuid import UUID
 
 from hypothesis import strategies as st
 
-from strandline_tiered.epochs import EpochStart, History
-from strandline_tiered.keys import MAX_EPOCH, MAX_SEQUENCE, ManifestName, PartitionKeys, SegmentName
-from strandline_tiered.manifest import (
+from strandline_tiered.formats.epochs import EpochStart, History
+from strandline_tiered.formats.keys import MAX_EPOCH, MAX_SEQUENCE, ManifestName, PartitionKeys, SegmentName
+from strandline_tiered.formats.manifest import (
     EntriesRemoved,
     Entry,
     Event,
@@ -23,7 +23,7 @@ from strandline_tiered.manifest import (
     empty_manifest,
     spillable,
 )
-from strandline_tiered.manifest_format import load_page, make_page
+from strandline_tiered.formats.manifest_format import load_page, make_page
 
 CLUSTER = UUID("0a0b0c0d-0000-4000-8000-000000000001")
 TOPIC_ID = UUID("11111111-2222-4333-8444-555555555555")

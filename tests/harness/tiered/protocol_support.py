@@ -8,12 +8,12 @@ from uuid import UUID
 
 from tests.harness.tiered.manifest_support import NOW_MS, TOPIC_ID
 
-from strandline_tiered.epochs import EpochStart
-from strandline_tiered.keys import ClaimName, ManifestName, Name, SegmentName
-from strandline_tiered.manifest import PAGE_ENTRIES, TAIL_ENTRIES, Entry, Manifest, PageRef
-from strandline_tiered.manifest_format import load_page, make_page
-from strandline_tiered.protocol import ArchiverState, Context, LocalLog, begin, step
-from strandline_tiered.protocol_messages import (
+from strandline_tiered.formats.epochs import EpochStart
+from strandline_tiered.formats.keys import ClaimName, ManifestName, Name, SegmentName
+from strandline_tiered.formats.manifest import PAGE_ENTRIES, TAIL_ENTRIES, Entry, Manifest, PageRef
+from strandline_tiered.formats.manifest_format import load_page, make_page
+from strandline_tiered.protocol.machine import ArchiverState, Context, LocalLog, begin, step
+from strandline_tiered.protocol.messages import (
     CheckSuccessor,
     Delete,
     Deleted,

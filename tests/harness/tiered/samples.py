@@ -12,17 +12,17 @@ from tests.harness.tiered.manifest_support import (
     TOPIC_ID,
 )
 
-from strandline_tiered.keys import (
+from strandline_tiered.formats.keys import (
     OffsetsName,
     TopicKeys,
     TopicManifestName,
 )
-from strandline_tiered.offsets_snapshot import (
+from strandline_tiered.formats.offsets_snapshot import (
     CommittedOffset,
     OffsetsSnapshot,
     TopicPartition,
 )
-from strandline_tiered.topic_manifest import (
+from strandline_tiered.formats.topic_manifest import (
     TopicManifest,
 )
 

@@ -7,8 +7,8 @@ from uuid import UUID
 
 from tests.harness.tiered.store_contract import FileLike, pattern
 
-from strandline_tiered.epochs import history_of
-from strandline_tiered.segment_object import Companions, SegmentInfo, SegmentObject, build
+from strandline_tiered.formats.epochs import history_of
+from strandline_tiered.formats.segment_object import Companions, SegmentInfo, SegmentObject, build
 
 TOPIC_ID = UUID("6ba7b810-9dad-11d1-80b4-00c04fd430c8")
 RECORD_BYTES = 1000

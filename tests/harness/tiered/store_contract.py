@@ -11,7 +11,13 @@ from typing import Any
 
 import pytest
 
-from strandline_tiered.object_store import InvalidKey, NoSuchObject, ObjectExists, ObjectStore, SourceFailed
+from strandline_tiered.stores.object_store import (
+    InvalidKey,
+    NoSuchObject,
+    ObjectExists,
+    ObjectStore,
+    SourceFailed,
+)
 
 
 def run(work: Coroutine[Any, Any, None]) -> None:

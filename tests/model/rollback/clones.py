@@ -19,11 +19,11 @@ from uuid import UUID
 from tests.model.rollback.base import Mutant, TupleWorld, with_item
 from tests.model.tiering_state import history
 
-from strandline_tiered.keys import ManifestName
-from strandline_tiered.manifest import Manifest
-from strandline_tiered.protocol import ArchiverPhase, Context, LocalLog, begin, step
-from strandline_tiered.protocol_messages import Listed, ListManifests, ManifestRead, Stored
-from strandline_tiered.protocol_rules import RULES
+from strandline_tiered.formats.keys import ManifestName
+from strandline_tiered.formats.manifest import Manifest
+from strandline_tiered.protocol.machine import ArchiverPhase, Context, LocalLog, begin, step
+from strandline_tiered.protocol.messages import Listed, ListManifests, ManifestRead, Stored
+from strandline_tiered.protocol.rules import RULES
 
 NAMES = ("the original", "the copy")
 ORIGINAL, COPY = range(2)

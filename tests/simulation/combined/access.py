@@ -19,8 +19,8 @@ from strandline_broker.net.connection import Connection
 from strandline_cluster.acl import AclRule
 from strandline_cluster.model import ACCESS_RULES, CREATED_BY_KAFKA_ADMIN, AccessRules
 from strandline_cluster.store import NotFound
-from strandline_tiered.cluster_record import decode_record
-from strandline_tiered.keys import parse_record_key
+from strandline_tiered.formats.cluster_record import decode_record
+from strandline_tiered.formats.keys import parse_record_key
 
 if TYPE_CHECKING:
     from tests.simulation.combined.checks import Finding

@@ -11,9 +11,10 @@ from tests.simulation.combined.feature import Action, Draft, Feature, World
 from tests.simulation.schedule import BROKERS, Step
 
 from strandline_cluster.model import REBALANCE, Rebalance
-from strandline_operator.controller import balancing, tier_poller
-from strandline_operator.controller.broker_http import TIMEOUT_S
-from strandline_operator.controller.loop import Controller
+from strandline_operator.controller.brokers import balancing
+from strandline_operator.controller.runtime import tier_poller
+from strandline_operator.controller.runtime.broker_http import TIMEOUT_S
+from strandline_operator.controller.runtime.loop import Controller
 
 if TYPE_CHECKING:
     from tests.simulation.combined.checks import Finding

@@ -19,8 +19,8 @@ from strandline_broker.log import retention
 from strandline_broker.tiering import scrub
 from strandline_broker.tiering.uploader import FileSource
 from strandline_cluster.internal_topics import CONSUMER_OFFSETS
-from strandline_tiered.keys import ClaimName, ManifestName, PartitionKeys, parse_key
-from strandline_tiered.manifest import Entry, PageRef
+from strandline_tiered.formats.keys import ClaimName, ManifestName, PartitionKeys, parse_key
+from strandline_tiered.formats.manifest import Entry, PageRef
 
 if TYPE_CHECKING:
     from tests.simulation.combined.checks import Finding

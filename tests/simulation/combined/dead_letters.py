@@ -14,7 +14,7 @@ from tests.simulation.combined.feature import Action, Draft, Feature
 from tests.simulation.combined.share_history import DELIVERY_LIMIT, LOCK_S, Delivery, Required, ShareHistory
 from tests.simulation.schedule import BROKERS, Step
 
-from strandline_broker.cluster.dead_letters import ACCEPTS_DEAD_LETTERS
+from strandline_broker.share.dead_letters import ACCEPTS_DEAD_LETTERS
 from strandline_cluster.group_config import DEAD_LETTER_COPY, DEAD_LETTER_TOPIC
 from strandline_cluster.model import TOPIC
 

@@ -31,10 +31,10 @@ from strandline_cluster.model import (
     PartitionSet,
 )
 from strandline_cluster.patches import swap_annotation
-from strandline_operator.controller.flush import request_flush
-from strandline_tiered.cluster_record import decode_record
-from strandline_tiered.flush_digest import contents_digest
-from strandline_tiered.offsets_snapshot import OffsetsSnapshot, TopicPartition, decode_offsets
+from strandline_operator.controller.bucket.flush import request_flush
+from strandline_tiered.formats.cluster_record import decode_record
+from strandline_tiered.formats.flush_digest import contents_digest
+from strandline_tiered.formats.offsets_snapshot import OffsetsSnapshot, TopicPartition, decode_offsets
 
 if TYPE_CHECKING:
     from tests.simulation.client import SimClient

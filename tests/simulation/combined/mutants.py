@@ -27,8 +27,9 @@ from strandline_broker.server.link_watch import LinkWatch
 from strandline_broker.tiering import archiver, cluster_recorder, flush_progress
 from strandline_broker.tiering.offset_snapshots import OffsetSnapshots
 from strandline_broker.tiering.points.writer import PointWriter
-from strandline_operator.controller import decisions, ownership
-from strandline_tiered.protocol_rules import RULES
+from strandline_operator.controller import decisions
+from strandline_operator.controller.topics import ownership
+from strandline_tiered.protocol.rules import RULES
 
 
 @dataclass(frozen=True)

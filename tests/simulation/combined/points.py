@@ -28,9 +28,9 @@ from strandline_cluster import restore_points
 from strandline_cluster.model import CLUSTER_STATE, ClusterState
 from strandline_cluster.restore_points import points_of
 from strandline_cluster.validation.quantity import format_time
-from strandline_tiered.history import AsOfStore
-from strandline_tiered.keys import PointName, parse_key
-from strandline_tiered.restore_point import load_newest_point, load_parts
+from strandline_tiered.formats.keys import PointName, parse_key
+from strandline_tiered.formats.restore_point import load_newest_point, load_parts
+from strandline_tiered.stores.history import AsOfStore
 
 if TYPE_CHECKING:
     from tests.simulation.combined.checks import Finding

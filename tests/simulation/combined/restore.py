@@ -30,12 +30,12 @@ from strandline_broker.replica.partition import Recovery
 from strandline_broker.wire.apis import ApiKey
 from strandline_cli.restore.objects import make_objects, tiers
 from strandline_cluster.internal_topics import SHARE_GROUP_STATE, partition_for
-from strandline_tiered.keys import SegmentName, parse_key
-from strandline_tiered.object_store import PartsSource
-from strandline_tiered.offsets_snapshot import decode_offsets
-from strandline_tiered.restore import BucketRestore, read_cluster
-from strandline_tiered.restore_plan import Choice, plan_offsets, plan_topics
-from strandline_tiered.topic_manifest import decode_topic_manifest
+from strandline_tiered.formats.keys import SegmentName, parse_key
+from strandline_tiered.formats.offsets_snapshot import decode_offsets
+from strandline_tiered.formats.topic_manifest import decode_topic_manifest
+from strandline_tiered.restore.plan import Choice, plan_offsets, plan_topics
+from strandline_tiered.restore.restorer import BucketRestore, read_cluster
+from strandline_tiered.stores.object_store import PartsSource
 
 if TYPE_CHECKING:
     from tests.harness.in_process import Cluster
@@ -44,8 +44,8 @@ if TYPE_CHECKING:
     from tests.simulation.mutant import Patch
 
     from strandline_broker.server.broker import Broker
-    from strandline_tiered.manifest import Entry
-    from strandline_tiered.restore_plan import OffsetsPlan
+    from strandline_tiered.formats.manifest import Entry
+    from strandline_tiered.restore.plan import OffsetsPlan
 
 _INITIALIZATION_S = 2.0
 """The time in which a restored share group must initialize the partitions that its snapshot lacks."""

@@ -9,9 +9,9 @@ from tests.simulation.combined.tiering import QUIET_TOPIC
 from tests.simulation.mutant import step
 from tests.simulation.schedule import BROKERS, Step
 
-from strandline_broker.recovery import evidence
-from strandline_broker.recovery.guard import StoreGuard
-from strandline_operator.controller import hold, lost_topics
+from strandline_broker.rollback import evidence
+from strandline_broker.rollback.guard import StoreGuard
+from strandline_operator.controller.rollback import hold, lost_topics
 
 
 def restore_store(at: float, method: str, *, again_in: str = "") -> Step:

@@ -12,11 +12,11 @@ from tests.simulation.schedule import Step, TopicPlan
 
 from strandline_broker.api.share_delivery.operation import ShareOperation
 from strandline_broker.api.share_delivery.sessions import ShareSessions
-from strandline_broker.delivery import batches, dead_letters, leader
 from strandline_broker.share import partition
 from strandline_broker.share.coordinator.shard import ShareShard
 from strandline_broker.share.partition import SharePartition
 from strandline_broker.share.state import UNSET
+from strandline_broker.share_delivery import batches, dead_letters, leader
 from strandline_cluster import tenancy
 
 

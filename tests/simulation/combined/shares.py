@@ -34,12 +34,12 @@ from tests.simulation.frames import ChannelClosed
 from tests.simulation.loop import current_process
 from tests.simulation.schedule import Step
 
-from strandline_broker.delivery.leader import SharePartitionLeader
 from strandline_broker.errors import ErrorCode
 from strandline_broker.replica.partition import Partition
+from strandline_broker.share_delivery.leader import SharePartitionLeader
 from strandline_cluster.flush import request_of
 from strandline_cluster.model import CLUSTER, Cluster
-from strandline_operator.controller.flush import request_flush
+from strandline_operator.controller.bucket.flush import request_flush
 
 if TYPE_CHECKING:
     from tests.simulation.client import SimClient

@@ -35,9 +35,9 @@ from strandline_cluster.internal_topics import (
     partition_for,
 )
 from strandline_cluster.model import CLUSTER, TOPIC
-from strandline_operator.controller.broker_http import TIMEOUT_S
-from strandline_operator.controller.health_poller import HealthPoller
-from strandline_operator.controller.loop import Controller
+from strandline_operator.controller.runtime.broker_http import TIMEOUT_S
+from strandline_operator.controller.runtime.health_poller import HealthPoller
+from strandline_operator.controller.runtime.loop import Controller
 
 if TYPE_CHECKING:
     from tests.simulation.client import SimClient

@@ -14,7 +14,7 @@ from tests.simulation.combined.feature import Action, Draft, Feature, World
 
 from strandline_cluster.model import CLUSTER_STATE, ClusterState
 from strandline_cluster.suspension import SuspensionPhase, suspension_of
-from strandline_operator.controller import suspension
+from strandline_operator.controller.brokers import suspension
 
 if TYPE_CHECKING:
     from tests.simulation.combined.checks import Finding

@@ -19,10 +19,10 @@ from tests.simulation.combined.feature import DURATION_S, Action, Draft, Feature
 from tests.simulation.schedule import BROKERS, VOLUME_ROLLBACKS, Step
 
 from strandline_broker.api.handlers.fetch import FetchHandler
-from strandline_broker.delivery.batches import PartitionReader
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.small_files import SMALL_FILES
 from strandline_broker.problems import Kind, Problems, Tier
+from strandline_broker.share_delivery.batches import PartitionReader
 from strandline_broker.wire.batch import (
     HEADER_SIZE,
     LEADER_EPOCH_OFFSET,

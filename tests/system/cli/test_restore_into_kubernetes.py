@@ -22,7 +22,7 @@ from strandline_cluster.model import (
     PartitionSet,
     new_object,
 )
-from strandline_tiered.restore_plan import Choice
+from strandline_tiered.restore.plan import Choice
 
 
 @pytest.fixture

@@ -35,7 +35,7 @@ from strandline_cluster.model import (
     new_object,
 )
 from strandline_cluster.sqlite_store import SqliteStore
-from strandline_operator.controller.rebalances import CREATED_BY_OPERATOR
+from strandline_operator.controller.brokers.rebalances import CREATED_BY_OPERATOR
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ from tests.harness.cluster.lease_holder import Broker, read
 from tests.harness.cluster.support import run
 from tests.harness.waiting import wait_for
 
-from strandline_broker.cluster.lease_keeper import LeaseThread
+from strandline_broker.membership.lease_keeper import LeaseThread
 from strandline_cluster.model import (
     LEASE,
 )

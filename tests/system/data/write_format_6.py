@@ -27,7 +27,7 @@ from tests.harness.waiting import HANG_TIMEOUT_S, wait_for
 from strandline_broker.log.retention import delete_oldest
 from strandline_broker.wire.apis import ApiKey
 from strandline_cluster.restore_points import points_of
-from strandline_tiered.long_keys import LongKeyStore
+from strandline_tiered.stores.long_keys import LongKeyStore
 
 MIRROR = """
 apiVersion: strandline.io/v1alpha1

@@ -32,7 +32,7 @@ from strandline_cluster.acl import AclRule, Operation, ResourceType
 from strandline_cluster.group_config import LOST_KEY
 from strandline_cluster.model import ACCESS_RULES, CLUSTER, PARTITION_SET, SECRET, AccessRules
 from strandline_cluster.user_credentials import read_credentials
-from strandline_tiered.restore_plan import Choice
+from strandline_tiered.restore.plan import Choice
 
 SHARE_PARTITIONS = "share.coordinator.state.topic.num.partitions"
 

@@ -15,10 +15,10 @@ from tests.harness.cluster.support import partition_set
 from tests.harness.net import idle_clock
 
 from strandline_cluster.model import BrokerLease, Endpoint, PartitionState, ReplicaRef, http_endpoint
-from strandline_operator.controller import broker_http
-from strandline_operator.controller.load_history import Measurements
-from strandline_operator.controller.tier_poller import TierPoller
-from strandline_operator.controller.topic_sizes import TopicBytes, TopicProblems, TopicSizes
+from strandline_operator.controller.brokers.load_history import Measurements
+from strandline_operator.controller.runtime import broker_http
+from strandline_operator.controller.runtime.tier_poller import TierPoller
+from strandline_operator.controller.status.topic_sizes import TopicBytes, TopicProblems, TopicSizes
 from strandline_operator.controller.world import TopicSets, group_sets
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]

@@ -14,11 +14,11 @@ from tests.harness.tiered.gcs_mock import PAGE_KEYS, error, gcs_mock, serve, wri
 from tests.harness.tiered.store_contract import MIB, keys, run
 from tests.harness.waiting import wait_for
 
-from strandline_tiered import cloud_client, cloud_store
-from strandline_tiered.bucket_url import BucketUrl
-from strandline_tiered.cloud_client import CloudConfig, client_arguments
-from strandline_tiered.cloud_store import CloudStore
-from strandline_tiered.object_store import NoSuchObject, ObjectExists, Rejected, Unavailable
+from strandline_tiered.stores import cloud_client, cloud_store
+from strandline_tiered.stores.bucket_url import BucketUrl
+from strandline_tiered.stores.cloud_client import CloudConfig, client_arguments
+from strandline_tiered.stores.cloud_store import CloudStore
+from strandline_tiered.stores.object_store import NoSuchObject, ObjectExists, Rejected, Unavailable
 
 
 @pytest.fixture

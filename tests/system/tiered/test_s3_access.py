@@ -14,10 +14,10 @@ from aiohttp import web
 from tests.harness.net.support import until
 from tests.harness.tiered.store_contract import FileLike, pattern, run
 
-from strandline_tiered import s3_client
-from strandline_tiered.object_store import Rejected
-from strandline_tiered.s3_client import MIN_PART_BYTES, S3Config
-from strandline_tiered.s3_store import S3Store
+from strandline_tiered.stores import s3_client
+from strandline_tiered.stores.object_store import Rejected
+from strandline_tiered.stores.s3_client import MIN_PART_BYTES, S3Config
+from strandline_tiered.stores.s3_store import S3Store
 
 ROLE = """<AssumeRoleWithWebIdentityResponse><AssumeRoleWithWebIdentityResult><Credentials>
 <AccessKeyId>{key}</AccessKeyId><SecretAccessKey>s</SecretAccessKey><SessionToken>{token}</SessionToken>

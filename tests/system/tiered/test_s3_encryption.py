@@ -13,12 +13,12 @@ from tests.harness.dev_cluster import DevCluster
 from tests.harness.tiered.moto_server import create_bucket, moto_server
 from tests.harness.tiered.s3_fault_proxy import Harm, S3FaultProxy
 
-from strandline_tiered.encryption import Encryption
-from strandline_tiered.history import UndeletedStore
-from strandline_tiered.object_store import ObjectExists, Rejected
-from strandline_tiered.open_store import open_bucket
-from strandline_tiered.s3_client import MIN_PART_BYTES, S3Config
-from strandline_tiered.s3_store import S3Store
+from strandline_tiered.stores.encryption import Encryption
+from strandline_tiered.stores.history import UndeletedStore
+from strandline_tiered.stores.object_store import ObjectExists, Rejected
+from strandline_tiered.stores.open_store import open_bucket
+from strandline_tiered.stores.s3_client import MIN_PART_BYTES, S3Config
+from strandline_tiered.stores.s3_store import S3Store
 
 pytestmark = pytest.mark.long_running
 

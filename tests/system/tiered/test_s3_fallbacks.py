@@ -6,9 +6,9 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
-from strandline_tiered.object_store import Rejected
-from strandline_tiered.s3_client import S3Config
-from strandline_tiered.s3_store import S3Store
+from strandline_tiered.stores.object_store import Rejected
+from strandline_tiered.stores.s3_client import S3Config
+from strandline_tiered.stores.s3_store import S3Store
 
 
 class Server:

@@ -17,8 +17,10 @@ from tests.harness.tiered.s3_fault_proxy import Harm, Request, S3FaultProxy
 from tests.harness.tiered.segment_objects import companions_of, info_of
 from tests.harness.tiered.store_contract import MIB, FileLike, StoreContract, keys, pattern, run
 
-from strandline_tiered import s3_store
-from strandline_tiered.object_store import (
+from strandline_tiered.formats.segment_object import build
+from strandline_tiered.reading.remote_reader import ReaderConfig, RemoteReader, SegmentRef
+from strandline_tiered.stores import s3_store
+from strandline_tiered.stores.object_store import (
     CorruptResponse,
     NoSuchObject,
     ObjectExists,
@@ -27,12 +29,10 @@ from strandline_tiered.object_store import (
     SourceFailed,
     Unavailable,
 )
-from strandline_tiered.probe import probe
-from strandline_tiered.remote_reader import ReaderConfig, RemoteReader, SegmentRef
-from strandline_tiered.retrying_store import RetryingStore, RetryPolicy
-from strandline_tiered.s3_client import MIN_PART_BYTES, S3Config
-from strandline_tiered.s3_store import S3Store
-from strandline_tiered.segment_object import build
+from strandline_tiered.stores.probe import probe
+from strandline_tiered.stores.retrying_store import RetryingStore, RetryPolicy
+from strandline_tiered.stores.s3_client import MIN_PART_BYTES, S3Config
+from strandline_tiered.stores.s3_store import S3Store
 
 _numbers = itertools.count()
 

@@ -15,7 +15,7 @@ from lupa import lua51
 
 from strandline_cluster.reasons import Effect, Reason
 from strandline_cluster.validation.manifests import load_path
-from strandline_operator.controller.conditions import Problem, conditions
+from strandline_operator.controller.status.conditions import Problem, conditions
 
 GITOPS = Path(__file__).resolve().parents[3] / "manifests" / "gitops"
 SCRIPT = (GITOPS / "health.lua").read_text(encoding="utf-8")

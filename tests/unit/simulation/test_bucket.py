@@ -17,11 +17,11 @@ from tests.simulation.network import Links
 
 from strandline_broker.log.config import LogConfig
 from strandline_broker.wire.batch import Record, build_batch, set_base_offset
-from strandline_tiered.keys import ClaimName, ManifestName, Name, PartitionKeys, SegmentName
-from strandline_tiered.manifest import Entry, Manifest, empty_manifest
-from strandline_tiered.manifest_format import encode_manifest
-from strandline_tiered.object_store import NoSuchObject, ObjectStore, PartsSource, Unavailable, pieces
-from strandline_tiered.segment_object import Companions, SegmentInfo, build
+from strandline_tiered.formats.keys import ClaimName, ManifestName, Name, PartitionKeys, SegmentName
+from strandline_tiered.formats.manifest import Entry, Manifest, empty_manifest
+from strandline_tiered.formats.manifest_format import encode_manifest
+from strandline_tiered.formats.segment_object import Companions, SegmentInfo, build
+from strandline_tiered.stores.object_store import NoSuchObject, ObjectStore, PartsSource, Unavailable, pieces
 
 KEYS = PartitionKeys(UUID(int=1), "t", UUID(int=2), 0)
 PARTITION = ("t", 0)

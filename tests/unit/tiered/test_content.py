@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from tests.harness.tiered.store_contract import FileLike, pattern
 
-from strandline_tiered.object_store import (
+from strandline_tiered.stores.object_store import (
     PIECE_BYTES,
     PartsSource,
     SourceFailed,

@@ -9,9 +9,9 @@ import pytest
 from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.replica.tiered_support import KEYS, archived, led
 
-from strandline_tiered.object_store import SourceFailed
-from strandline_tiered.point_cut import Cut, Derivation
-from strandline_tiered.restore import SegmentCopier
+from strandline_tiered.formats.point_cut import Cut, Derivation
+from strandline_tiered.restore.restorer import SegmentCopier
+from strandline_tiered.stores.object_store import SourceFailed
 
 
 def test_damage_in_the_temporary_directory_gets_no_valid_checksums(monkeypatch):

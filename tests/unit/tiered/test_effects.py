@@ -10,11 +10,11 @@ from uuid import UUID
 from tests.harness.doubles.faulty_store import Fault, FaultyStore, Kind, ScriptedFaults
 from tests.harness.doubles.memory_store import MemoryStore
 
-from strandline_tiered.effects import BucketEffects
-from strandline_tiered.keys import ClaimName, ManifestName, Name, PartitionKeys, SegmentName
-from strandline_tiered.manifest import Entry, Stamped, Uploaded, apply, empty_manifest
-from strandline_tiered.manifest_format import encode_manifest
-from strandline_tiered.protocol_messages import (
+from strandline_tiered.formats.keys import ClaimName, ManifestName, Name, PartitionKeys, SegmentName
+from strandline_tiered.formats.manifest import Entry, Stamped, Uploaded, apply, empty_manifest
+from strandline_tiered.formats.manifest_format import encode_manifest
+from strandline_tiered.protocol.effects import BucketEffects
+from strandline_tiered.protocol.messages import (
     CheckSuccessor,
     Damaged,
     Delete,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from strandline_tiered.encryption import Encryption
+from strandline_tiered.stores.encryption import Encryption
 
 
 def test_case_and_line_ends_are_ignored():

@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from tests.harness.search import examples
 
-from strandline_tiered.epochs import (
+from strandline_tiered.formats.epochs import (
     History,
     divergence_offset,
     epoch_at,

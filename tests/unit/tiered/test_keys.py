@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from tests.harness.search import examples
 from tests.harness.tiered.manifest_support import CLUSTER, KEYS, TOPIC_ID
 
-from strandline_tiered.keys import (
+from strandline_tiered.formats.keys import (
     MANIFESTS,
     MAX_EPOCH,
     MAX_OFFSET,
@@ -29,7 +29,7 @@ from strandline_tiered.keys import (
     parse_partition_prefix,
     parse_topic_manifest_name,
 )
-from strandline_tiered.object_store import check_key
+from strandline_tiered.stores.object_store import check_key
 
 OFFSETS = st.integers(0, MAX_OFFSET)
 EPOCHS = st.integers(0, MAX_EPOCH)

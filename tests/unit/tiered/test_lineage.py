@@ -4,7 +4,7 @@ from uuid import UUID
 
 import pytest
 
-from strandline_tiered.cluster_record import (
+from strandline_tiered.formats.cluster_record import (
     ClusterRecord,
     Contents,
     Flush,
@@ -12,8 +12,8 @@ from strandline_tiered.cluster_record import (
     decode_record,
     encode_record,
 )
-from strandline_tiered.envelope import FormatError
-from strandline_tiered.lineage import (
+from strandline_tiered.formats.envelope import FormatError
+from strandline_tiered.restore.lineage import (
     AmbiguousPredecessorError,
     StoredCluster,
     predecessor,

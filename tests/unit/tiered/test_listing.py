@@ -6,7 +6,7 @@ from uuid import UUID
 
 from tests.harness.tiered.bucket_support import NEW, ORDERS
 
-from strandline_tiered.keys import (
+from strandline_tiered.formats.keys import (
     ClaimName,
     ManifestName,
     OffsetsName,
@@ -14,7 +14,7 @@ from strandline_tiered.keys import (
     TopicKeys,
     TopicManifestName,
 )
-from strandline_tiered.listing import Grouping, Listing, PartitionListing, TopicListing
+from strandline_tiered.reading.listing import Grouping, Listing, PartitionListing, TopicListing
 
 SEGMENT = SegmentName(0, 7, UUID(int=1))
 OTHER = TopicKeys(NEW, "orders-2", UUID(int=5))

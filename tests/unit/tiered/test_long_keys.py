@@ -8,9 +8,9 @@ from uuid import UUID
 import pytest
 from tests.harness.doubles.memory_store import MemoryStore, ShortKeyStore
 
-from strandline_tiered.keys import ClaimName, PartitionKeys
-from strandline_tiered.long_keys import LongKeyStore
-from strandline_tiered.object_store import NoSuchObject, ObjectInfo
+from strandline_tiered.formats.keys import ClaimName, PartitionKeys
+from strandline_tiered.stores.long_keys import LongKeyStore
+from strandline_tiered.stores.object_store import NoSuchObject, ObjectInfo
 
 
 @pytest.mark.parametrize("length", [218, 219, 249])

@@ -9,9 +9,9 @@ from hypothesis import strategies as st
 from tests.harness.search import examples
 from tests.harness.tiered.manifest_support import FOREIGN, KEYS, NOW_MS, Drawn, entry, histories, manifest_of
 
-from strandline_tiered.epochs import EpochStart, epoch_at
-from strandline_tiered.keys import ManifestName
-from strandline_tiered.manifest import (
+from strandline_tiered.formats.epochs import EpochStart, epoch_at
+from strandline_tiered.formats.keys import ManifestName
+from strandline_tiered.formats.manifest import (
     EntriesRemoved,
     Entry,
     LogStartRaised,
@@ -26,7 +26,7 @@ from strandline_tiered.manifest import (
     removable,
     spillable,
 )
-from strandline_tiered.manifest_format import load_page, make_page
+from strandline_tiered.formats.manifest_format import load_page, make_page
 
 THREE = (entry(0, 10), entry(10, 25), entry(25, 30))
 

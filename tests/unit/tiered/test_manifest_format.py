@@ -12,10 +12,10 @@ from tests.harness.search import examples
 from tests.harness.tiered.manifest_support import FOREIGN, Drawn, entry, histories, manifest_of
 from tests.harness.tiered.samples import golden
 
-from strandline_tiered.envelope import FormatError, UnsupportedVersion, seal
-from strandline_tiered.epochs import EpochStart
-from strandline_tiered.manifest import LogStartRaised, Spilled, apply
-from strandline_tiered.manifest_format import (
+from strandline_tiered.formats.envelope import FormatError, UnsupportedVersion, seal
+from strandline_tiered.formats.epochs import EpochStart
+from strandline_tiered.formats.manifest import LogStartRaised, Spilled, apply
+from strandline_tiered.formats.manifest_format import (
     MANIFEST_MAGIC,
     decode_manifest,
     decode_page,

@@ -15,10 +15,13 @@ from tests.harness.doubles.bucket_objects import write_offsets
 from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.tiered.samples import MANIFEST, SNAPSHOT, TOMBSTONE, TOPIC
 
-from strandline_tiered.envelope import FormatError, UnsupportedVersion, seal
-from strandline_tiered.keys import ManifestName, OffsetsName, PartitionKeys, SegmentName, TopicKeys
-from strandline_tiered.keys import TopicManifestName as Name
-from strandline_tiered.newest_objects import (
+from strandline_tiered.formats.envelope import FormatError, UnsupportedVersion, seal
+from strandline_tiered.formats.keys import ManifestName, OffsetsName, PartitionKeys, SegmentName, TopicKeys
+from strandline_tiered.formats.keys import TopicManifestName as Name
+from strandline_tiered.formats.offsets_snapshot import MAGIC as OFFSETS_MAGIC
+from strandline_tiered.formats.offsets_snapshot import encode_offsets
+from strandline_tiered.formats.topic_manifest import encode_topic_manifest
+from strandline_tiered.protocol.newest_objects import (
     KEYS_LISTED_PER_TOPIC,
     collect_offsets,
     collect_topic_manifests,
@@ -28,10 +31,7 @@ from strandline_tiered.newest_objects import (
     superseded,
     write_topic_manifest,
 )
-from strandline_tiered.object_store import ObjectInfo, Unavailable
-from strandline_tiered.offsets_snapshot import MAGIC as OFFSETS_MAGIC
-from strandline_tiered.offsets_snapshot import encode_offsets
-from strandline_tiered.topic_manifest import encode_topic_manifest
+from strandline_tiered.stores.object_store import ObjectInfo, Unavailable
 
 KEYS = PartitionKeys(UUID(int=1), "__consumer_offsets", UUID(int=2), SNAPSHOT.partition)
 

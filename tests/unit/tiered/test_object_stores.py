@@ -9,8 +9,8 @@ import pytest
 from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.tiered.store_contract import StoreContract, run
 
-from strandline_tiered.directory_store import DirectoryStore
-from strandline_tiered.object_store import ObjectStore, Unavailable
+from strandline_tiered.stores.directory_store import DirectoryStore
+from strandline_tiered.stores.object_store import ObjectStore, Unavailable
 
 
 class TestMemoryStore(StoreContract):
@@ -78,7 +78,7 @@ class TestDirectoryStore(StoreContract):
 def test_a_directory_syncs_each_new_name_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     synced = []
     monkeypatch.setattr(
-        "strandline_tiered.directory_store.sync_file", lambda fd: synced.append(os.fstat(fd).st_ino)
+        "strandline_tiered.stores.directory_store.sync_file", lambda fd: synced.append(os.fstat(fd).st_ino)
     )
 
     def synced_folders() -> list[str]:

@@ -10,9 +10,9 @@ from tests.harness.search import examples
 from tests.harness.tiered.manifest_support import NOW_MS
 from tests.harness.tiered.samples import SNAPSHOT, golden
 
-from strandline_tiered.envelope import FormatError, UnsupportedVersion, seal
-from strandline_tiered.keys import MAX_PARTITION, OffsetsName
-from strandline_tiered.offsets_snapshot import (
+from strandline_tiered.formats.envelope import FormatError, UnsupportedVersion, seal
+from strandline_tiered.formats.keys import MAX_PARTITION, OffsetsName
+from strandline_tiered.formats.offsets_snapshot import (
     MAGIC,
     CommittedOffset,
     OffsetsEncoder,

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 from tests.harness.tiered.store_contract import run
 
-from strandline_tiered.open_store import open_bucket
+from strandline_tiered.stores.open_store import open_bucket
 
 
 def test_a_directory_is_a_bucket(tmp_path: Path) -> None:

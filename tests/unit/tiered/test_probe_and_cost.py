@@ -10,7 +10,7 @@ from tests.harness.doubles.faulty_store import Fault, FaultyStore, Kind, Scripte
 from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.tiered.store_contract import FileLike, StoreContract, keys, run
 
-from strandline_tiered.counting_store import (
+from strandline_tiered.stores.counting_store import (
     GIB,
     SECONDS_PER_MONTH,
     CountingStore,
@@ -18,7 +18,7 @@ from strandline_tiered.counting_store import (
     RequestCounts,
     monthly_cost,
 )
-from strandline_tiered.object_store import (
+from strandline_tiered.stores.object_store import (
     Content,
     NoSuchObject,
     ObjectInfo,
@@ -26,7 +26,7 @@ from strandline_tiered.object_store import (
     Rejected,
     Unavailable,
 )
-from strandline_tiered.probe import Capabilities, probe
+from strandline_tiered.stores.probe import Capabilities, probe
 
 
 class IgnoresConditions(MemoryStore):

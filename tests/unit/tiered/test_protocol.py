@@ -7,10 +7,10 @@ import pytest
 from tests.harness.tiered.manifest_support import TOPIC_ID, entry, manifest_of
 from tests.harness.tiered.protocol_support import Leader, log_of, successor
 
-from strandline_tiered.keys import ClaimName, ManifestName, PageName, SegmentName
-from strandline_tiered.manifest import PAGE_ENTRIES, TAIL_ENTRIES, PageRef
-from strandline_tiered.protocol import ArchiverPhase, may_append
-from strandline_tiered.protocol_messages import (
+from strandline_tiered.formats.keys import ClaimName, ManifestName, PageName, SegmentName
+from strandline_tiered.formats.manifest import PAGE_ENTRIES, TAIL_ENTRIES, PageRef
+from strandline_tiered.protocol.machine import ArchiverPhase, may_append
+from strandline_tiered.protocol.messages import (
     CheckSuccessor,
     Damaged,
     Delete,

@@ -22,11 +22,11 @@ from tests.harness.tiered.segment_objects import companions_of, info_of
 from tests.harness.tiered.store_contract import MIB, pattern
 from tests.harness.tiered.virtual_time import virtually
 
-from strandline_tiered.chunk_cache import DiskCache
-from strandline_tiered.envelope import FormatError
-from strandline_tiered.object_store import NoSuchObject, PartsSource, Unavailable, pieces
-from strandline_tiered.remote_reader import ATTEMPTS, ReaderConfig, RemoteReader, SegmentRef
-from strandline_tiered.segment_object import build
+from strandline_tiered.formats.envelope import FormatError
+from strandline_tiered.formats.segment_object import build
+from strandline_tiered.reading.chunk_cache import DiskCache
+from strandline_tiered.reading.remote_reader import ATTEMPTS, ReaderConfig, RemoteReader, SegmentRef
+from strandline_tiered.stores.object_store import NoSuchObject, PartsSource, Unavailable, pieces
 
 CONFIG = ReaderConfig(memory_bytes=16 * MIB, chunk_bytes=MIB, max_requests=4, max_waiting=16)
 

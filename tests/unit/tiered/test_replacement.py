@@ -8,11 +8,11 @@ import pytest
 from tests.harness.tiered.manifest_support import NOW_MS, entry, manifest_of
 from tests.harness.tiered.protocol_support import Leader, log_of, successor
 
-from strandline_tiered.keys import PageName, SegmentName
-from strandline_tiered.manifest import PageRef
-from strandline_tiered.manifest_format import decode_manifest, encode_manifest
-from strandline_tiered.protocol import ArchiverPhase, Mismatch, may_append
-from strandline_tiered.protocol_messages import (
+from strandline_tiered.formats.keys import PageName, SegmentName
+from strandline_tiered.formats.manifest import PageRef
+from strandline_tiered.formats.manifest_format import decode_manifest, encode_manifest
+from strandline_tiered.protocol.machine import ArchiverPhase, Mismatch, may_append
+from strandline_tiered.protocol.messages import (
     Compaction,
     Damaged,
     Failed,
@@ -26,7 +26,7 @@ from strandline_tiered.protocol_messages import (
     RewriteDue,
     UploadRange,
 )
-from strandline_tiered.replacement import rewrite_starts, worthwhile_rewrite
+from strandline_tiered.protocol.replacement import rewrite_starts, worthwhile_rewrite
 
 
 def compacted_log(end, superseded_below=0, removed_below=0, **more):

@@ -23,11 +23,10 @@ from tests.harness.tiered.bucket_support import (
 from tests.harness.tiered.restore_support import named, tiers
 
 from strandline_cluster.internal_topics import SHARE_GROUP_STATE, partition_for, share_partition_for
-from strandline_tiered.epochs import EpochStart
-from strandline_tiered.keys import OffsetsName, TopicKeys
-from strandline_tiered.offsets_snapshot import CommittedOffset, OffsetsSnapshot, TopicPartition
-from strandline_tiered.restore import read_cluster
-from strandline_tiered.restore_plan import (
+from strandline_tiered.formats.epochs import EpochStart
+from strandline_tiered.formats.keys import OffsetsName, TopicKeys
+from strandline_tiered.formats.offsets_snapshot import CommittedOffset, OffsetsSnapshot, TopicPartition
+from strandline_tiered.restore.plan import (
     Choice,
     GroupReport,
     OffsetsPlan,
@@ -36,6 +35,7 @@ from strandline_tiered.restore_plan import (
     plan_offsets,
     plan_topics,
 )
+from strandline_tiered.restore.restorer import read_cluster
 
 RESTORED_MS = FIRST_MS + 5_000_000
 

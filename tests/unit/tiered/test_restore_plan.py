@@ -20,18 +20,18 @@ from tests.harness.tiered.bucket_support import (
 )
 from tests.harness.tiered.restore_support import named, tiers
 
-from strandline_tiered.epochs import EpochStart
-from strandline_tiered.keys import (
+from strandline_tiered.formats.epochs import EpochStart
+from strandline_tiered.formats.keys import (
     ManifestName,
     PartitionKeys,
     SegmentName,
     TopicKeys,
     TopicManifestName,
 )
-from strandline_tiered.manifest import Entry, PageRef, check
-from strandline_tiered.manifest_format import decode_manifest, decode_page, encode_manifest, load_page
-from strandline_tiered.restore import read_cluster
-from strandline_tiered.restore_plan import Choice, FoundPartition, FoundTopic, TopicsPlan, plan_topics
+from strandline_tiered.formats.manifest import Entry, PageRef, check
+from strandline_tiered.formats.manifest_format import decode_manifest, decode_page, encode_manifest, load_page
+from strandline_tiered.restore.plan import Choice, FoundPartition, FoundTopic, TopicsPlan, plan_topics
+from strandline_tiered.restore.restorer import read_cluster
 
 NEW_ORDERS = TopicKeys(NEW, ORDERS.topic, ORDERS.topic_id)
 

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from tests.harness.search import examples
 from tests.harness.tiered.manifest_support import Drawn, entry, histories, manifest_of
 
-from strandline_tiered.manifest import (
+from strandline_tiered.formats.manifest import (
     Entry,
     LogStartRaised,
     Manifest,
@@ -19,7 +19,7 @@ from strandline_tiered.manifest import (
     apply,
     remote_retention,
 )
-from strandline_tiered.manifest_format import make_page
+from strandline_tiered.formats.manifest_format import make_page
 
 
 def three(*timestamps: int, size: int = 100) -> Manifest:

@@ -12,7 +12,7 @@ from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.tiered.store_contract import FileLike, keys, pattern
 from tests.harness.tiered.virtual_time import virtually
 
-from strandline_tiered.object_store import (
+from strandline_tiered.stores.object_store import (
     Content,
     NoSuchObject,
     ObjectExists,
@@ -20,7 +20,7 @@ from strandline_tiered.object_store import (
     SourceFailed,
     Unavailable,
 )
-from strandline_tiered.retrying_store import RetryingStore, RetryPolicy
+from strandline_tiered.stores.retrying_store import RetryingStore, RetryPolicy
 
 POLICY = RetryPolicy(deadline_s=60, attempt_timeout_s=5, first_wait_s=0.1, longest_wait_s=10)
 

@@ -8,8 +8,8 @@ import os
 import pytest
 from botocore.exceptions import EndpointConnectionError
 
-from strandline_tiered.object_store import Unavailable
-from strandline_tiered.s3_client import ClientHolder, S3Config, foreign_errors
+from strandline_tiered.stores.object_store import Unavailable
+from strandline_tiered.stores.s3_client import ClientHolder, S3Config, foreign_errors
 
 
 class Intercepted(Exception):  # noqa: N818

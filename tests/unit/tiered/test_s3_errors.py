@@ -9,7 +9,7 @@ import aiohttp
 import pytest
 from botocore import exceptions
 
-from strandline_tiered.object_store import (
+from strandline_tiered.stores.object_store import (
     CorruptResponse,
     InvalidKey,
     NoSuchObject,
@@ -18,7 +18,7 @@ from strandline_tiered.object_store import (
     Rejected,
     Unavailable,
 )
-from strandline_tiered.s3_client import MAX_PARTS, MAX_SERVER_MESSAGE_CHARS, S3Config, foreign_errors
+from strandline_tiered.stores.s3_client import MAX_PARTS, MAX_SERVER_MESSAGE_CHARS, S3Config, foreign_errors
 
 
 def client_error(code: str, status: int, message: str = "", **headers: str) -> exceptions.ClientError:

@@ -8,10 +8,10 @@ from uuid import UUID
 from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.tiered.bucket_support import ORDERS, put_partition
 
-from strandline_tiered.inspection import Leftover, leftovers, scan
-from strandline_tiered.keys import ClaimName, ManifestName, Name, PageName, SegmentName
-from strandline_tiered.listing import PartitionListing
-from strandline_tiered.manifest import Manifest
+from strandline_tiered.formats.keys import ClaimName, ManifestName, Name, PageName, SegmentName
+from strandline_tiered.formats.manifest import Manifest
+from strandline_tiered.reading.inspection import Leftover, leftovers, scan
+from strandline_tiered.reading.listing import PartitionListing
 
 KEYS = ORDERS.partition(0)
 

@@ -13,10 +13,9 @@ from tests.harness.doubles.bucket_objects import verify_segment
 from tests.harness.tiered.segment_objects import RECORD_BYTES, companions_of, info_of, make_object
 from tests.harness.tiered.store_contract import FileLike, pattern
 
-from strandline_tiered.envelope import FormatError
-from strandline_tiered.epochs import history_of
-from strandline_tiered.object_store import PartsSource, SourceFailed, as_source, pieces
-from strandline_tiered.segment_object import (
+from strandline_tiered.formats.envelope import FormatError
+from strandline_tiered.formats.epochs import history_of
+from strandline_tiered.formats.segment_object import (
     BLOCK_BYTES,
     FOOTER_BYTES,
     Companions,
@@ -25,6 +24,7 @@ from strandline_tiered.segment_object import (
     parse_footer,
     parse_tail,
 )
+from strandline_tiered.stores.object_store import PartsSource, SourceFailed, as_source, pieces
 
 GOLDEN = bytes.fromhex(
     "6c6f67206279746573"  # the log: "log bytes"

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 from tests.harness import virtual_run
 
-from strandline_tiered.spool import Spool
+from strandline_tiered.restore.spool import Spool
 
 
 def test_files_wait_in_order_until_they_fit():

@@ -12,8 +12,8 @@ from tests.harness.search import examples
 from tests.harness.tiered.manifest_support import TOPIC_ID
 from tests.harness.tiered.samples import MANIFEST, TOMBSTONE, TOPIC, golden
 
-from strandline_tiered.envelope import FormatError, UnsupportedVersion, seal
-from strandline_tiered.keys import (
+from strandline_tiered.formats.envelope import FormatError, UnsupportedVersion, seal
+from strandline_tiered.formats.keys import (
     MAX_EPOCH,
     MAX_SEQUENCE,
     ClaimName,
@@ -22,7 +22,7 @@ from strandline_tiered.keys import (
     TopicManifestName,
     parse_key,
 )
-from strandline_tiered.topic_manifest import (
+from strandline_tiered.formats.topic_manifest import (
     MAGIC,
     TopicManifest,
     decode_topic_manifest,

@@ -12,7 +12,7 @@ from tests.harness.doubles.faulty_store import Fault, FaultyStore, Kind, Scripte
 from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.tiered.samples import MANIFEST, TOMBSTONE, TOPIC
 
-from strandline_tiered.keys import (
+from strandline_tiered.formats.keys import (
     ClaimName,
     ManifestName,
     PageName,
@@ -20,9 +20,9 @@ from strandline_tiered.keys import (
     TopicKeys,
     TopicManifestName,
 )
-from strandline_tiered.newest_objects import load_newest_topic_manifest, sweep_purged
-from strandline_tiered.object_store import Unavailable
-from strandline_tiered.topic_manifest import FINAL, encode_topic_manifest, final_tombstone
+from strandline_tiered.formats.topic_manifest import FINAL, encode_topic_manifest, final_tombstone
+from strandline_tiered.protocol.newest_objects import load_newest_topic_manifest, sweep_purged
+from strandline_tiered.stores.object_store import Unavailable
 
 CLUSTER = TOPIC.cluster_id
 OTHER = TopicKeys(CLUSTER, "kept", UUID(int=50))

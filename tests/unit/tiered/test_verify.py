@@ -19,10 +19,10 @@ from tests.harness.tiered.bucket_support import (
 )
 
 from strandline_broker.tiering.batch_check import BatchCheck
-from strandline_tiered.keys import ClaimName
-from strandline_tiered.manifest import Manifest
-from strandline_tiered.segment_object import BLOCK_BYTES
-from strandline_tiered.verify import Finding, Totals, Verifier
+from strandline_tiered.formats.keys import ClaimName
+from strandline_tiered.formats.manifest import Manifest
+from strandline_tiered.formats.segment_object import BLOCK_BYTES
+from strandline_tiered.reading.verify import Finding, Totals, Verifier
 
 KEYS = ORDERS.partition(0)
 BOUNDS = (0, 20, 45, 60, 90)

@@ -5,10 +5,10 @@ from datetime import UTC, datetime
 
 import pytest
 
-from strandline_tiered.object_store import CorruptResponse
-from strandline_tiered.s3_client import S3Config
-from strandline_tiered.s3_history import S3History
-from strandline_tiered.s3_store import S3Store
+from strandline_tiered.stores.object_store import CorruptResponse
+from strandline_tiered.stores.s3_client import S3Config
+from strandline_tiered.stores.s3_history import S3History
+from strandline_tiered.stores.s3_store import S3Store
 
 # Point 2 was abandoned, so it has only a part.
 KEYS = [

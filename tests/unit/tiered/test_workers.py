@@ -7,7 +7,7 @@ import asyncio
 import pytest
 from tests.harness import virtual_run
 
-from strandline_tiered.workers import run_workers
+from strandline_tiered.stores.workers import run_workers
 
 
 def test_workers_share_the_work() -> None:

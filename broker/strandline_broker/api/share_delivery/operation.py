@@ -32,9 +32,9 @@ if TYPE_CHECKING:
     from strandline_broker.api.fetch_sessions import TopicKey
     from strandline_broker.api.share_delivery.service import ShareDelivery
     from strandline_broker.api.share_delivery.sessions import SessionPartition, ShareSession
-    from strandline_broker.delivery.leader import SharePartitionLeader
     from strandline_broker.net.buffers import Response
     from strandline_broker.net.connection import Connection
+    from strandline_broker.share_delivery.leader import SharePartitionLeader
     from strandline_broker.wire.apis import RequestHeader
     from strandline_broker.wire.share import AcknowledgementBatch, ShareRequest, TopicIdPartition
 

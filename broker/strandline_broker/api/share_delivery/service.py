@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING, Final
 from strandline_broker.api.authorization import READ_GROUP
 from strandline_broker.api.brokers import share_version
 from strandline_broker.api.share_delivery.sessions import ShareSessions
-from strandline_broker.delivery.cache import SharePartitions
-from strandline_broker.delivery.environment import Environment
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.group.records import MAX_STRING_BYTES
 from strandline_broker.limits import RateLimitedLog
+from strandline_broker.share_delivery.cache import SharePartitions
+from strandline_broker.share_delivery.environment import Environment
 from strandline_cluster.cache import GROUP_CONFIG_KINDS
 
 if TYPE_CHECKING:
@@ -23,10 +23,10 @@ if TYPE_CHECKING:
     from strandline_broker.api.context import BrokerApi
     from strandline_broker.api.error_causes import ErrorCounts
     from strandline_broker.config.broker import BrokerConfig
-    from strandline_broker.delivery.producer import BrokerProducer
     from strandline_broker.net.connection import Connection
     from strandline_broker.replica.manager import ReplicaManager
     from strandline_broker.replica.remote_reads import RemoteReads
+    from strandline_broker.share_delivery.producer import BrokerProducer
     from strandline_broker.wire.share import ShareRequest
     from strandline_cluster.cache import Change
 

@@ -24,9 +24,9 @@ from strandline_broker.limits import LimitReached
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable
 
-    from strandline_broker.delivery.leader import SharePartitionLeader
     from strandline_broker.limits import RateLimitedLog
     from strandline_broker.net.connection import Connection
+    from strandline_broker.share_delivery.leader import SharePartitionLeader
     from strandline_broker.wire.share import TopicIdPartition
 
 INITIAL_EPOCH: Final = 0

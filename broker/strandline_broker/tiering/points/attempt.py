@@ -15,7 +15,7 @@ from strandline_cluster.internal_topics import INTERNAL_TOPICS
 from strandline_cluster.lazy_partitions import in_steps
 from strandline_cluster.mirroring import is_following
 from strandline_cluster.model import NO_LEADER, PARTITION_SET, SLICE_SIZE, PartitionSet
-from strandline_tiered.restore_point import OPTED_OUT, PartitionId, PointTopic
+from strandline_tiered.formats.restore_point import OPTED_OUT, PartitionId, PointTopic
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
     from strandline_broker.tiering.points.messages import Links
     from strandline_cluster.view import ClusterView
-    from strandline_tiered.keys import PointName
+    from strandline_tiered.formats.keys import PointName
 
     # By topic id and slice index.
     _Slices = dict[tuple[UUID, int], PartitionSet]

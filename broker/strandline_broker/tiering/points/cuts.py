@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING
 from strandline_broker.errors import KafkaError
 from strandline_broker.replica.partition import Recovery
 from strandline_broker.tiering.flush_progress import archiver_problem, commit_problem
-from strandline_tiered.point_cut import Cut, OpenTransaction
-from strandline_tiered.restore_point import PartitionId
+from strandline_tiered.formats.point_cut import Cut, OpenTransaction
+from strandline_tiered.formats.restore_point import PartitionId
 
 if TYPE_CHECKING:
     from strandline_broker.replica.partition import Partition

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 from strandline_cluster.model import CLUSTER_STATE, ClusterState, cluster_state_name
 from strandline_cluster.restore_points import points_of
 from strandline_cluster.store import StoreError
-from strandline_tiered.keys import PointName
-from strandline_tiered.point_pins import Pins
+from strandline_tiered.formats.keys import PointName
+from strandline_tiered.protocol.point_pins import Pins
 
 if TYPE_CHECKING:
     from strandline_broker.tiering.archiver import Archiver

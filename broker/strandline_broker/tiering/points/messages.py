@@ -14,8 +14,8 @@ import orjson
 from strandline_broker.errors import DecodeError
 from strandline_broker.net.peers import PeerError
 from strandline_broker.wire.apis import RESTORE_POINT_KEY
-from strandline_tiered.keys import PointName
-from strandline_tiered.restore_point import PartitionId, group_by_reason, reasons_of
+from strandline_tiered.formats.keys import PointName
+from strandline_tiered.formats.restore_point import PartitionId, group_by_reason, reasons_of
 
 if TYPE_CHECKING:
     from strandline_broker.net.peers import PeerConnection

@@ -17,9 +17,9 @@ from strandline_broker.tiering.offset_snapshots import Capture
 from strandline_broker.tiering.points.cuts import PartitionCuts
 from strandline_broker.tiering.points.messages import AttemptError, Request, Response, Step
 from strandline_cluster.internal_topics import INTERNAL_TOPICS, SNAPSHOT_TOPICS
-from strandline_tiered.keys import OffsetsName, PointName
-from strandline_tiered.object_store import ObjectStoreError, put_verified
-from strandline_tiered.restore_point import PartitionId, encode_part
+from strandline_tiered.formats.keys import OffsetsName, PointName
+from strandline_tiered.formats.restore_point import PartitionId, encode_part
+from strandline_tiered.stores.object_store import ObjectStoreError, put_verified
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable

@@ -18,8 +18,8 @@ from strandline_broker.tiering.points.writer import PointWriter
 from strandline_cluster.internal_topics import CONSUMER_OFFSETS
 from strandline_cluster.model import NO_LEADER
 from strandline_cluster.restore_points import points_of
-from strandline_tiered.keys import PointName
-from strandline_tiered.object_store import ObjectStoreError
+from strandline_tiered.formats.keys import PointName
+from strandline_tiered.stores.object_store import ObjectStoreError
 
 if TYPE_CHECKING:
     import random

@@ -33,10 +33,9 @@ from strandline_cluster.restore_points import (
     points_of,
 )
 from strandline_cluster.store import StoreError, retry_on_conflict
-from strandline_tiered.envelope import FormatError, UnsupportedVersion
-from strandline_tiered.keys import PointName
-from strandline_tiered.object_store import ObjectStoreError, Rejected, put_verified
-from strandline_tiered.restore_point import (
+from strandline_tiered.formats.envelope import FormatError, UnsupportedVersion
+from strandline_tiered.formats.keys import PointName
+from strandline_tiered.formats.restore_point import (
     OPTED_OUT,
     POINTS_FAILED,
     Point,
@@ -46,7 +45,8 @@ from strandline_tiered.restore_point import (
     encode_point,
     load_newest_point,
 )
-from strandline_tiered.verify import Finding, Verifier
+from strandline_tiered.reading.verify import Finding, Verifier
+from strandline_tiered.stores.object_store import ObjectStoreError, Rejected, put_verified
 
 if TYPE_CHECKING:
     import random

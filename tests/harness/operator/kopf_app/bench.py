@@ -15,7 +15,7 @@ from strandline_cluster.kubernetes_api import KubernetesApi
 from strandline_cluster.model import CLUSTER, Object, new_object
 from strandline_cluster.sqlite_store import SqliteStore
 from strandline_operator.controller.actions import Notice
-from strandline_operator.controller.loop import Controller
+from strandline_operator.controller.runtime.loop import Controller
 from strandline_operator.kopf_app.resources import ResourceLoop
 from strandline_operator.kubernetes.blueprint import OperatorSettings
 from strandline_operator.kubernetes.client import KubernetesClient

@@ -22,7 +22,7 @@ from tests.simulation.seams import SimThreads
 from tests.simulation.store import MemoryStore
 from tests.simulation.store_server import StoreServer
 
-from strandline_broker.cluster.leaving import names, retirement_round
+from strandline_broker.membership.leaving import names, retirement_round
 from strandline_cluster import transitions
 from strandline_cluster.kubernetes_api import KubernetesApi
 from strandline_cluster.model import (
@@ -42,8 +42,8 @@ from strandline_cluster.patches import patch_partitions
 from strandline_cluster.store import StoreError
 from strandline_cluster.suspension import suspension_of
 from strandline_operator.controller.actions import Notice
-from strandline_operator.controller.loop import Controller
-from strandline_operator.controller.scaling import may_remove
+from strandline_operator.controller.brokers.scaling import may_remove
+from strandline_operator.controller.runtime.loop import Controller
 from strandline_operator.kopf_app.resources import ResourceLoop
 from strandline_operator.kubernetes.client import KubernetesClient
 

@@ -11,7 +11,7 @@ from tests.harness.operator.kubernetes.builders import SETTINGS
 from strandline_cluster.model import CLUSTER, new_object
 from strandline_cluster.sqlite_store import SqliteStore
 from strandline_cluster.validation.quantity import format_time
-from strandline_operator.controller.work_queue import Key
+from strandline_operator.controller.runtime.work_queue import Key
 from strandline_operator.kopf_app.metrics import OperatorMetrics
 from strandline_operator.kubernetes.client import KubernetesClient
 

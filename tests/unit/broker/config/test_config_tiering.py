@@ -8,7 +8,7 @@ import pytest
 
 from strandline_broker.config.broker import BrokerConfig, ConfigError, load
 from strandline_broker.tiering.bucket import bucket_of
-from strandline_tiered.retrying_store import RetryingStore
+from strandline_tiered.stores.retrying_store import RetryingStore
 
 OWN = ["broker_id=0", "data_dir=/d", "store=sqlite:/s"]
 

@@ -27,15 +27,15 @@ from strandline_broker.tiering import offset_snapshots
 from strandline_broker.tiering.offset_snapshots import COLLECT_EVERY, TAKEOVER_S, OffsetSnapshots
 from strandline_broker.wire.batch import Record, build_batch
 from strandline_cluster.model import ReplicaRef
-from strandline_tiered.keys import OffsetsName, PartitionKeys
-from strandline_tiered.newest_objects import load_newest_offsets
-from strandline_tiered.object_store import Unavailable
-from strandline_tiered.offsets_snapshot import (
+from strandline_tiered.formats.keys import OffsetsName, PartitionKeys
+from strandline_tiered.formats.offsets_snapshot import (
     CommittedOffset,
     OffsetsSnapshot,
     TopicPartition,
     encode_offsets,
 )
+from strandline_tiered.protocol.newest_objects import load_newest_offsets
+from strandline_tiered.stores.object_store import Unavailable
 
 CLUSTER = UUID(int=1)
 KEYS = PartitionKeys(CLUSTER, TOPIC, UUID(int=0), 0)

@@ -29,7 +29,7 @@ from strandline_broker.group.requests import (
     TopicPartitions,
 )
 from strandline_broker.group.shard import GroupShard
-from strandline_tiered.offsets_snapshot import CommittedOffset, TopicPartition
+from strandline_tiered.formats.offsets_snapshot import CommittedOffset, TopicPartition
 
 
 def replayed(*records: tuple[str, int | None, int]) -> GroupShard:

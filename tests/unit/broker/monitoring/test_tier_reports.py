@@ -19,7 +19,7 @@ from strandline_broker.seams.clock import ManualClock
 from strandline_broker.seams.threads import SystemThreads
 from strandline_broker.tiering.bucket import Tiering, unprotected_bytes
 from strandline_broker.tiering.compacted import bytes_from
-from strandline_tiered.counting_store import RequestCounts
+from strandline_tiered.stores.counting_store import RequestCounts
 
 
 def tiering_of(incarnation: str = "i") -> Tiering:

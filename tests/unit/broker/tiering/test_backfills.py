@@ -12,9 +12,9 @@ from tests.harness.tiered.virtual_time import virtually
 from strandline_broker.replica.remote_reads import MAX_PER_FETCH
 from strandline_broker.tiering.bucket_log import MIN_MEMORY_BYTES, BucketReader
 from strandline_broker.wire.batch import iter_batches
-from strandline_tiered.keys import PartitionKeys
-from strandline_tiered.object_store import PartsSource, pieces
-from strandline_tiered.segment_object import build, parse_tail
+from strandline_tiered.formats.keys import PartitionKeys
+from strandline_tiered.formats.segment_object import build, parse_tail
+from strandline_tiered.stores.object_store import PartsSource, pieces
 
 MIB = 1 << 20
 

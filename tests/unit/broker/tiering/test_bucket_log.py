@@ -28,11 +28,11 @@ from strandline_broker.replica.remote import NotRemote, RemoteCorrupt, RemoteGon
 from strandline_broker.tiering.batch_check import BatchCheck
 from strandline_broker.tiering.bucket_log import MIN_MEMORY_BYTES, BucketLog, BucketReader
 from strandline_broker.wire.batch import iter_batches, iter_records
-from strandline_tiered.chunk_cache import DiskCache
-from strandline_tiered.manifest import Entry, Spilled, apply
-from strandline_tiered.manifest_format import make_page
-from strandline_tiered.object_store import PartsSource, pieces
-from strandline_tiered.segment_object import Companions, build, parse_footer
+from strandline_tiered.formats.manifest import Entry, Spilled, apply
+from strandline_tiered.formats.manifest_format import make_page
+from strandline_tiered.formats.segment_object import Companions, build, parse_footer
+from strandline_tiered.reading.chunk_cache import DiskCache
+from strandline_tiered.stores.object_store import PartsSource, pieces
 
 
 def run(test: Coroutine[Any, Any, None]) -> None:

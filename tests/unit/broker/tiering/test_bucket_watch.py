@@ -19,8 +19,8 @@ from strandline_broker.replica.disk_pressure import DiskPressure
 from strandline_broker.tiering.bucket import Tiering
 from strandline_broker.tiering.bucket_watch import QUIET_S, BucketFindings, BucketWatch
 from strandline_cluster.model import BrokerLease, StorageReport
-from strandline_tiered.counting_store import CountingStore
-from strandline_tiered.probe import Capabilities
+from strandline_tiered.stores.counting_store import CountingStore
+from strandline_tiered.stores.probe import Capabilities
 
 AGE_MS = 600_000
 WORKS = Capabilities(conditional_writes=True)

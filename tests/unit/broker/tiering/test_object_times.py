@@ -14,9 +14,9 @@ from tests.harness.log.batch_shapes import batch_at
 from tests.harness.log.support import append
 from tests.harness.replica.tiered_support import KEYS, NOW_MS, in_bucket, led
 
-from strandline_tiered.keys import SegmentName
-from strandline_tiered.losses import Loss
-from strandline_tiered.manifest_format import make_page
+from strandline_tiered.formats.keys import SegmentName
+from strandline_tiered.formats.manifest_format import make_page
+from strandline_tiered.reading.losses import Loss
 
 
 def test_only_the_overdue_pages_and_objects_are_read(monkeypatch: pytest.MonkeyPatch) -> None:

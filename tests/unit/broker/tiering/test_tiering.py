@@ -29,9 +29,9 @@ from strandline_broker.replica.tier import PartitionTier
 from strandline_broker.tiering.bucket import Tiering
 from strandline_broker.tiering.bucket_log import BucketLog
 from strandline_broker.wire.produce import new_result
-from strandline_tiered.counting_store import RequestCounts
-from strandline_tiered.keys import OffsetsName, PartitionKeys, SegmentName
-from strandline_tiered.offsets_snapshot import CommittedOffset, OffsetsSnapshot, TopicPartition
+from strandline_tiered.formats.keys import OffsetsName, PartitionKeys, SegmentName
+from strandline_tiered.formats.offsets_snapshot import CommittedOffset, OffsetsSnapshot, TopicPartition
+from strandline_tiered.stores.counting_store import RequestCounts
 
 OWN = ["broker_id=0", "data_dir=/d", "store=sqlite:/s"]
 

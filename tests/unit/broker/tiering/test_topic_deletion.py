@@ -31,9 +31,9 @@ from strandline_cluster.model import (
     PartitionSet,
     new_partition_set,
 )
-from strandline_tiered.keys import ClaimName, ManifestName, SegmentName, TopicKeys
-from strandline_tiered.newest_objects import load_newest_topic_manifest
-from strandline_tiered.topic_manifest import FINAL, TopicManifest
+from strandline_tiered.formats.keys import ClaimName, ManifestName, SegmentName, TopicKeys
+from strandline_tiered.formats.topic_manifest import FINAL, TopicManifest
+from strandline_tiered.protocol.newest_objects import load_newest_topic_manifest
 
 CLUSTER = UUID(int=1)
 KEYS = TopicKeys(CLUSTER, "orders", UUID(int=2))

@@ -29,9 +29,9 @@ from strandline_cluster.model import (
 )
 from strandline_cluster.store import Event, EventType
 from strandline_cluster.view import ClusterView
-from strandline_tiered.keys import TopicKeys, TopicManifestName
-from strandline_tiered.newest_objects import load_newest_topic_manifest, write_topic_manifest
-from strandline_tiered.topic_manifest import TopicManifest, decode_topic_manifest
+from strandline_tiered.formats.keys import TopicKeys, TopicManifestName
+from strandline_tiered.formats.topic_manifest import TopicManifest, decode_topic_manifest
+from strandline_tiered.protocol.newest_objects import load_newest_topic_manifest, write_topic_manifest
 
 CLUSTER = UUID(int=1)
 TOPIC_ID = UUID(int=2)

@@ -18,8 +18,8 @@ from strandline_broker.seams.clock import ManualClock
 from strandline_broker.tiering.topic_records import SECOND_SWEEP_DELAY_S, TopicSweeper, sweeper_id
 from strandline_cluster.model import BrokerLease, BrokerPhase, ClusterState, PartitionSet
 from strandline_cluster.view import ClusterView
-from strandline_tiered.keys import ClaimName, SegmentName, TopicKeys
-from strandline_tiered.topic_manifest import FINAL
+from strandline_tiered.formats.keys import ClaimName, SegmentName, TopicKeys
+from strandline_tiered.formats.topic_manifest import FINAL
 
 CLUSTER = UUID(int=1)
 FIRST = TopicKeys(CLUSTER, "a", UUID(int=10))

@@ -19,11 +19,11 @@ from strandline_broker.log.log import Log
 from strandline_broker.log.producers import decode
 from strandline_broker.replica.partition import FlushMode, Partition, Recovery
 from strandline_broker.replica.remote import RemoteLog
-from strandline_tiered.keys import PartitionKeys, TopicKeys
-from strandline_tiered.manifest import Entry
-from strandline_tiered.restore import BucketRestore, read_cluster
-from strandline_tiered.restore_plan import Choice, plan_topics
-from strandline_tiered.verify import Finding, Verifier
+from strandline_tiered.formats.keys import PartitionKeys, TopicKeys
+from strandline_tiered.formats.manifest import Entry
+from strandline_tiered.reading.verify import Finding, Verifier
+from strandline_tiered.restore.plan import Choice, plan_topics
+from strandline_tiered.restore.restorer import BucketRestore, read_cluster
 
 ABORTED, COMMITTED = 1, 2
 

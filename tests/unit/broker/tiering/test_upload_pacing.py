@@ -13,7 +13,7 @@ from tests.harness.replica.tiered_support import KEYS, Inline, LoopClock, led, s
 
 from strandline_broker.seams import threads
 from strandline_broker.tiering import uploader
-from strandline_tiered.protocol_messages import Upload
+from strandline_tiered.protocol.messages import Upload
 
 
 def upload_all(partition, segments, max_uploads=4, pause=lambda _: None):

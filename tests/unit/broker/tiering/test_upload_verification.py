@@ -19,10 +19,10 @@ from strandline_broker.tiering import uploader as uploader_module
 from strandline_broker.tiering.batch_check import BatchCheck
 from strandline_broker.tiering.uploader import FileSource, GuardedFile, SegmentUploader
 from strandline_broker.wire.batch import read_header
-from strandline_tiered.object_store import PIECE_BYTES, PartsSource, pieces
-from strandline_tiered.protocol_messages import Upload
-from strandline_tiered.segment_object import ChecksummedLog, build, parse_tail
-from strandline_tiered.verify import WrongIndex, check_deeply
+from strandline_tiered.formats.segment_object import ChecksummedLog, build, parse_tail
+from strandline_tiered.protocol.messages import Upload
+from strandline_tiered.reading.verify import WrongIndex, check_deeply
+from strandline_tiered.stores.object_store import PIECE_BYTES, PartsSource, pieces
 
 
 def flipped(data, position, mask=1):

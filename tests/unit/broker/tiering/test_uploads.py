@@ -18,9 +18,9 @@ from strandline_broker.errors import KafkaError
 from strandline_broker.log.producers import decode, snapshot_path
 from strandline_broker.replica.remote import RemoteUnavailable
 from strandline_broker.tiering.uploader import Pace, producers_at
-from strandline_tiered.manifest import Entry
-from strandline_tiered.object_store import Content, PartsSource
-from strandline_tiered.protocol_messages import SealedSegment, Upload
+from strandline_tiered.formats.manifest import Entry
+from strandline_tiered.protocol.messages import SealedSegment, Upload
+from strandline_tiered.stores.object_store import Content, PartsSource
 
 
 def run(test: Coroutine[Any, Any, None]) -> None:

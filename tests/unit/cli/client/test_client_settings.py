@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives import serialization
 from strandline_cli.client import settings as client_settings
 from strandline_cli.client.java_formats import parse_jaas, parse_properties
 from strandline_cli.errors import CommandError
-from strandline_operator.controller import user_passwords
+from strandline_operator.controller.users import user_passwords
 
 DATA = Path(__file__).parent / "data" / "java"
 JAVA = json.loads((DATA / "parsed.json").read_text())

@@ -9,7 +9,7 @@ from tests.harness.operator.stored_cluster import StoredCluster
 
 from strandline_cli.dev.folder_sync import FolderSync
 from strandline_cluster.model import CLUSTER, PARTITION_SET, TOPIC, USER, Topic, User
-from strandline_operator.controller.user_plans import access_rules
+from strandline_operator.controller.users.user_plans import access_rules
 
 ROOT = Path(__file__).parents[4]
 USERS_EXAMPLE = ROOT / "manifests/examples/users.yaml"

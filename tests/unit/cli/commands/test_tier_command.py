@@ -19,7 +19,7 @@ from tests.harness.tiered.bucket_support import (
 )
 
 from strandline_cli.main import main
-from strandline_tiered.directory_store import DirectoryStore
+from strandline_tiered.stores.directory_store import DirectoryStore
 
 KEYS = ORDERS.partition(0)
 

@@ -11,8 +11,8 @@ from tests.harness.tiered.bucket_support import OLD, ORDERS, put_partition, put_
 from strandline_cli.dev.bucket import choose_bucket, record_bucket, recorded_bucket
 from strandline_cli.dev.processes import Stored, read_stored
 from strandline_cli.store.layout import DataDir, LayoutError
-from strandline_tiered.bucket_location import BucketLocation
-from strandline_tiered.directory_store import DirectoryStore
+from strandline_tiered.stores.bucket_location import BucketLocation
+from strandline_tiered.stores.directory_store import DirectoryStore
 
 NEW_CLUSTER = Stored("demo", 1, {})
 USED_CLUSTER = Stored("demo", 1, {}, str(OLD))

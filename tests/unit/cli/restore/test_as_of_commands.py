@@ -16,12 +16,9 @@ from strandline_broker.tiering.successor_watch import running_successor
 from strandline_cli.store.layout import CLUSTER_NAME
 from strandline_cli.store.stored_cluster import read_local_world
 from strandline_cluster.validation.quantity import parse_time_ms
-from strandline_tiered import open_store
-from strandline_tiered.cluster_catalog import read_clusters
-from strandline_tiered.cluster_record import ClusterRecord, Contents, Lineage, encode_record
-from strandline_tiered.history import AsOfStore
-from strandline_tiered.inventory import Inventory, write_inventory
-from strandline_tiered.keys import (
+from strandline_tiered.formats.cluster_record import ClusterRecord, Contents, Lineage, encode_record
+from strandline_tiered.formats.inventory import Inventory, write_inventory
+from strandline_tiered.formats.keys import (
     ManifestName,
     OffsetsName,
     PointName,
@@ -29,16 +26,25 @@ from strandline_tiered.keys import (
     TopicKeys,
     TopicManifestName,
 )
-from strandline_tiered.lineage import predecessor, successors
-from strandline_tiered.object_store import NoSuchObject, Rejected
-from strandline_tiered.offsets_snapshot import (
+from strandline_tiered.formats.offsets_snapshot import (
     CommittedOffset,
     OffsetsSnapshot,
     TopicPartition,
     encode_offsets,
 )
-from strandline_tiered.point_cut import Cut
-from strandline_tiered.restore_point import POINTS_FAILED, Point, PointTopic, encode_part, encode_point
+from strandline_tiered.formats.point_cut import Cut
+from strandline_tiered.formats.restore_point import (
+    POINTS_FAILED,
+    Point,
+    PointTopic,
+    encode_part,
+    encode_point,
+)
+from strandline_tiered.restore.cluster_catalog import read_clusters
+from strandline_tiered.restore.lineage import predecessor, successors
+from strandline_tiered.stores import open_store
+from strandline_tiered.stores.history import AsOfStore
+from strandline_tiered.stores.object_store import NoSuchObject, Rejected
 
 POINT_TIME, TIME = "2020-01-01T11:58:00Z", "2020-01-01T12:00:00Z"
 POINT_MS, TIME_MS = parse_time_ms(POINT_TIME), parse_time_ms(TIME)

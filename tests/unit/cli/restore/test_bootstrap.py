@@ -26,12 +26,12 @@ from strandline_cluster.model import (
 )
 from strandline_cluster.model.declaration import ANNOTATION_LAST_APPLIED
 from strandline_cluster.user_credentials import UserEntry, client_key, entries_of, read_credentials
-from strandline_operator.controller.elections import _list_numbers
-from strandline_tiered.cluster_catalog import read_clusters
-from strandline_tiered.cluster_record import ClusterRecord, Contents, encode_record
-from strandline_tiered.keys import RecordName, TopicKeys
-from strandline_tiered.object_store import Rejected, Unavailable
-from strandline_tiered.restore import read_cluster
+from strandline_operator.controller.brokers.elections import _list_numbers
+from strandline_tiered.formats.cluster_record import ClusterRecord, Contents, encode_record
+from strandline_tiered.formats.keys import RecordName, TopicKeys
+from strandline_tiered.restore.cluster_catalog import read_clusters
+from strandline_tiered.restore.restorer import read_cluster
+from strandline_tiered.stores.object_store import Rejected, Unavailable
 
 RULE = {
     "principal": "User:bob",

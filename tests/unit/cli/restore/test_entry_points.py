@@ -29,11 +29,17 @@ from strandline_cluster.restore_status import (
 from strandline_cluster.sqlite_store import SqliteStore
 from strandline_cluster.user_credentials import UserEntry, client_key, entries_of, read_credentials
 from strandline_operator.controller.world import ANNOTATION_GRACE_PERIOD
-from strandline_tiered.cluster_record import BlockedFlush, ClusterRecord, Contents, Flush, encode_record
-from strandline_tiered.directory_store import DirectoryStore
-from strandline_tiered.flush_digest import contents_digest
-from strandline_tiered.keys import RecordName, TopicKeys
-from strandline_tiered.restore import read_cluster
+from strandline_tiered.formats.cluster_record import (
+    BlockedFlush,
+    ClusterRecord,
+    Contents,
+    Flush,
+    encode_record,
+)
+from strandline_tiered.formats.flush_digest import contents_digest
+from strandline_tiered.formats.keys import RecordName, TopicKeys
+from strandline_tiered.restore.restorer import read_cluster
+from strandline_tiered.stores.directory_store import DirectoryStore
 
 DENY = {"principal": "User:eve", "permission": "Deny", "operation": "All", "resourceType": "Topic"}
 CONTENTS = Contents(

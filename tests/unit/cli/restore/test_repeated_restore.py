@@ -9,12 +9,12 @@ from tests.harness.commands import invoke
 from tests.harness.tiered.bucket_support import OFFSETS, OLD, ORDERS, put_offsets, put_partition, put_topic
 
 from strandline_cli.restore.copy import Copy
-from strandline_tiered.cluster_catalog import register_restore
-from strandline_tiered.cluster_record import ClusterRecord
-from strandline_tiered.directory_store import DirectoryStore
-from strandline_tiered.keys import TopicKeys
-from strandline_tiered.restore import read_cluster
-from strandline_tiered.topic_manifest import FINAL
+from strandline_tiered.formats.cluster_record import ClusterRecord
+from strandline_tiered.formats.keys import TopicKeys
+from strandline_tiered.formats.topic_manifest import FINAL
+from strandline_tiered.restore.cluster_catalog import register_restore
+from strandline_tiered.restore.restorer import read_cluster
+from strandline_tiered.stores.directory_store import DirectoryStore
 
 PAYMENTS = TopicKeys(OLD, "payments", UUID(int=6))
 DELETED_ORDERS = TopicKeys(OLD, "orders", UUID(int=7))

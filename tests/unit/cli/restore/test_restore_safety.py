@@ -16,11 +16,11 @@ from strandline_cli.dev.processes import read_stored
 from strandline_cli.store.layout import DataDir
 from strandline_cluster.model import ACCESS_RULES, CLUSTER, PARTITION_SET, TOPIC
 from strandline_cluster.sqlite_store import SqliteStore
-from strandline_tiered.cluster_catalog import read_clusters
-from strandline_tiered.cluster_record import ClusterRecord, Contents, encode_record
-from strandline_tiered.directory_store import DirectoryStore
-from strandline_tiered.keys import RecordName, TopicKeys
-from strandline_tiered.topic_manifest import FINAL
+from strandline_tiered.formats.cluster_record import ClusterRecord, Contents, encode_record
+from strandline_tiered.formats.keys import RecordName, TopicKeys
+from strandline_tiered.formats.topic_manifest import FINAL
+from strandline_tiered.restore.cluster_catalog import read_clusters
+from strandline_tiered.stores.directory_store import DirectoryStore
 
 DELETED = TopicKeys(OLD, "deleted", UUID(int=6))
 OLD_ORDERS = TopicKeys(OLD, "orders", UUID(int=7))

@@ -12,11 +12,11 @@ from tests.harness.tiered.bucket_support import NEW, OFFSETS, OLD, ORDERS
 from strandline_cli.restore.objects import make_objects, tiers
 from strandline_cluster.model import ANNOTATION_RESTORED_FROM, NO_LEADER, PartitionSet, Topic
 from strandline_cluster.validation.schema import ManifestError, definitions, schema_problems, unknown_fields
-from strandline_tiered.keys import ManifestName, OffsetsName, TopicKeys, TopicManifestName
-from strandline_tiered.manifest import empty_manifest
-from strandline_tiered.offsets_snapshot import OffsetsSnapshot
-from strandline_tiered.restore_plan import OffsetsPlan, PartitionPlan, Tiers, TopicPlan
-from strandline_tiered.topic_manifest import TopicManifest
+from strandline_tiered.formats.keys import ManifestName, OffsetsName, TopicKeys, TopicManifestName
+from strandline_tiered.formats.manifest import empty_manifest
+from strandline_tiered.formats.offsets_snapshot import OffsetsSnapshot
+from strandline_tiered.formats.topic_manifest import TopicManifest
+from strandline_tiered.restore.plan import OffsetsPlan, PartitionPlan, Tiers, TopicPlan
 
 
 def topic(

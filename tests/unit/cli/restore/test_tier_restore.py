@@ -36,10 +36,10 @@ from strandline_cluster.model import (
     new_object,
 )
 from strandline_cluster.sqlite_store import SqliteStore
-from strandline_tiered.directory_store import DirectoryStore
-from strandline_tiered.inspection import read_manifest, read_offsets
-from strandline_tiered.keys import ManifestName, OffsetsName, TopicKeys
-from strandline_tiered.offsets_snapshot import CommittedOffset, OffsetsSnapshot, TopicPartition
+from strandline_tiered.formats.keys import ManifestName, OffsetsName, TopicKeys
+from strandline_tiered.formats.offsets_snapshot import CommittedOffset, OffsetsSnapshot, TopicPartition
+from strandline_tiered.reading.inspection import read_manifest, read_offsets
+from strandline_tiered.stores.directory_store import DirectoryStore
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ from tests.harness.access_control import CREDENTIALS, LOST, REJECTED, STATE, Acc
 
 from strandline_cluster import user_credentials
 from strandline_cluster.model import ACCESS_RULES, SECRET, AccessRules
-from strandline_operator.controller.user_plans import key_of, owner_namespace
+from strandline_operator.controller.users.user_plans import key_of, owner_namespace
 
 SALARIES = Rule("salaries")
 NO_ORDERS = Rule("orders", allow=False)

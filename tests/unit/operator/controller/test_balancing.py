@@ -22,15 +22,15 @@ from strandline_cluster.model import (
 )
 from strandline_cluster.model.rebalance import CAUSE_OVERLOAD, LABEL_CAUSE
 from strandline_cluster.validation.quantity import format_time
-from strandline_operator.controller import balancing
-from strandline_operator.controller.load_history import (
+from strandline_operator.controller.brokers import balancing
+from strandline_operator.controller.brokers.load_history import (
     LoadHistory,
     LoadReport,
     Measurements,
     parse_load_report,
 )
-from strandline_operator.controller.rebalances import Rebalances, Scaling, make_plan
-from strandline_operator.controller.topic_sizes import TopicBytes
+from strandline_operator.controller.brokers.rebalances import Rebalances, Scaling, make_plan
+from strandline_operator.controller.status.topic_sizes import TopicBytes
 from strandline_operator.controller.world import World, group_sets
 
 GIB = 1 << 30

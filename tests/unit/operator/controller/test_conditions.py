@@ -6,7 +6,7 @@ from typing import Any
 
 from strandline_cluster.reasons import Reason
 from strandline_cluster.validation.quantity import format_time
-from strandline_operator.controller.conditions import Problem, conditions, flipped
+from strandline_operator.controller.status.conditions import Problem, conditions, flipped
 
 
 def make(problems: list[Problem], previous: list[dict[str, Any]], now_ms: int) -> dict[str, dict[str, Any]]:

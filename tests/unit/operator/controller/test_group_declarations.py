@@ -16,11 +16,11 @@ from strandline_cluster.group_config import DEAD_LETTER_PRINCIPAL, DEAD_LETTER_T
 from strandline_cluster.model import ACCESS_RULES, CLUSTER, LEASE, USER, AccessRules, GroupDeclaration
 from strandline_cluster.store import Unavailable
 from strandline_cluster.tenancy import Confinement, Tenant
-from strandline_operator.controller import group_plans
-from strandline_operator.controller.user_hold import UserHold
-from strandline_operator.controller.user_plans import Plan, StoredRules
-from strandline_operator.controller.user_writes import Enforcement
-from strandline_operator.controller.users import declared_users
+from strandline_operator.controller.rollback.user_hold import UserHold
+from strandline_operator.controller.users import group_plans
+from strandline_operator.controller.users.controller import declared_users
+from strandline_operator.controller.users.user_plans import Plan, StoredRules
+from strandline_operator.controller.users.user_writes import Enforcement
 
 RESET = "share.auto.offset.reset"
 EARLIEST = {RESET: "earliest"}

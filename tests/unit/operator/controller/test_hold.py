@@ -34,8 +34,8 @@ from strandline_cluster.model import (
 from strandline_cluster.patches import annotate_state, swap_annotation
 from strandline_cluster.sqlite_store import SqliteStore
 from strandline_cluster.store import NotFound
-from strandline_operator.controller.manager import Environment, build_controllers
-from strandline_operator.controller.outsiders import reject_outsiders
+from strandline_operator.controller.runtime.manager import Environment, build_controllers
+from strandline_operator.controller.users.outsiders import reject_outsiders
 
 SPEC = {"replicas": 2, "authorization": {"type": "simple"}, "tenants": [{"namespace": "apps"}]}
 FROM_CLIENT = {LABEL_CREATED_BY: CREATED_BY_KAFKA_ADMIN}

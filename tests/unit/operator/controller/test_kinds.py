@@ -23,8 +23,8 @@ from strandline_cluster.model import (
 )
 from strandline_cluster.sqlite_store import SqliteStore
 from strandline_cluster.validation.schema import definitions
-from strandline_operator.controller.manager import Environment, build_controllers
-from strandline_operator.controller.objects import Outcome
+from strandline_operator.controller.runtime.manager import Environment, build_controllers
+from strandline_operator.controller.runtime.objects import Outcome
 
 REF = {"clusterRef": {"name": "demo"}}
 

@@ -26,7 +26,7 @@ from strandline_cluster.model import (
 )
 from strandline_operator.controller.actions import Priority
 from strandline_operator.controller.decisions import Decision, decide
-from strandline_operator.controller.topic_sizes import TopicBytes
+from strandline_operator.controller.status.topic_sizes import TopicBytes
 from strandline_operator.controller.world import Inventory, World, group_sets
 
 BROKERS = tuple(BrokerIdentity(number, f"i{number}", 5) for number in range(3))

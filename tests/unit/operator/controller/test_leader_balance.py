@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from strandline_cluster.model import BrokerIdentity, BrokerLease, BrokerPhase, ClusterState, Leaving
-from strandline_operator.controller.elections import PAUSE_S, LeaderBalance, expected_brokers
+from strandline_operator.controller.brokers.elections import PAUSE_S, LeaderBalance, expected_brokers
 
 RUNNING = BrokerLease(0, "a", 5, {}, state=BrokerPhase.RUNNING, cluster="demo", uid="u", resource_version="1")
 

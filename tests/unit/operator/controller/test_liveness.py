@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from strandline_cluster.model import BrokerLease, BrokerPhase
-from strandline_operator.controller.liveness import LivenessTracker
+from strandline_operator.controller.brokers.liveness import LivenessTracker
 
 RUNNING = BrokerLease(0, "a", 5, {}, state=BrokerPhase.RUNNING, cluster="demo", uid="u", resource_version="1")
 

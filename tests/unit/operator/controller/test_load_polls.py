@@ -13,7 +13,7 @@ from tests.harness.in_process import run
 from tests.harness.operator.kubernetes.builders import cluster_of
 
 from strandline_cluster.model import BrokerLease, BrokerPhase, PartitionState, ReplicaRef
-from strandline_operator.controller.tier_poller import TierPoller
+from strandline_operator.controller.runtime.tier_poller import TierPoller
 from strandline_operator.controller.world import group_sets
 
 WINDOW_ROUNDS = 15

@@ -33,9 +33,9 @@ from strandline_cluster.store import Invalid
 from strandline_cluster.transitions import FollowerProgress, grow_isr
 from strandline_cluster.view import ClusterView
 from strandline_operator.controller.actions import Notice
-from strandline_operator.controller.conditions import Problem
-from strandline_operator.controller.elections import PREFERRED_BATCH_SIZE
-from strandline_operator.controller.loop import Controller
+from strandline_operator.controller.brokers.elections import PREFERRED_BATCH_SIZE
+from strandline_operator.controller.runtime.loop import Controller
+from strandline_operator.controller.status.conditions import Problem
 
 DEADLINE_S = 10.0
 

@@ -24,8 +24,8 @@ from strandline_cluster.model import (
     new_object,
 )
 from strandline_cluster.model.lost_slices import LossReport, LostSlice, parse_loss_report
-from strandline_operator.controller import lost_topics
 from strandline_operator.controller.decisions import decide
+from strandline_operator.controller.rollback import lost_topics
 from strandline_operator.controller.world import World
 
 ORDERS = LostSlice("orders", UUID(int=1), 0, 3)

@@ -24,10 +24,10 @@ from strandline_cluster.model import (
     new_partition_set,
 )
 from strandline_operator.controller.decisions import decide
-from strandline_operator.controller.full_volumes import find_volume_fillers
-from strandline_operator.controller.pending_retention import decide_retention
-from strandline_operator.controller.retention_period import decide_period
-from strandline_operator.controller.topic_sizes import TopicBytes
+from strandline_operator.controller.status.topic_sizes import TopicBytes
+from strandline_operator.controller.topics.full_volumes import find_volume_fillers
+from strandline_operator.controller.topics.pending_retention import decide_retention
+from strandline_operator.controller.topics.retention_period import decide_period
 from strandline_operator.controller.world import World, group_sets
 
 TYPO, OTHER = UUID(int=1), UUID(int=2)

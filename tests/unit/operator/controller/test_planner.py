@@ -22,8 +22,15 @@ from strandline_cluster.model import (
     new_partition_set,
 )
 from strandline_cluster.placement import Load, assign_replicas
-from strandline_operator.controller import planner
-from strandline_operator.controller.planner import NO_SIZES, Loads, Objective, PartitionLoad, Sizes, plan
+from strandline_operator.controller.brokers import planner
+from strandline_operator.controller.brokers.planner import (
+    NO_SIZES,
+    Loads,
+    Objective,
+    PartitionLoad,
+    Sizes,
+    plan,
+)
 
 GIB = 1 << 30
 

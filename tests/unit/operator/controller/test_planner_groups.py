@@ -9,7 +9,7 @@ import pytest
 from tests.harness.cluster.support import broker, partition, partition_set
 
 from strandline_cluster.broker_groups import GROUP_SIZE
-from strandline_operator.controller.planner import Objective, plan
+from strandline_operator.controller.brokers.planner import Objective, plan
 
 BROKERS = tuple(broker(number, rack=f"rack-{number % 3}") for number in range(30))
 

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from strandline_cluster.model import StorageReport
-from strandline_operator.controller.pressure_cause import explain_pressure
+from strandline_operator.controller.status.pressure_cause import explain_pressure
 
 HEALTHY = StorageReport(bucket="Ready")
 UNREACHABLE = StorageReport(bucket="Unavailable")

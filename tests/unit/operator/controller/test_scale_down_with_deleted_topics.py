@@ -9,7 +9,7 @@ from tests.harness.operator.stored_cluster import StoredCluster
 from strandline_cli.dev.processes import read_stored
 from strandline_cli.store.layout import DataDir
 from strandline_cli.store.stored_cluster import read_world
-from strandline_operator.controller.adoption import current_replicas
+from strandline_operator.controller.topics.adoption import current_replicas
 
 WARNING = "the replication factor of deleted topics falls to 2: orders."
 TWO_BROKERS = (

@@ -22,10 +22,15 @@ from strandline_cluster.model import (
     StorageReport,
 )
 from strandline_cluster.reasons import Reason
-from strandline_operator.controller.conditions import Finding, conditions
-from strandline_operator.controller.status import PROTECTED, bucket_findings, bucket_notices, topic_problems
-from strandline_operator.controller.tier_poller import combine_problems, combine_sizes
-from strandline_operator.controller.topic_sizes import (
+from strandline_operator.controller.runtime.tier_poller import combine_problems, combine_sizes
+from strandline_operator.controller.status.conditions import Finding, conditions
+from strandline_operator.controller.status.summaries import (
+    PROTECTED,
+    bucket_findings,
+    bucket_notices,
+    topic_problems,
+)
+from strandline_operator.controller.status.topic_sizes import (
     HANGING,
     BucketTotal,
     SizeReport,

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from strandline_cluster.model import USER, User, new_object
-from strandline_operator.controller.user_hold import UserHold
-from strandline_operator.controller.user_plans import Stored, key_of, plan_user
+from strandline_operator.controller.rollback.user_hold import UserHold
+from strandline_operator.controller.users.user_plans import Stored, key_of, plan_user
 
 DENY = {"resource": {"type": "topic", "name": "orders"}, "operations": ["Read"], "type": "deny"}
 

@@ -35,10 +35,10 @@ from strandline_cluster.store import NotFound
 from strandline_cluster.tenancy import Confinement, Tenant
 from strandline_cluster.user_credentials import UserEntry, change_credentials, client_key
 from strandline_cluster.view import ClusterView
-from strandline_operator.controller import client_users
-from strandline_operator.controller.last_valid import LastValid
-from strandline_operator.controller.user_plans import Declared, Stored, plan_users
-from strandline_operator.controller.user_writes import in_background
+from strandline_operator.controller.users import client_users
+from strandline_operator.controller.users.last_valid import LastValid
+from strandline_operator.controller.users.user_plans import Declared, Stored, plan_users
+from strandline_operator.controller.users.user_writes import in_background
 
 CREDENTIALS = "demo-scram-credentials"
 

@@ -27,8 +27,8 @@ from strandline_cluster.model import (
 from strandline_cluster.user_credentials import (
     read_credentials,
 )
-from strandline_operator.controller import users as module
-from strandline_operator.controller.user_passwords import Connection, StoredPassword, client_settings
+from strandline_operator.controller.users import controller as module
+from strandline_operator.controller.users.user_passwords import Connection, StoredPassword, client_settings
 from strandline_operator.kubernetes.passwords import login_connection
 
 

@@ -17,10 +17,10 @@ from tests.simulation.network import SimNetwork
 from tests.simulation.store import MemoryStore, StoreFaults, StorePath, T
 from tests.simulation.store_server import StoreServer
 
-from strandline_broker.cluster.lease_keeper import LeaseKeeper
+from strandline_broker.membership.lease_keeper import LeaseKeeper
 from strandline_cluster.model import CLUSTER, LEASE, BrokerLease, BrokerPhase, Object, new_object
 from strandline_cluster.store import Label, Unavailable
-from strandline_operator.controller.loop import Controller
+from strandline_operator.controller.runtime.loop import Controller
 
 DURATION_S = 10.0
 

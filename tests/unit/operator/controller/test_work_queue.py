@@ -6,7 +6,7 @@ import random
 import pytest
 from tests.harness import virtual_run
 
-from strandline_operator.controller.work_queue import Key, Result, WorkQueue
+from strandline_operator.controller.runtime.work_queue import Key, Result, WorkQueue
 
 A, B = Key("Topic", "a", "x"), Key("Topic", "b", "x")
 

@@ -11,9 +11,9 @@ from tests.harness.operator.trace_harness import Trace
 from strandline_cluster.model import CLUSTER, CLUSTER_STATE, MIRROR, REBALANCE
 from strandline_cluster.store import Unavailable
 from strandline_cluster.validation.schema import definitions
-from strandline_operator.controller.crd_gaps import CrdGaps
-from strandline_operator.controller.crd_problems import UNSAFE_TO_LOSE
 from strandline_operator.controller.decisions import decide
+from strandline_operator.controller.status.crd_gaps import CrdGaps
+from strandline_operator.controller.status.crd_problems import UNSAFE_TO_LOSE
 from strandline_operator.controller.world import World
 from strandline_operator.kopf_app.crd_check import CHECK_INTERVAL_S, CrdCheck, find_gaps
 

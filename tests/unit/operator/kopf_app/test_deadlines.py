@@ -11,9 +11,9 @@ from tests.harness.operator.kubernetes.builders import cluster_of
 from strandline_cluster.model import CLUSTER
 from strandline_cluster.reasons import DEADLINES_S, Effect, Reason
 from strandline_cluster.validation.quantity import format_time
-from strandline_operator.controller import loop
-from strandline_operator.controller.conditions import Problem, conditions
 from strandline_operator.controller.decisions import decide
+from strandline_operator.controller.runtime import loop
+from strandline_operator.controller.status.conditions import Problem, conditions
 from strandline_operator.controller.world import World
 from strandline_operator.kopf_app import resources
 from strandline_operator.kopf_app.resource_problems import pod_problems

@@ -12,8 +12,8 @@ from strandline_cluster.model import TOPIC, USER, Topic, new_object
 from strandline_cluster.sqlite_store import SqliteStore
 from strandline_cluster.validation.quantity import parse_time_ms
 from strandline_operator.controller.decisions import decide
-from strandline_operator.controller.first_sync import CLUSTER_WAIT_MS
-from strandline_operator.controller.outsiders import reject_outsiders
+from strandline_operator.controller.status.first_sync import CLUSTER_WAIT_MS
+from strandline_operator.controller.users.outsiders import reject_outsiders
 from strandline_operator.controller.world import World
 
 TRACKED = {"argocd.argoproj.io/tracking-id": "team:strandline.io/Topic:team/orders"}

@@ -310,7 +310,7 @@ def test_without_permission_the_cluster_stalls_and_names_the_chart_value(monkeyp
 
 @pytest.mark.parametrize("state", ["running", "suspended", "paused"])
 def test_an_expired_certificate_is_renewed_without_a_broker(state, monkeypatch):
-    monkeypatch.setattr("strandline_operator.controller.loop.STATUS_INTERVAL_S", 0.0)
+    monkeypatch.setattr("strandline_operator.controller.runtime.loop.STATUS_INTERVAL_S", 0.0)
 
     async def scenario():
         old = Site(listeners=[LISTENER | {"advertisedHost": "former.example"}])

@@ -12,7 +12,7 @@ from tests.harness.operator.kubernetes.builders import SETTINGS, blueprint_of_sp
 
 from strandline_cluster.kubernetes_api import ApiRejection, Denied
 from strandline_cluster.reasons import Effect
-from strandline_operator.controller.conditions import conditions
+from strandline_operator.controller.status.conditions import conditions
 from strandline_operator.kopf_app.listeners import (
     authentication_problems,
     closed_listener_problems,

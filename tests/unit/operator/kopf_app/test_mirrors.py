@@ -11,7 +11,7 @@ from tests.harness.operator.kubernetes.builders import SETTINGS, cluster_of, nam
 
 from strandline_cluster.kubernetes_api import Denied
 from strandline_cluster.model import API_VERSION, CLUSTER, LABEL_CLUSTER, MIRROR, Resource, new_object
-from strandline_operator.controller.work_queue import Key
+from strandline_operator.controller.runtime.work_queue import Key
 from strandline_operator.kopf_app.mirrors import Mirrors
 from strandline_operator.kubernetes.blueprint import OperatorSettings
 from strandline_operator.kubernetes.worker_pod import worker_children

@@ -16,7 +16,7 @@ from strandline_cluster.kubernetes_api import ApiRejection
 from strandline_cluster.model import LEASE, BrokerLease, BrokerPhase, ClusterState, Leaving
 from strandline_cluster.reasons import Effect
 from strandline_cluster.validation.quantity import parse_time_ms
-from strandline_operator.controller import loop
+from strandline_operator.controller.runtime import loop
 from strandline_operator.kopf_app import rolling
 from strandline_operator.kopf_app.resource_problems import removals
 from strandline_operator.kubernetes.pods import is_idle, never_ran

@@ -10,9 +10,9 @@ from tests.harness.operator.kopf_app.fake_api import FakeApi
 
 from strandline_cluster.model import API_VERSION, CLUSTER, new_object
 from strandline_cluster.sqlite_store import SqliteStore
-from strandline_operator.controller import restore
 from strandline_operator.controller.actions import Notice
-from strandline_operator.controller.conditions import conditions
+from strandline_operator.controller.bucket import restore
+from strandline_operator.controller.status.conditions import conditions
 from strandline_operator.kopf_app import deletion
 from strandline_operator.kopf_app.events import EventPoster
 from strandline_operator.kopf_app.uninstall import report_uninstall

@@ -14,7 +14,7 @@ from tests.harness.operator.kubernetes.builders import SETTINGS, blueprint_of_sp
 
 from strandline_cluster.kubernetes_api import ApiRejection, Denied, KubernetesApi
 from strandline_cluster.model import CLUSTER, LEASE, BrokerLease, BrokerPhase, Object, new_object
-from strandline_operator.controller import loop
+from strandline_operator.controller.runtime import loop
 from strandline_operator.kopf_app import resources
 from strandline_operator.kopf_app.rolling import RollingUpdate, Turns
 from strandline_operator.kubernetes.blueprint import Blueprint

@@ -17,7 +17,7 @@ from strandline_cluster.restore_status import (
 )
 from strandline_cluster.validation.quantity import parse_quantity
 from strandline_operator.kubernetes.restore_pod import restore_children
-from strandline_tiered.spool import SPOOL_BYTES
+from strandline_tiered.restore.spool import SPOOL_BYTES
 
 STORAGE = "ephemeral-storage"
 RESTORE = ROOT.replace("demo-broker", "demo-restore")

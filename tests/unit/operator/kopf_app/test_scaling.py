@@ -22,7 +22,7 @@ from strandline_cluster.model import (
     Leaving,
     new_object,
 )
-from strandline_operator.controller.rebalances import MAX_MOVE_INTERVAL_MS, SPREAD_MS
+from strandline_operator.controller.brokers.rebalances import MAX_MOVE_INTERVAL_MS, SPREAD_MS
 from strandline_operator.kopf_app import resources
 from strandline_operator.kopf_app.resource_problems import removals
 from strandline_operator.kubernetes.plan import REMOVABLE

@@ -15,7 +15,7 @@ import pytest
 from tests.harness import virtual_run
 from tests.harness.operator.kopf_app.fake_api import FakeApi
 
-from strandline_broker.cluster.lease_keeper import LeaseKeeper
+from strandline_broker.membership.lease_keeper import LeaseKeeper
 from strandline_cluster.model import (
     API_VERSION,
     CLUSTER,
@@ -30,8 +30,8 @@ from strandline_cluster.model import (
 )
 from strandline_cluster.sqlite_store import SqliteStore
 from strandline_cluster.store import Unavailable
-from strandline_operator.controller.loop import Controller
-from strandline_operator.controller.objects import Outcome
+from strandline_operator.controller.runtime.loop import Controller
+from strandline_operator.controller.runtime.objects import Outcome
 from strandline_operator.kopf_app import application, standby
 from strandline_operator.kopf_app.application import Application
 from strandline_operator.kopf_app.lock import DURATION_S, OperatorLock, Waiter

@@ -10,8 +10,8 @@ from tests.harness.operator.kubernetes.builders import SETTINGS, cluster_of
 
 from strandline_cluster.model import CLUSTER, TOPIC, ClusterState, new_object
 from strandline_cluster.sqlite_store import SqliteStore
-from strandline_operator.controller.conditions import is_rejected_as_outsider
-from strandline_operator.controller.outsiders import reject_outsiders
+from strandline_operator.controller.status.conditions import is_rejected_as_outsider
+from strandline_operator.controller.users.outsiders import reject_outsiders
 
 TENANTS = {"authorization": {"type": "simple"}, "tenants": [{"namespace": "team"}]}
 

@@ -16,8 +16,8 @@ from strandline_cluster.flush import to_annotation
 from strandline_cluster.kubernetes_api import ApiRejection
 from strandline_cluster.model import CLUSTER, TOPIC, BrokerLease, ClusterState, new_object
 from strandline_cluster.suspension import Suspension, suspension_of
-from strandline_operator.controller import suspension
-from strandline_operator.controller.loop import PLACEMENT_WAIT_S
+from strandline_operator.controller.brokers import suspension
+from strandline_operator.controller.runtime.loop import PLACEMENT_WAIT_S
 from strandline_operator.controller.world import World
 from strandline_operator.kubernetes.blueprint import blueprint_of
 

@@ -7,9 +7,9 @@ from strandline_cluster.bucket_spec import url_of
 from strandline_cluster.restore_status import BootstrapSpec
 from strandline_operator.kubernetes.objects import LABEL_AZURE_IDENTITY, pod_template, tiering_settings
 from strandline_operator.kubernetes.restore_pod import restore_children
-from strandline_tiered.bucket_location import BucketLocation
-from strandline_tiered.bucket_url import BucketUrl
-from strandline_tiered.cloud_client import KEY_FILES
+from strandline_tiered.stores.bucket_location import BucketLocation
+from strandline_tiered.stores.bucket_url import BucketUrl
+from strandline_tiered.stores.cloud_client import KEY_FILES
 
 S3 = {"bucket": "events", "prefix": "a/b"}
 AZURE = {"provider": "Azure", "account": "shop", **S3}

@@ -18,7 +18,7 @@ from tests.harness.operator.kubernetes.builders import (
 )
 
 from strandline_cluster.model import Cluster, ClusterState, Leaving, Object
-from strandline_operator.controller.scaling import broker_count, may_remove
+from strandline_operator.controller.brokers.scaling import broker_count, may_remove
 from strandline_operator.kubernetes.addresses import disallowed_rack_key
 from strandline_operator.kubernetes.blueprint import (
     NOT_IN_PODS,

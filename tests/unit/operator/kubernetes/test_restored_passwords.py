@@ -9,7 +9,7 @@ from tests.harness.operator.kubernetes.builders import blueprint_of_spec
 
 from strandline_cluster.kubernetes_api import Denied
 from strandline_cluster.model import USER, User, new_object
-from strandline_operator.controller.user_passwords import Connection, ForeignSecretError, sync_password
+from strandline_operator.controller.users.user_passwords import Connection, ForeignSecretError, sync_password
 from strandline_operator.kubernetes.client import KubernetesClient
 from strandline_operator.kubernetes.objects import credentials_secret
 from strandline_operator.kubernetes.passwords import SecretPasswords

@@ -16,8 +16,8 @@ from tests.harness.operator.user_bench import play
 from strandline_cli.client import settings as client_settings
 from strandline_cluster.model import USER, User, new_object, new_secret
 from strandline_cluster.store import Invalid
-from strandline_operator.controller.user_passwords import Connection, sync_password
-from strandline_operator.controller.user_plans import store_problem
+from strandline_operator.controller.users.user_passwords import Connection, sync_password
+from strandline_operator.controller.users.user_plans import store_problem
 from strandline_operator.kubernetes.client import KubernetesClient
 from strandline_operator.kubernetes.passwords import SecretPasswords, login_connection
 

@@ -1,0 +1,257 @@
+"""Freezes a broker's view before it applies anything from an older store (design section 11.4).
+
+A restore of the store ends every watch. The view therefore calls `check` before it applies a list or the first event of a
+watch, and passes each object to `examine`. The Lease keeper passes each Lease that it is about to overwrite.
+
+The write that repairs the Lease's stamp also carries the announcement, so a crash cannot erase the evidence.
+`rollback.participant` takes over once the view is frozen.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
+from typing import Final
+
+import orjson
+
+from strandline_broker.rollback import evidence
+from strandline_broker.rollback.reads import read_lease, read_leases, read_state
+from strandline_broker.rollback.stamp import VolumeStamp, is_volume_older
+from strandline_cluster.cache import Change, Typed
+from strandline_cluster.model import (
+    ACCESS_RULES,
+    CLUSTER_STATE,
+    MALFORMED,
+    PARTITION_SET,
+    BrokerLease,
+    ClusterState,
+    Evidence,
+    FrozenView,
+    PartitionSet,
+)
+from strandline_cluster.model.lost_slices import NO_LOSSES, LossReport
+from strandline_cluster.recovery import recovery_of
+from strandline_cluster.store import ClusterStore, Unavailable
+from strandline_cluster.view import ClusterView
+
+logger = logging.getLogger(__name__)
+
+# If the cluster outlives the deletion of AccessRules by this time, the deletion was not part of a namespace's.
+_LOST_RULES_KEPT_S: Final = 60.0
+
+
+class StoreGuard:
+    """Implements `ViewGuard` and `LeaseGuard`. Create it after the saved view is loaded, and before the view runs.
+
+    `on_old_volume` is called once if the volume turns out to be an older copy. The process must then exit.
+    """
+
+    def __init__(
+        self,
+        broker_id: int,
+        store: ClusterStore,
+        view: ClusterView,
+        stamp: VolumeStamp,
+        on_old_volume: Callable[[], None],
+    ) -> None:
+        self._broker_id = broker_id
+        self._store = store
+        self._view = view
+        self._stamp = stamp
+        self._on_old_volume = on_old_volume
+        self._is_volume_older = False
+        # A broker without a saved view has nothing to protect, and needs its first lists in order to register.
+        self._has_view = view.knows(PARTITION_SET)
+        # The UID of this broker's Lease when the other Leases were last listed.
+        self._compared_uid: str | None = None
+        self._rules_lost_at = asyncio.get_running_loop().time()
+        self.startup_check: Callable[[], Awaitable[str]] | None = None
+        """Awaited once, before the first list is applied. It returns a reason to freeze, or an empty string."""
+        self._checking_startup = asyncio.Lock()
+        self.has_frozen = asyncio.Event()
+        """Set when the view freezes. The participant clears it."""
+        view.guard_with(self)
+        view.on_change(self._on_change)
+
+    # -- for the view --
+
+    async def check(self) -> None:
+        """Freeze the view unless the store is current. Raises Unavailable."""
+        if not self._has_view:
+            return
+        # An election may wait for this check, so the two reads run concurrently.
+        for error in await asyncio.gather(self._check_leases(), self._check_state(), return_exceptions=True):
+            if error is not None:
+                raise error
+        await self.check_startup()
+
+    async def _check_leases(self) -> None:
+        # A response is compared with what was known before the request, because the view and the stamp may overtake it.
+        view, confirmed = self._view, self._stamp.confirmed
+        known_leases = dict(view.leases)
+        own = await read_lease(self._store, view.cluster_name, self._broker_id)
+        if own is not None:
+            self._examine_own_lease(own, confirmed)
+        if own is None or own.uid != self._compared_uid:
+            # The backup may predate this broker. Only the other Leases then show its age.
+            for lease in await read_leases(self._store, view.cluster_name):
+                self._examine_lease(known_leases.get(lease.broker_id), lease)
+            self._compared_uid = own.uid if own is not None else None
+
+    async def _check_state(self) -> None:
+        known = self._view.state
+        # The view reports a malformed object, and keeps its last version.
+        with contextlib.suppress(*MALFORMED):
+            self._examine_state(known, await read_state(self._store, self._view.cluster_name))
+
+    async def check_startup(self) -> None:
+        """Run `startup_check` unless it has run. A frozen view needs it too, because the volumes may also be old."""
+        async with self._checking_startup:
+            if self.startup_check is not None and (reason := await self.startup_check()):
+                self._join(reason)
+            self.startup_check = None
+
+    def examine(self, kind: str, name: str, stored: Typed | None) -> None:
+        """Freeze the view unless it may apply this version of an object. None means that the object is gone."""
+        view = self._view
+        if not self._has_view:
+            return
+        if kind == CLUSTER_STATE and name == view.cluster_name:
+            self._examine_state(view.state, stored if isinstance(stored, ClusterState) else None)
+        elif isinstance(stored, PartitionSet) and stored.topic_id not in view.purged_ids:
+            self._report(evidence.against_slice(self._known_slice(name), stored))
+
+    def _known_slice(self, name: str) -> PartitionSet | None:
+        known = self._view.objects(PARTITION_SET).get(name)
+        if isinstance(known, PartitionSet):
+            return known
+        lost = self._view.provenance.lost_slice(name)
+        return PartitionSet.from_object(orjson.loads(lost)) if lost is not None else None
+
+    def _on_change(self, change: Change) -> None:
+        if isinstance(change.new, BrokerLease) and self._has_view:
+            self._examine_lease(change.old if isinstance(change.old, BrokerLease) else None, change.new)
+        elif change.kind == ACCESS_RULES and change.new is None:
+            self._rules_lost_at = asyncio.get_running_loop().time()
+
+    # -- for the Lease keeper --
+
+    def is_restored(self, stored: BrokerLease, own: BrokerLease) -> bool:
+        """Return whether a Lease with another holder comes from a backup, and not from a successor."""
+        is_related = stored.uid == own.uid or stored.volume_id == own.volume_id
+        return is_related and stored.transitions <= own.transitions and stored.stamp < self._stamp.confirmed
+
+    def before_overwrite(self, stored: BrokerLease) -> None:
+        """Examine this broker's stored Lease. Raises Unavailable if the volume is older, so that the Lease stays."""
+        self._examine_own_lease(stored, self._stamp.confirmed)
+        self._stamp.continue_from(stored)
+
+    def complete(self, lease: BrokerLease) -> BrokerLease:
+        """Return the Lease with the current stamp, announcement and lost slices."""
+        stamp = self._stamp
+        # A value that was continued from another volume is not this volume's until it is saved.
+        volume_id = stamp.volume_id if stamp.saved in (0, stamp.value) else ""
+        frozen = self._view.provenance.frozen
+        return replace(
+            lease, stamp=stamp.value, volume_id=volume_id, frozen=frozen, losses=self._loss_report()
+        )
+
+    def _loss_report(self) -> LossReport:
+        state, lost = self._view.state, self._view.provenance.served_slices()
+        if state is None or not lost:
+            return NO_LOSSES
+        return LossReport.of(state.uid, lost, frozenset(state.abandoned_topic_ids))
+
+    def after_write(self, lease: BrokerLease) -> None:
+        """Record that the store has accepted this Lease."""
+        view = self._view
+        self._stamp.confirm(lease.stamp)
+        if not self._has_view:
+            self._has_view = True
+            self._examine_state(view.state, view.state)  # the first list may have shown a recovery
+        if not view.is_frozen:
+            view.confirm_format_version()
+            if (
+                view.cluster is not None
+                and asyncio.get_running_loop().time() > self._rules_lost_at + _LOST_RULES_KEPT_S
+            ):
+                view.forget_lost(ACCESS_RULES)
+
+    # -- verdicts --
+
+    def _examine_own_lease(self, stored: BrokerLease, confirmed: int) -> None:
+        stamp = self._stamp
+        if (
+            not self._is_volume_older
+            and stamp.saved
+            and is_volume_older(stamp.volume_id, stamp.value, stored)
+        ):
+            self._is_volume_older = True
+            self._on_old_volume()
+        if self._is_volume_older:
+            raise Unavailable("this broker's volume is older than its Lease")
+        if not self._has_view:
+            return
+        self._inherit_announcement(stored)
+        if stored.stamp < confirmed:
+            self._report(f"the Lease of broker {self._broker_id} has an earlier stamp than its volume")
+
+    def _inherit_announcement(self, stored: BrokerLease) -> None:
+        """Take over the evidence of an incarnation that crashed before it saved its frozen view."""
+        announced, frozen = stored.frozen, self._view.provenance.frozen
+        if announced is None or stored.volume_id != self._stamp.volume_id or announced.era != self._era:
+            return
+        if frozen is None or frozen.evidence < announced.evidence:
+            self._freeze(FrozenView(announced.era, announced.reason, announced.evidence))
+
+    def _examine_lease(self, known: BrokerLease | None, stored: BrokerLease) -> None:
+        self._report(evidence.against_lease(known, stored))
+        if stored.frozen is not None and stored.held and stored.frozen.era >= self._era:
+            self._join(stored.frozen.reason)
+
+    def _examine_state(self, known: ClusterState | None, stored: ClusterState | None) -> None:
+        recovery = recovery_of(stored)
+        if recovery.is_frozen or recovery.era > self._era:
+            self._join("the ClusterState shows a recovery")
+        self._report(evidence.against_state(known, stored))
+
+    @property
+    def _era(self) -> int:
+        return recovery_of(self._view.state).era
+
+    def _join(self, reason: str) -> None:
+        """Freeze without evidence."""
+        if not self._view.is_frozen:
+            self._freeze(FrozenView(self._era, reason))
+
+    def _report(self, reason: str) -> None:
+        """Freeze with evidence, unless `reason` is empty."""
+        if not reason:
+            return
+        frozen = self._view.provenance.frozen
+        if frozen is None and self._view.detects_rollbacks:
+            self._freeze(FrozenView(self._era, reason, Evidence.DIRECT))
+        elif frozen is None:
+            logger.error(
+                "the cluster store is older (%s), but a recovery needs format version 7 on all brokers",
+                reason,
+            )
+        elif frozen.evidence is Evidence.NONE:
+            # An announcement gets its versions after a full comparison with the store, which has found nothing.
+            self._freeze(
+                replace(
+                    frozen, reason=reason, evidence=Evidence.LATER if frozen.versions else Evidence.DIRECT
+                )
+            )
+
+    def _freeze(self, frozen: FrozenView) -> None:
+        if not self._view.is_frozen:
+            logger.warning(
+                "serving from the last known cluster state until the store is recovered: %s", frozen.reason
+            )
+        self._view.freeze(frozen)
+        self.has_frozen.set()

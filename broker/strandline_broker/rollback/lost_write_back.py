@@ -1,0 +1,143 @@
+"""A frozen broker writes its copies of lost PartitionSets back, and changes nothing else (design section 11.9).
+
+No single broker is the donor, because the newest view can have an outdated copy. For example, a broker that was down during
+an election and during the loss has current versions of all other objects. Every broker therefore writes its copies, and a
+copy replaces only an older copy from the same incident. All views are frozen, so no broker acts on a copy that is replaced.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Final
+from uuid import UUID
+
+import orjson
+
+from strandline_broker.rollback.histories import recovered_slice
+from strandline_broker.rollback.reads import read_state
+from strandline_cluster.model import (
+    LABEL_CLUSTER,
+    MALFORMED,
+    PARTITION_SET,
+    ClusterState,
+    Object,
+    PartitionSet,
+    new_object,
+)
+from strandline_cluster.model.lost_slices import ANNOTATION_WRITTEN_BACK
+from strandline_cluster.store import AlreadyExists, ClusterStore, Conflict, Unavailable
+from strandline_cluster.view_provenance import has_never_run
+
+if TYPE_CHECKING:
+    from strandline_cluster.view import ClusterView
+
+_CONCURRENT_WRITES: Final = 4
+# Each failed attempt means that another broker has written a newer copy.
+_MAX_ATTEMPTS: Final = 8
+
+
+async def write_lost_slices(store: ClusterStore, view: ClusterView, incident: str) -> bool:
+    """Write the view's copies of missing slices. Return False if the recovery has ended. Raises StoreError.
+
+    The recovery is confirmed after the list, and each write tests what was listed, so a late write changes nothing.
+    """
+    objects, _ = await store.list(PARTITION_SET, (LABEL_CLUSTER, view.cluster_name))
+    state = await read_state(store, view.cluster_name)
+    if state is None or state.recovery.incident != incident or not state.recovery.is_frozen:
+        return False
+    stored = {obj["metadata"]["name"]: obj for obj in objects}
+    copies = _copies_to_write(view, state, stored)
+
+    async def write_remaining() -> None:
+        for copy in copies:
+            await _write(store, copy, stored.get(copy["metadata"]["name"]), incident)
+
+    writers = (write_remaining() for _ in range(_CONCURRENT_WRITES))
+    for outcome in await asyncio.gather(*writers, return_exceptions=True):
+        if outcome is not None:
+            raise outcome
+    return True
+
+
+def _copies_to_write(view: ClusterView, state: ClusterState, stored: dict[str, Object]) -> Iterator[Object]:
+    """Yield the copies of lost slices, except those that would bring back a deleted or replaced topic."""
+    incident = state.recovery.incident
+    survivors = {name: obj["spec"] for name, obj in stored.items() if not _is_written_back(obj, incident)}
+    ended = {*state.purged_topic_ids, *state.abandoned_topic_ids}
+    deleted = {spec["topicId"] for spec in survivors.values() if spec.get("deleting")}
+    ids_by_name = {
+        spec["topicName"]: spec["topicId"] for spec in survivors.values() if not spec.get("deleting")
+    }
+    # A view whose watch lags still has a lost slice among its objects.
+    lost = map(orjson.loads, reversed(view.provenance.lost(PARTITION_SET)))
+    for copy in itertools.chain(view.saved_objects(PARTITION_SET), lost):
+        spec = copy["spec"]
+        topic_id = spec["topicId"]
+        if copy["metadata"]["name"] in survivors or UUID(topic_id) in ended or has_never_run(spec):
+            continue
+        if not spec.get("deleting"):
+            holder = ids_by_name.get(spec["topicName"], topic_id)
+            if topic_id in deleted or holder != topic_id:
+                continue
+            ids_by_name[spec["topicName"]] = topic_id
+        yield copy
+
+
+async def _write(store: ClusterStore, copy: Object, stored: Object | None, incident: str) -> None:
+    """Store a copy in epochs that fence all earlier writes, unless the store has the same or a newer copy."""
+    known, metadata = PartitionSet.from_object(copy), copy["metadata"]
+    recovered = recovered_slice(known, known, witnesses=())
+    annotations = {**(metadata.get("annotations") or {}), ANNOTATION_WRITTEN_BACK: incident}
+    wanted = new_object(
+        PARTITION_SET,
+        known.name,
+        recovered.spec_object(),
+        labels=metadata.get("labels"),
+        annotations=annotations,
+    )
+    for _ in range(_MAX_ATTEMPTS):
+        try:
+            if stored is None:
+                await store.create(PARTITION_SET, wanted)
+            elif _is_written_back(stored, incident) and _is_older(stored, recovered):
+                await _replace(store, stored, wanted)
+        except (AlreadyExists, Conflict):
+            stored = await store.get(PARTITION_SET, known.name)
+            state = await read_state(store, known.cluster)
+            if state is None or state.recovery.incident != incident or not state.recovery.is_frozen:
+                return
+        else:
+            return
+    raise Unavailable(f"PartitionSet {known.name} keeps changing")
+
+
+async def _replace(store: ClusterStore, stored: Object, wanted: Object) -> None:
+    metadata = stored["metadata"]
+    await store.patch_if(
+        PARTITION_SET,
+        metadata["name"],
+        uid=metadata["uid"],
+        tests=[("/metadata/resourceVersion", metadata["resourceVersion"])],
+        operations=[
+            {"op": "add", "path": "/spec", "value": wanted["spec"]},
+            {"op": "add", "path": "/metadata/annotations", "value": wanted["metadata"]["annotations"]},
+        ],
+    )
+
+
+def _is_written_back(stored: Object, incident: str) -> bool:
+    return bool((stored["metadata"].get("annotations") or {}).get(ANNOTATION_WRITTEN_BACK) == incident)
+
+
+def _is_older(stored: Object, copy: PartitionSet) -> bool:
+    try:
+        return progress_of(PartitionSet.from_object(stored)) < progress_of(copy)
+    except MALFORMED:
+        return True
+
+
+def progress_of(part: PartitionSet) -> tuple[int, int, int]:
+    """Return a value that rises with every change of a slice's spec."""
+    return part.topic_epoch, len(part.partitions), sum(state.partition_epoch for state in part.partitions)

@@ -1,0 +1,200 @@
+"""A frozen broker's part in a recovery (design section 11.5).
+
+    frozen ──▶ compare the whole view with the store ──▶ announce the view for the controller's incident
+           ──▶ write back the kinds for which this broker is the donor, or its copies of lost PartitionSets
+           ──new era──▶ give up the records of an overruled history ──▶ apply the store's objects in one step
+
+The participant polls the ClusterState, because a watch of a restored store may hang. Every step is repeatable.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import hashlib
+import logging
+from collections.abc import Callable
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final
+
+import orjson
+
+from strandline_broker.membership.lease_keeper import LeaseKeeper, LeaseLost
+from strandline_broker.rollback.histories import overruled_logs
+from strandline_broker.rollback.lost_write_back import progress_of, write_lost_slices
+from strandline_broker.rollback.reads import read_state
+from strandline_broker.rollback.write_back import WriteBack
+from strandline_cluster.lazy_partitions import in_steps
+from strandline_cluster.model import (
+    LEASE,
+    PARTITION_SET,
+    WRITTEN_BACK_KINDS,
+    ClusterState,
+    Evidence,
+    FrozenView,
+    LostPhase,
+    PartitionSet,
+    RecoveryPhase,
+)
+from strandline_cluster.store import ClusterStore, StoreError, Unavailable
+
+if TYPE_CHECKING:
+    from strandline_broker.replica.manager import ReplicaManager
+    from strandline_broker.rollback.guard import StoreGuard
+    from strandline_broker.seams.clock import Clock
+    from strandline_cluster.view import ClusterView
+
+logger = logging.getLogger(__name__)
+
+POLL_INTERVAL_S: Final = 0.5
+# The limit for all brokers together.
+_MAX_POLLS_PER_S: Final = 50
+_MAX_ERROR_LENGTH: Final = 300
+
+
+class Participant:
+    """The task that takes a frozen view through a recovery. `stop_process` makes the broker exit."""
+
+    def __init__(
+        self,
+        *,
+        cluster_id: str,
+        store: ClusterStore,
+        view: ClusterView,
+        guard: StoreGuard,
+        keeper: LeaseKeeper,
+        replicas: ReplicaManager,
+        clock: Clock,
+        stop_process: Callable[[str], None],
+    ) -> None:
+        self._broker_id = keeper.lease.broker_id
+        self._cluster_id = cluster_id
+        self._store = store
+        self._view = view
+        self._guard = guard
+        self._keeper = keeper
+        self._replicas = replicas
+        self._clock = clock
+        self._stop_process = stop_process
+
+    async def run(self) -> None:
+        """Take part in each recovery, until cancelled or until a successor holds the Lease."""
+        with contextlib.suppress(LeaseLost):
+            while True:
+                self._guard.has_frozen.clear()
+                await self._recover()
+                await self._guard.has_frozen.wait()
+
+    async def _recover(self) -> None:
+        write_back = WriteBack(self._broker_id, self._store, self._view, self._clock)
+        while self._view.is_frozen:
+            await self._announce()
+            try:
+                await self._step(write_back)
+            except StoreError as error:
+                self._note_error(str(error)[:_MAX_ERROR_LENGTH])
+            else:
+                self._note_error("")
+            await self._announce()
+            await asyncio.sleep(max(POLL_INTERVAL_S, len(self._view.leases) / _MAX_POLLS_PER_S))
+
+    @property
+    def _frozen(self) -> FrozenView:
+        frozen = self._view.provenance.frozen
+        assert frozen is not None, "only this task thaws the view"
+        return frozen
+
+    def _note_error(self, error: str) -> None:
+        if self._view.is_frozen and error != self._frozen.error:
+            if error:
+                logger.warning("a step of the recovery failed; retrying: %s", error)
+            self._view.freeze(replace(self._frozen, error=error))
+
+    async def _announce(self) -> None:
+        if self._keeper.lease.frozen != self._view.provenance.frozen:
+            await self._keeper.update()
+
+    async def _step(self, write_back: WriteBack) -> None:
+        if not self._frozen.versions:
+            await self._describe_view()
+        state = await read_state(self._store, self._view.cluster_name)
+        if state is None:
+            return
+        recovery = state.recovery
+        if recovery.is_frozen:
+            self._view.freeze(replace(self._frozen, incident=recovery.incident))
+            if recovery.phase is RecoveryPhase.WRITING:
+                await write_back.write_due_kind(recovery, self._frozen)
+            elif recovery.lost_phase is LostPhase.WRITING:
+                await self._write_lost(recovery.incident)
+        elif recovery.era > self._frozen.era:
+            await self._thaw(state)
+
+    async def _write_lost(self, incident: str) -> None:
+        if self._frozen.wrote_lost_in != incident and await write_lost_slices(
+            self._store, self._view, incident
+        ):
+            self._view.freeze(replace(self._frozen, wrote_lost_in=incident))
+
+    async def _describe_view(self) -> None:
+        """Look for evidence of this broker's own, and complete the announcement."""
+        view = self._view
+        await self._list_leases()
+        await self._guard.check()
+        if self._frozen.evidence is Evidence.NONE:
+            for part in (await view.list_all()).partition_sets():
+                self._guard.examine(PARTITION_SET, part.name, part)
+        brokers: set[int] = set()
+        digest = lost_epochs = 0
+        async for part in in_steps(view.partition_sets()):
+            brokers.update(*(state.replicas for state in part.partitions))
+            digest ^= _digest_of(part)
+        lost = map(PartitionSet.from_object, map(orjson.loads, view.provenance.lost(PARTITION_SET)))
+        async for part in in_steps(lost):
+            brokers.update(*(state.replicas for state in part.partitions))
+            lost_epochs += sum(progress_of(part))
+        view.freeze(
+            replace(
+                self._frozen,
+                versions={kind: view.version_of(kind) for kind in WRITTEN_BACK_KINDS},
+                brokers=tuple(sorted(brokers)),
+                cluster_id=self._cluster_id,
+                slices_digest=f"{digest:016x}",
+                lost_epochs=lost_epochs,
+            )
+        )
+
+    async def _list_leases(self) -> None:
+        if not await self._view.refresh(LEASE):
+            raise Unavailable("the Leases cannot be listed")
+
+    async def _thaw(self, state: ClusterState) -> None:
+        view, known = self._view, self._view.state
+        if known is not None and known.cluster_id not in ("", state.cluster_id):
+            self._stop_process(
+                f"the volume belongs to cluster {known.cluster_id}, but the store now has {state.cluster_id}; "
+                "attach this broker's own volume, or an empty one"
+            )
+            return
+        await self._list_leases()
+        listing = await view.list_all()
+        # The renewal repairs a stamp that would otherwise count as evidence in the new era.
+        await self._keeper.update()
+        current = await read_state(self._store, view.cluster_name)
+        if current is None or current.recovery != state.recovery:
+            return
+        recovery = state.recovery
+        if self._broker_id not in recovery.witnesses:
+            logs = overruled_logs(
+                self._broker_id, view.partition_sets(), listing.partition_sets(), recovery.witnesses
+            )
+            await self._replicas.overrule(truncate=logs.truncate, set_aside=logs.set_aside)
+        view.thaw(listing, is_history_chosen=recovery.is_chosen)
+        logger.info("the cluster store is current again after recovery %s", recovery.incident)
+
+
+def _digest_of(part: PartitionSet) -> int:
+    """Return 64 bits that identify this version of a slice."""
+    return int.from_bytes(
+        hashlib.blake2b(f"{part.name} {progress_of(part)}".encode(), digest_size=8).digest()
+    )

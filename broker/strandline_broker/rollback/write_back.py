@@ -1,0 +1,260 @@
+"""A donor writes one kind of its frozen view back to the store (design section 11.5).
+
+The donor lists the kind, confirms that it is still the donor, and then changes each object only at the listed resource
+version. The writes of a donor that was replaced therefore cannot land after those of its successor. Nothing is deleted.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import replace
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING, Final
+from uuid import UUID
+
+import orjson
+
+from strandline_broker.rollback.histories import has_diverged, recovered_slice
+from strandline_broker.rollback.reads import read_leases, read_state
+from strandline_cluster.acl import Permission
+from strandline_cluster.model import (
+    ACCESS_RULES,
+    ANNOTATION_BUCKET_STAMP,
+    ANNOTATION_RECOVERY,
+    ANNOTATION_SUSPENSION,
+    ANNOTATION_USERS_VERSION,
+    CLUSTER,
+    CLUSTER_STATE,
+    LABEL_CLUSTER,
+    MALFORMED,
+    PARTITION_SET,
+    WRITTEN_BACK_KINDS,
+    AccessRules,
+    ClusterState,
+    Donor,
+    FrozenView,
+    Hold,
+    Object,
+    PartitionSet,
+    Recovery,
+    RecoveryPhase,
+    ReplicaRef,
+    new_object,
+)
+from strandline_cluster.recovery import next_era, recovery_patch
+from strandline_cluster.store import ClusterStore
+from strandline_cluster.suspension import suspension_of
+from strandline_cluster.transitions import mark_deleting
+
+if TYPE_CHECKING:
+    from strandline_broker.seams.clock import Clock
+    from strandline_cluster.view import ClusterView
+
+logger = logging.getLogger(__name__)
+
+_CONCURRENT_WRITES: Final = 4
+# Objects by name.
+_Objects = Mapping[str, Object]
+
+
+class WriteBack:
+    """The writes of one broker during one freeze."""
+
+    def __init__(self, broker_id: int, store: ClusterStore, view: ClusterView, clock: Clock) -> None:
+        self._broker_id = broker_id
+        self._store = store
+        self._view = view
+        self._clock = clock
+        # The resource versions that `_attempted` has produced, by object name. A retry skips these objects.
+        self._written: dict[str, str] = {}
+        self._attempted = Recovery()
+
+    async def write_due_kind(self, recovery: Recovery, frozen: FrozenView) -> None:
+        """Write the next kind and record that, if this view is its donor. Raises StoreError; the caller retries."""
+        kind = recovery.due_kind
+        if recovery.donors[kind] != Donor(self._broker_id, frozen.era, frozen.versions[kind]):
+            return
+        if recovery != self._attempted:
+            self._attempted, self._written = recovery, {}
+        stored = await self._list(kind)
+        cluster = await self._store.get(CLUSTER, self._view.cluster_name)
+        state = await read_state(self._store, self._view.cluster_name)
+        if state is None or state.recovery != recovery or cluster["metadata"].get("deletionTimestamp"):
+            return
+        logger.info("writing the %s objects of this broker's view back to the store", kind)
+        if kind == CLUSTER_STATE:
+            await self._write_all(kind, [self._recovered_state(state)], stored)
+            return
+        if kind == ACCESS_RULES:
+            await self._write_all(kind, self._recovered_rules(stored, state), stored)
+        elif not recovery.is_chosen and (divergence := await self._find_divergence(stored, recovery, frozen)):
+            await self._record(state, replace(recovery, phase=RecoveryPhase.DIVERGED, divergence=divergence))
+            return
+        else:
+            await self._write_all(kind, self._recovered_slices(stored, recovery), stored)
+        await self._record(state, replace(recovery, written=(*recovery.written, kind)))
+
+    # -- what to write --
+
+    def _known_slices(self) -> Iterator[Object]:
+        """Yield the view's slices, and the lost ones unless a later topic has taken their name."""
+        yield from self._view.saved_objects(PARTITION_SET)
+        topic_ids = {name: str(topic.topic_id) for name, topic in self._view.topics.items()}
+        for obj in map(orjson.loads, reversed(self._view.provenance.lost(PARTITION_SET))):
+            spec = obj["spec"]
+            if (
+                spec.get("deleting")
+                or topic_ids.setdefault(spec["topicName"], spec["topicId"]) == spec["topicId"]
+            ):
+                yield obj
+
+    async def _find_divergence(self, stored: _Objects, recovery: Recovery, frozen: FrozenView) -> str:
+        """Return what overruled brokers may have done that the write-back would undo, or an empty string."""
+        leases = await read_leases(self._store, self._view.cluster_name)
+        running = {
+            ReplicaRef(lease.broker_id, lease.generation) for lease in leases if lease.frozen is not None
+        }
+        # The evidence of a minority may come from its own Leases alone, so its settings may be the older ones.
+        is_minority = 2 * len(recovery.witnesses) < len(frozen.brokers)
+        for obj in self._known_slices():
+            await asyncio.sleep(0)
+            known = PartitionSet.from_object(obj)
+            other = _read_slice(stored.get(known.name)) or known
+            if (
+                is_minority
+                and other.topic_epoch > known.topic_epoch
+                and (other.config, other.deleting) != (known.config, known.deleting)
+            ):
+                return f"changed topic {known.topic_name}"
+            pairs = zip(known.partitions, other.partitions, strict=False)
+            for index, (before, after) in enumerate(pairs, known.first_partition):
+                if has_diverged(before, after, other.min_insync_replicas, recovery.witnesses, running):
+                    return f"acknowledged records of {known.topic_name}-{index}"
+        if is_minority and _specs((await self._list(ACCESS_RULES)).values()) != _specs(
+            self._view.saved_objects(ACCESS_RULES)
+        ):
+            return "changed ACLs"
+        return ""
+
+    def _recovered_slices(self, stored: _Objects, recovery: Recovery) -> Iterator[Object]:
+        topic_ids, visible_names = set(), set()
+        for obj in self._known_slices():
+            known = PartitionSet.from_object(obj)
+            topic_ids.add(known.topic_id)
+            if not known.deleting:
+                visible_names.add(known.topic_name)
+            other = _read_slice(stored.get(known.name)) or known
+            yield {**obj, "spec": recovered_slice(known, other, recovery.witnesses).spec_object()}
+        now = datetime.fromtimestamp(self._clock.now_ms() / 1000, tz=UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+        for obj in stored.values():
+            if UUID(obj["spec"]["topicId"]) in topic_ids or (unknown := _read_slice(obj)) is None:
+                continue
+            if unknown.topic_name in visible_names or unknown.topic_id in self._view.purged_ids:
+                unknown = mark_deleting(unknown, now)
+            yield {**obj, "spec": recovered_slice(unknown, unknown, recovery.witnesses).spec_object()}
+
+    def _recovered_rules(self, stored: _Objects, state: ClusterState) -> Iterator[Object]:
+        view = self._view
+        if not view.knows(ACCESS_RULES):
+            return
+        known = list(view.saved_objects(ACCESS_RULES))
+        if view.state is not None and view.state.uid != state.uid:
+            known += map(orjson.loads, view.provenance.lost(ACCESS_RULES))
+        yield from known
+        for name in sorted(stored.keys() - _specs(known).keys()):
+            unknown = AccessRules.fail_closed(stored[name])
+            denials = tuple(rule for rule in unknown.rules if rule.permission is Permission.DENY)
+            yield {**stored[name], "spec": replace(unknown, rules=denials, groups=()).spec_object()}
+
+    def _recovered_state(self, stored: ClusterState) -> Object:
+        """Return the view's ClusterState in a new era, with the hold."""
+        known = self._view.state or stored
+        obj = next(self._view.saved_objects(CLUSTER_STATE), None) or stored.to_object()
+        era = next_era(stored, self._view.leases, self._clock.now_ms(), above=known.recovery.era)
+        recovery = replace(
+            stored.recovery,
+            phase=RecoveryPhase.HELD,
+            era=era,
+            written=WRITTEN_BACK_KINDS,
+            hold=self._hold(known, stored),
+        )
+        annotations = dict(obj["metadata"].get("annotations") or {})
+        annotations[ANNOTATION_RECOVERY] = recovery.to_annotation()
+        if stored.bucket_stamp > known.bucket_stamp:
+            annotations[ANNOTATION_BUCKET_STAMP] = str(stored.bucket_stamp)
+        # These describe the Secret and the pods, which are not written back.
+        annotations[ANNOTATION_USERS_VERSION] = stored.users_version
+        if suspension_of(known).phase or suspension_of(stored).phase:
+            annotations[ANNOTATION_SUSPENSION] = stored.suspension
+        annotations = {key: value for key, value in annotations.items() if value}
+        next_block = max(known.next_producer_id_block, stored.next_producer_id_block)
+        spec = {**obj["spec"], "nextProducerIdBlock": next_block}
+        return {"metadata": {**obj["metadata"], "annotations": annotations}, "spec": spec}
+
+    def _hold(self, known: ClusterState, stored: ClusterState) -> Hold:
+        cluster = self._view.last_cluster
+        # During an earlier hold, the view's Cluster was already an old one.
+        hold = known.recovery.hold or Hold(cluster.spec if cluster is not None else None)
+        return replace(
+            hold,
+            has_older_credentials=hold.has_older_credentials
+            or known.users_version not in ("", stored.users_version),
+            is_recreated=hold.is_recreated or known.uid != stored.uid,
+        )
+
+    # -- requests --
+
+    async def _list(self, kind: str) -> _Objects:
+        objects, _ = await self._store.list(kind, (LABEL_CLUSTER, self._view.cluster_name))
+        return {obj["metadata"]["name"]: obj for obj in objects}
+
+    async def _write_all(self, kind: str, wanted: Iterable[Object], stored: _Objects) -> None:
+        remaining = iter(wanted)
+
+        async def write_remaining() -> None:
+            for obj in remaining:
+                await self._write(kind, obj, stored.get(obj["metadata"]["name"]))
+
+        writers = (write_remaining() for _ in range(_CONCURRENT_WRITES))
+        for outcome in await asyncio.gather(*writers, return_exceptions=True):
+            if outcome is not None:
+                raise outcome
+
+    async def _write(self, kind: str, wanted: Object, stored: Object | None) -> None:
+        metadata = wanted["metadata"]
+        name, labels, annotations = metadata["name"], metadata.get("labels"), metadata.get("annotations")
+        if stored is None:
+            result = await self._store.create(
+                kind, new_object(kind, name, wanted["spec"], labels=labels, annotations=annotations)
+            )
+        elif (version := stored["metadata"]["resourceVersion"]) != self._written.get(name):
+            operations = [{"op": "add", "path": "/spec", "value": wanted["spec"]}]
+            if annotations:
+                operations.append({"op": "add", "path": "/metadata/annotations", "value": annotations})
+            tests = [("/metadata/resourceVersion", version)]
+            result = await self._store.patch_if(
+                kind, name, uid=stored["metadata"]["uid"], tests=tests, operations=operations
+            )
+        else:
+            return
+        self._written[name] = result["metadata"]["resourceVersion"]
+
+    async def _record(self, state: ClusterState, recovery: Recovery) -> None:
+        tests, operations = recovery_patch(state, recovery)
+        await self._store.patch_if(
+            CLUSTER_STATE, state.name, uid=state.uid, tests=tests, operations=operations
+        )
+
+
+def _read_slice(obj: Object | None) -> PartitionSet | None:
+    """Parse a stored slice. A malformed one has no history that could matter."""
+    try:
+        return PartitionSet.from_object(obj) if obj is not None else None
+    except MALFORMED:
+        return None
+
+
+def _specs(objects: Iterable[Object]) -> dict[str, object]:
+    return {obj["metadata"]["name"]: obj.get("spec") for obj in objects}

@@ -1,0 +1,153 @@
+"""The share partitions that this broker has loaded. Each stays only while a session, lock, write or letter needs it."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+from uuid import UUID
+
+from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.limits import LimitReached, note_reached
+from strandline_broker.share.failures import FailedRecords
+from strandline_broker.share.state import SharePartitionKey
+from strandline_broker.share_delivery.leader import SharePartitionLeader, not_acquired
+
+if TYPE_CHECKING:
+    from strandline_broker.replica.manager import ReplicaManager
+    from strandline_broker.replica.partition import Partition
+    from strandline_broker.share_delivery.environment import Environment
+    from strandline_broker.wire.share import TopicIdPartition
+
+MAX_SHARE_PARTITIONS: Final = 20_000
+MAX_RANGES: Final = 500_000
+"""Above this number of ranges in all share partitions, those with offsets in flight get no new records."""
+
+
+class SharePartitions:
+    """The loaded share partitions, by group id, topic id and partition index."""
+
+    def __init__(self, replicas: ReplicaManager, env: Environment) -> None:
+        self._replicas = replicas
+        self._env = env
+        self._leaders: dict[tuple[str, TopicIdPartition], SharePartitionLeader] = {}
+        self._range_count = 0
+        self._failed: dict[tuple[str, TopicIdPartition], FailedRecords] = {}
+        """Counted since this broker started. A count outlives its share partition, which closes when it is idle."""
+        self._has_all_failed = True
+        self._lost: dict[tuple[str, TopicIdPartition], int] = {}
+        """Like `_failed`, for the offsets that were deleted before the group finished them."""
+        self._has_all_lost = True
+
+    def __len__(self) -> int:
+        return len(self._leaders)
+
+    def get(self, group_id: str, name: TopicIdPartition) -> SharePartitionLeader:
+        """Return a loaded share partition for acknowledgements. Raises KafkaError."""
+        leader = self._leaders.get((group_id, name))
+        if leader is None or not leader.is_current:
+            self._led_partition(name)
+            raise not_acquired()
+        return leader
+
+    def get_or_load(self, group_id: str, name: TopicIdPartition) -> SharePartitionLeader:
+        """Return a share partition, to which the caller must add a session at once. Raises KafkaError."""
+        leader = self._leaders.get((group_id, name))
+        if leader is None or not leader.is_current:
+            if leader is not None:
+                leader.close(KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER))
+            partition = self._led_partition(name)
+            if len(self._leaders) >= MAX_SHARE_PARTITIONS:
+                raise LimitReached(
+                    "share_partitions",
+                    ErrorCode.OFFSET_NOT_AVAILABLE,
+                    f"The broker serves {MAX_SHARE_PARTITIONS} share partitions, which is its limit. Add brokers.",
+                )
+            key = SharePartitionKey(group_id, UUID(bytes=name[0]), name[1])
+            leader = self._leaders[group_id, name] = SharePartitionLeader(key, partition, self._env, self)
+        return leader
+
+    def _led_partition(self, name: TopicIdPartition) -> Partition:
+        partition = self._replicas.find(*name)
+        if partition is None:
+            raise self._replicas.absence_error(*name)
+        partition.check_leader()
+        return partition
+
+    def has_room(self, leader: SharePartitionLeader, offset: int) -> bool:
+        """Return whether the limit on ranges allows a share partition to deliver from `offset`."""
+        if self._range_count < MAX_RANGES or not leader.has_ranges or not leader.is_new(offset):
+            return True
+        note_reached("share_ranges", f"share partitions have {self._range_count} ranges of offsets in flight")
+        return False
+
+    def count_ranges(self, change: int) -> None:
+        """Add to the number of ranges in memory."""
+        self._range_count += change
+
+    def count_lost(self, leader: SharePartitionLeader, count: int) -> None:
+        """Add to the number of offsets that were deleted before a share partition finished them."""
+        key = leader.key.group_id, (leader.partition.topic_id, leader.partition.index)
+        if key in self._lost or len(self._lost) < MAX_SHARE_PARTITIONS:
+            self._lost[key] = self._lost.get(key, 0) + count
+        else:
+            self._has_all_lost = False
+
+    def losses(self) -> dict[str, dict[tuple[str, int], int]] | None:
+        """Return the counts of `count_lost` by group, then by topic and partition. None means that some are missing."""
+        losses: dict[str, dict[tuple[str, int], int]] = {}
+        for (group_id, name), count in self._lost.items():
+            if (partition := self._replicas.find(*name)) is not None:
+                losses.setdefault(group_id, {})[partition.topic, partition.index] = count
+        return losses if self._has_all_lost else None
+
+    def count_dropped(self, leader: SharePartitionLeader, count: int) -> None:
+        """Add to the number of offsets that a share partition dropped at the delivery limit."""
+        self._count_failed(leader, FailedRecords(dropped=count))
+
+    def count_dead_letters(self, leader: SharePartitionLeader, count: int) -> None:
+        """Add to the number of dead letters that a share partition has written."""
+        self._count_failed(leader, FailedRecords(dead_letters=count))
+
+    def _count_failed(self, leader: SharePartitionLeader, added: FailedRecords) -> None:
+        key = leader.key.group_id, (leader.partition.topic_id, leader.partition.index)
+        if key in self._failed or (self._has_all_failed and len(self._failed) < MAX_SHARE_PARTITIONS):
+            self._failed[key] = self._failed.get(key, FailedRecords()).plus(added)
+        else:
+            self._has_all_failed = False
+
+    def failures(self) -> dict[str, dict[tuple[str, int], FailedRecords]] | None:
+        """Like `losses`, for dropped records and dead letters."""
+        failures: dict[str, dict[tuple[str, int], FailedRecords]] = {}
+        for (group_id, name), failed in self._failed.items():
+            if (partition := self._replicas.find(*name)) is not None:
+                failures.setdefault(group_id, {})[partition.topic, partition.index] = failed
+        return failures if self._has_all_failed else None
+
+    def deliveries(self, group_id: str, name: TopicIdPartition) -> tuple[int, int | None]:
+        """Return the numbers of offsets that members hold and that were dropped. The second may be unknown."""
+        leader = self._leaders.get((group_id, name))
+        failed = self._failed.get((group_id, name), FailedRecords() if self._has_all_failed else None)
+        dropped = None if failed is None else failed.dropped
+        return leader.acquired_count if leader is not None else 0, dropped
+
+    def remove(self, leader: SharePartitionLeader) -> None:
+        """Remove a share partition that has closed."""
+        del self._leaders[leader.key.group_id, (leader.partition.topic_id, leader.partition.index)]
+
+    def apply_group_configs(self) -> None:
+        """Apply the limits that the groups have now."""
+        for leader in self._leaders.values():
+            leader.apply_group_configs()
+
+    def roles_changed(self) -> None:
+        """Close the share partitions whose partitions this broker no longer leads, or whose topics were deleted."""
+        for (_, name), leader in list(self._leaders.items()):
+            if not leader.is_current or self._replicas.find(*name) is not leader.partition:
+                leader.close(None)
+        for counts in (self._failed, self._lost):
+            for key in [key for key in counts if self._replicas.find(*key[1]) is None]:
+                del counts[key]
+
+    def close(self) -> None:
+        """Close all share partitions."""
+        for leader in list(self._leaders.values()):
+            leader.close(KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER))

@@ -1,0 +1,544 @@
+"""Runs one share partition on its leader: loads it, stores its changes, expires its locks and wakes its fetches.
+
+    loading ──▶ serving ◀──▶ failing: a call failed and is retried
+       └───────────┴──▶ closed: leadership ended, the stored state was reset, or nothing uses the share partition
+
+At most one call to the share coordinator is in flight, so the acknowledgements that arrive meanwhile share the next write.
+
+**A deposed leader** may not know of its successor, and must not deliver what the successor has confirmed. The successor's
+read fences this leader's writes. A leader therefore delivers only to a fetch that arrived less than `LEASE_S` after the
+start of a successful write, and makes an empty write if there is none. The successor confirms nothing for `LEASE_S` after
+its read. A busy share partition writes all the time, so the lease costs it nothing.
+
+A reset of the group's offsets also fences writes, so an empty write verifies that the loaded state is still the stored one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Final, Protocol
+
+from strandline_broker.errors import ErrorCode, KafkaError, quoted
+from strandline_broker.problems import Kind
+from strandline_broker.share.lineage import epochs_below
+from strandline_broker.share.partition import Demand, SharePartition
+from strandline_broker.share.state import UNSET
+from strandline_broker.share_delivery.batches import PartitionReader
+from strandline_broker.share_delivery.dead_letters import DeadLetterWriter
+from strandline_broker.share_delivery.gaps import GapSearch
+from strandline_broker.share_delivery.loading import begin_state, undo_truncated
+from strandline_cluster.backoff import Backoff
+from strandline_cluster.model import ACCESS_RULES
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from strandline_broker.replica.partition import Partition
+    from strandline_broker.share.state import EpochStart, SharePartitionKey, ShareState
+    from strandline_broker.share_delivery.environment import Environment
+    from strandline_broker.wire.fetch import Part
+    from strandline_broker.wire.share import AcknowledgementBatch, AcquiredRecords
+
+LEASE_S: Final = 0.5
+VERIFY_INTERVAL_S: Final = 30.0
+"""How often a share partition that has fetches but no writes checks whether its stored state was reset."""
+_READ_FAILURES_UNTIL_BLOCKED: Final = 2
+_MAX_RETRY_DELAY_S: Final = 1.0
+
+Confirmation = Callable[[KafkaError | None], None]
+
+
+class ShareWaiter(Protocol):
+    """A share fetch that waits for records."""
+
+    def retry(self) -> None:
+        """Try again to acquire records, and respond if there are any."""
+        ...
+
+
+class Owner(Protocol):
+    """The cache that a share partition belongs to."""
+
+    def count_ranges(self, change: int) -> None:
+        """Add to the number of ranges in memory."""
+        ...
+
+    def count_lost(self, leader: SharePartitionLeader, count: int) -> None:
+        """Add to the number of offsets that were deleted before a share partition finished them."""
+
+    def count_dropped(self, leader: SharePartitionLeader, count: int) -> None:
+        """Add to the number of offsets that a share partition dropped at the delivery limit."""
+        ...
+
+    def count_dead_letters(self, leader: SharePartitionLeader, count: int) -> None:
+        """Add to the number of dead letters that a share partition has written."""
+        ...
+
+    def remove(self, leader: SharePartitionLeader) -> None:
+        """Remove a share partition that has closed."""
+        ...
+
+
+class SharePartitionLeader:
+    """One share partition during one leader epoch. All times are loop times."""
+
+    def __init__(self, key: SharePartitionKey, partition: Partition, env: Environment, owner: Owner) -> None:
+        self.key = key
+        self.partition = partition
+        self._leadership = partition.leadership
+        self._leader_epoch = partition.leader_epoch
+        self._env = env
+        self._owner = owner
+        self._reader = PartitionReader(partition, env.remote_reads, self, env.log)
+        self._letters = DeadLetterWriter(self, self._reader, env)
+        self._gaps = GapSearch(self._reader, env.new_turns(key.group_id), self._resume_after_gap_search)
+        self._state: SharePartition | None = None
+        self._epochs: tuple[EpochStart, ...] = ()
+        self._counted_ranges = self._session_count = 0
+        self._read_failures = 0
+        """The number of consecutive attempts that could not read the next records."""
+        # Deleted offsets that were skipped but not yet added to this broker's count, and the offset that they are below.
+        self._uncounted_lost = self._lost_below = 0
+        self.is_closed = False
+        self.error: KafkaError | None = None
+        """Why the share partition closed or the last call failed. Closed without an error, it may be loaded again."""
+        self._waiters: dict[ShareWaiter, None] = {}
+        self._is_wake_scheduled = False
+        # Acknowledgements that wait for the next write, and for the write in flight.
+        self._unwritten: list[Confirmation] = []
+        self._writing: list[Confirmation] = []
+        self._lease_end = self._writable_from = -math.inf
+        self._wants_lease = False
+        self._backoff = Backoff(env.rng, cap_s=_MAX_RETRY_DELAY_S)
+        self._lock_timer: asyncio.TimerHandle | None = None
+        self._pause: asyncio.TimerHandle | None = None
+        self._is_calling = False
+        self._loading: asyncio.Task[None] | None = None
+        # How many sessions were ever added, and how many of them a load or a write has covered.
+        self._added_sessions = self._verified_sessions = 0
+
+    @property
+    def is_current(self) -> bool:
+        """Whether this broker still leads the partition as it did when the share partition was created."""
+        return not self.is_closed and self.partition.leadership is self._leadership
+
+    @property
+    def acquired_count(self) -> int:
+        """The number of offsets that members hold a lock on."""
+        return self._state.acquired_count if self._state is not None and self.is_current else 0
+
+    def serves(self, session_number: int) -> bool:
+        """Return whether the state is loaded, and was still the stored one after a session was added."""
+        return self._state is not None and self.error is None and session_number <= self._verified_sessions
+
+    # -- sessions and waiting fetches ----------------------------------------------------------------------------------
+
+    def add_session(self) -> int:
+        """Count a session and return its number. It gets no records until a reset of the group's offsets is ruled out."""
+        self._session_count += 1
+        self._added_sessions += 1
+        self._proceed()
+        return self._added_sessions
+
+    def remove_session(self, member_id: str | None) -> int:
+        """Stop counting a session. If `member_id` is given, release that member's records and return their number."""
+        self._session_count -= 1
+        released = 0
+        if member_id is not None and self._state is not None and self.is_current:
+            released = self._state.release_member(member_id)
+        self._proceed()
+        return released
+
+    def add_waiter(self, waiter: ShareWaiter) -> None:
+        """Queue a fetch. Fetches get records in the order in which they began to wait."""
+        if not self._waiters:
+            self.partition.fetch_waiters[self] = None
+            self.partition.wait_for_stable(self)
+        self._waiters[waiter] = None
+
+    def remove_waiter(self, waiter: ShareWaiter) -> None:
+        """Remove a fetch from the queue."""
+        self._waiters.pop(waiter, None)
+        if not self._waiters:
+            self.partition.fetch_waiters.pop(self, None)
+            self.partition.stable_waiters.pop(self, None)
+
+    def data_arrived(self, byte_count: int) -> None:
+        """Wake the waiting fetches in the next loop iteration, when a produce burst has been written."""
+        if self._waiters and not self._is_wake_scheduled:
+            self._is_wake_scheduled = True
+            self._env.loop.call_soon(self._wake)
+
+    def _wake(self, *, everyone: bool = False) -> None:
+        self._is_wake_scheduled = False
+        for waiter in tuple(self._waiters):
+            if self.is_current and not everyone and not self._may_have_records():
+                return
+            if waiter in self._waiters:
+                waiter.retry()
+
+    def _may_have_records(self) -> bool:
+        offset = self._state.next_offset() if self._state is not None else None
+        if offset is None:
+            return False
+        if self._env.reads_committed(self.key.group_id):
+            return offset < self.partition.last_stable_offset
+        return offset < self.partition.high_watermark
+
+    def apply_group_configs(self) -> None:
+        """Apply the limits that the group has now."""
+        if self._state is not None:
+            self._state.set_limits(*self._env.limits(self.key.group_id))
+            self.data_arrived(0)
+
+    # -- records -------------------------------------------------------------------------------------------------------
+
+    def next_offset(self, *, committed: bool) -> int | None:
+        """Return the first offset that a fetch could acquire, or None. Offsets below the log start are archived first."""
+        state, partition = self._state, self.partition
+        if state is None:
+            return None
+        # Records whose objects are missing are above this offset. They may return, so they are not archived.
+        log_start = partition.log_start_offset
+        if log_start > state.start_offset:
+            if lost := state.skip(state.start_offset, log_start):
+                self._uncounted_lost += lost
+                self._lost_below = log_start
+            self._clear_read_failures()
+            self._proceed()
+        offset = state.next_offset()
+        end = partition.last_stable_offset if committed else partition.high_watermark
+        if offset is not None and offset < end:
+            return offset
+        self.verify_state()
+        return None
+
+    def _count_lost(self, start_offset: int) -> None:
+        """Count the lost offsets that the stored start offset has certainly passed.
+
+        The group's coordinator counts all deleted offsets from the start offset on, which a lock or a letter can hold back.
+        """
+        passed = self._uncounted_lost - max(0, self._lost_below - start_offset)
+        if passed > 0:
+            self._uncounted_lost -= passed
+            self._owner.count_lost(self, passed)
+
+    def verify_state(self) -> None:
+        """Check whether the stored state was reset or deleted, unless a recent write has done so."""
+        self.request_lease(self._env.loop.time() - VERIFY_INTERVAL_S)
+
+    def request_lease(self, arrived_at: float) -> bool:
+        """Return whether a fetch that arrived at this time may get records. If not, it is woken when it may."""
+        if arrived_at < self._lease_end:
+            return True
+        self._wants_lease = True
+        self._proceed()
+        return False
+
+    @property
+    def has_ranges(self) -> bool:
+        """Whether any offset is in flight."""
+        return self._counted_ranges > 0
+
+    def is_new(self, offset: int) -> bool:
+        """Return whether `offset` is beyond the offsets in flight."""
+        return self._state is None or offset >= self._state.end_offset
+
+    def acquire(
+        self, offset: int, demand: Demand, room_bytes: int, *, committed: bool
+    ) -> tuple[list[AcquiredRecords], list[Part]]:
+        """Acquire records from the result of `next_offset` on, and return them with their batches. Raises KafkaError."""
+        assert self._state is not None, "it has a next offset"
+        may_be_gap = not self.is_new(offset) and offset < self.partition.log.gaps_below
+        if may_be_gap and self._letters.is_enabled() and not self._gaps.examine(self._state, offset):
+            return [], []
+        try:
+            acquired, parts = self._reader.acquire(
+                self._state, offset, demand, room_bytes, committed=committed
+            )
+        except KafkaError as error:
+            self._note_read_failure(error)
+            raise
+        else:
+            if acquired:
+                self._expire_locks_by(demand.lock_deadline)
+                self._clear_read_failures()
+            return acquired, parts
+        finally:
+            self._proceed()
+
+    def _resume_after_gap_search(self) -> None:
+        self.data_arrived(0)
+        self._proceed()
+
+    def _note_read_failure(self, error: KafkaError) -> None:
+        """Report that the group waits, once the failure has repeated."""
+        self._read_failures += 1
+        if self._read_failures < _READ_FAILURES_UNTIL_BLOCKED:
+            return
+        group_id, topic_id, index = self.key
+        cause = f"share group {quoted(group_id)} waits for records that cannot be read: {error.message}"
+        self._env.problems.report(Kind.SHARE_PARTITION_BLOCKED, cause, (topic_id, index), key=group_id)
+        if self._read_failures == _READ_FAILURES_UNTIL_BLOCKED:
+            advice = "restore the records, or give them up with `strandline groups reset` or DeleteRecords"
+            self._env.log.log(logging.WARNING, "blocked", f"{self.partition!r}: {cause}; {advice}")
+
+    def _clear_read_failures(self) -> None:
+        if self._read_failures:
+            self._read_failures = 0
+            group_id, topic_id, index = self.key
+            self._env.problems.clear(Kind.SHARE_PARTITION_BLOCKED, (topic_id, index), key=group_id)
+
+    def withdraw(self, member_id: str, first: int, end: int) -> None:
+        """Undo a member's acquisitions in `[first, end)`, whose records are not sent."""
+        if self._state is not None:
+            self._state.withdraw(member_id, first, end)
+            self.data_arrived(0)
+
+    def acknowledge(
+        self,
+        member_id: str,
+        batches: Sequence[AcknowledgementBatch],
+        renewed_deadline: float,
+        confirm: Confirmation,
+    ) -> bool:
+        """Apply acknowledgements. Return True if `confirm` is called later, or False if they are confirmed already.
+
+        `confirm` gets an error if their outcome is unknown. Raises KafkaError if they were not applied.
+        """
+        if self._state is None:
+            raise not_acquired()
+        must_wait = self._state.acknowledge(member_id, batches, renewed_deadline)
+        if self._lock_timer is not None:
+            self._expire_locks_by(renewed_deadline)  # the group's lock duration may have been lowered
+        if must_wait:
+            self._unwritten.append(confirm)
+        self._proceed()
+        return must_wait
+
+    def _expire_locks_by(self, deadline: float) -> None:
+        """Make sure that the one lock timer fires by `deadline`. It may fire when no lock is left, and then stops."""
+        if self._lock_timer is not None:
+            if self._lock_timer.when() <= deadline:
+                return
+            self._lock_timer.cancel()
+        self._lock_timer = self._env.loop.call_at(deadline, self._expire_locks, deadline)
+
+    def _expire_locks(self, deadline: float) -> None:
+        assert self._state is not None, "closing cancels the timer"
+        self._lock_timer = None
+        self._state.expire_locks(max(self._env.loop.time(), deadline))
+        if (following := self._state.next_lock_deadline()) is not None:
+            self._expire_locks_by(following)
+        self._proceed()
+
+    def _report_dropped(self, first: int, last: int) -> None:
+        self._owner.count_dropped(self, last - first + 1)
+        text = (
+            f"share group {quoted(self.key.group_id)} drops offsets {first} to {last} of "
+            f"{self.partition.topic}-{self.partition.index}, because they reached the delivery limit"
+        )
+        self._env.log.log(logging.WARNING, "delivery-limit", text)
+
+    def finish_archiving(self, offsets: Sequence[int], *, has_letters: bool) -> None:
+        """Archive offsets whose dead letters are committed, or whose group no longer has a dead-letter topic."""
+        if self._state is None:
+            return
+        self._state.finish_archiving(offsets)
+        if has_letters:
+            self._env.counters.dead_letters += len(offsets)
+            self._owner.count_dead_letters(self, len(offsets))
+        else:
+            self._owner.count_dropped(self, len(offsets))
+            text = (
+                f"share group {quoted(self.key.group_id)} drops {len(offsets)} of the offsets {offsets[0]} to "
+                f"{offsets[-1]} of {self.partition.topic}-{self.partition.index}, because dead letters were disabled"
+            )
+            self._env.log.log(logging.WARNING, "letters-disabled", text)
+        self._proceed()
+
+    # -- calls to the share coordinator --------------------------------------------------------------------------------
+
+    def _proceed(self) -> None:
+        """Start the next call to the share coordinator if one is due, or close if nothing uses the share partition."""
+        state = self._state
+        self._count_ranges()
+        if self.is_closed or self._is_calling or self._pause is not None:
+            return
+        is_unused = self._session_count == 0 and (state is None or not state.archiving_count)
+        if is_unused and (state is None or (self.error is not None and not self._unwritten)):
+            self.close(None)
+        elif state is None:
+            self._is_calling = True
+            self._loading = self._env.loop.create_task(self._load())
+            self._loading.add_done_callback(self._loaded)
+        elif self._unwritten or state.has_pending_changes:
+            self._write(state)
+        elif is_unused:
+            if state.next_lock_deadline() is None:
+                self.close(None)
+        elif self._wants_lease or not self.serves(self._added_sessions):
+            self._write(state)
+
+    def _count_ranges(self) -> None:
+        if change := (self._state.range_count if self._state is not None else 0) - self._counted_ranges:
+            self._counted_ranges += change
+            self._owner.count_ranges(change)
+
+    async def _load(self) -> None:
+        env, key, partition, epoch = self._env, self.key, self.partition, self._leader_epoch
+        started_at, added_sessions = env.loop.time(), self._added_sessions
+        if not env.view.knows(ACCESS_RULES):
+            # Without the declared configs, the group could start at the wrong offset or drop failed records.
+            raise KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE, "The group's configs are not loaded yet.")
+        stored = await env.store.read(key, epoch)
+        if stored.start_offset == UNSET:
+            strategy = env.group_configs(key.group_id).get("share.auto.offset.reset", "latest")
+            stored = await begin_state(
+                env.store, key, partition, epoch, stored, strategy=strategy, now_ms=env.clock.now_ms()
+            )
+        else:
+            self._writable_from = env.loop.time() + LEASE_S
+            stored = await undo_truncated(env.store, key, partition, epoch, stored)
+        self._epochs = stored.epochs
+        self._clear_read_failures()
+        delivery_limit, max_in_flight = env.limits(key.group_id)
+        self._state = SharePartition(
+            stored,
+            delivery_limit=delivery_limit,
+            max_in_flight=max_in_flight,
+            counters=env.counters,
+            on_limit=self._report_dropped,
+            needs_letters=self._letters.is_enabled,
+        )
+        self._letters.start(self._state)
+        self._lease_end, self._verified_sessions = started_at + LEASE_S, added_sessions
+
+    def _loaded(self, call: asyncio.Future[None]) -> None:
+        if self._finish_call(call):
+            self._wake(everyone=True)
+            self._proceed()
+
+    def _write(self, state: SharePartition) -> None:
+        now = self._env.loop.time()
+        if now < self._writable_from and self._unwritten:
+            self._pause = self._env.loop.call_at(self._writable_from, self._resume)
+            self._writable_from = -math.inf
+            return
+        if not self.is_current:
+            self.close(KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER))  # the log may have been truncated since
+            return
+        update = state.begin_update(self._epochs_below)
+        self._writing, self._unwritten = self._unwritten, []
+        self._is_calling = True
+        call = asyncio.ensure_future(self._env.store.write(self.key, self._leader_epoch, update))
+        call.add_done_callback(partial(self._written, state, update, now, self._added_sessions))
+
+    def _epochs_below(self, end: int) -> tuple[EpochStart, ...]:
+        known, log = self._epochs, self.partition.log.epochs
+        if not known or known[-1] != log.entry_of(end - 1):
+            self._epochs = epochs_below(end, known, log.entries)
+        return self._epochs
+
+    def _written(
+        self,
+        state: SharePartition,
+        update: ShareState,
+        started_at: float,
+        added_sessions: int,
+        call: asyncio.Future[None],
+    ) -> None:
+        # Fetches may be waiting for this write itself, even if no record is left for them.
+        is_awaited = self._wants_lease or not self.serves(added_sessions)
+        if not self._finish_call(call):
+            return
+        state.commit_update(update)
+        if self._uncounted_lost:
+            self._count_lost(state.start_offset)
+        self._letters.start(state)
+        self._count_ranges()
+        self._lease_end, self._verified_sessions = started_at + LEASE_S, added_sessions
+        self._wants_lease = False  # the fetches that the new lease does not cover request another
+        confirmations, self._writing = self._writing, []
+        # Fetches that were already waiting get records before the fetches that carried these acknowledgements.
+        self._wake(everyone=is_awaited)
+        for confirm in confirmations:
+            confirm(None)
+        self._proceed()
+
+    def _finish_call(self, call: asyncio.Future[None]) -> bool:
+        """Return whether a call succeeded. Otherwise close, or fail the acknowledgements and retry after a pause."""
+        self._is_calling, self._loading = False, None
+        error = KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE) if call.cancelled() else call.exception()
+        if self.is_closed:
+            return False
+        if error is None:
+            self.error = None
+            self._backoff.reset()
+            return True
+        if not isinstance(error, KafkaError):
+            self._env.log.log(
+                logging.ERROR, "bug", f"{self.partition!r}: share partition failed", error=error
+            )
+            error = KafkaError(ErrorCode.UNKNOWN_SERVER_ERROR)
+        if error.code is ErrorCode.FENCED_STATE_EPOCH and self._state is not None:
+            self.close(None)
+        elif error.code in (ErrorCode.FENCED_LEADER_EPOCH, ErrorCode.NOT_LEADER_OR_FOLLOWER):
+            self.close(KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER))
+        elif error.code is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
+            self.close(KafkaError(error.code, "The share group has no state for this partition."))
+        else:
+            self._retry_later(error)
+        return False
+
+    def _retry_later(self, error: KafkaError) -> None:
+        text = f"{self.partition!r}: share group {quoted(self.key.group_id)} gets no records for now: {error}"
+        self._env.log.log(logging.WARNING, "unavailable", text)
+        if error.code is ErrorCode.KAFKA_STORAGE_ERROR and self._state is None:
+            self._note_read_failure(error)
+        self.error = error
+        self._pause = self._env.loop.call_later(self._backoff.next_s(), self._resume)
+        self._fail_acknowledgements(error)
+
+    def _resume(self) -> None:
+        self._pause = None
+        self._proceed()
+
+    def _fail_acknowledgements(self, error: KafkaError) -> None:
+        confirmations, self._writing, self._unwritten = [*self._writing, *self._unwritten], [], []
+        for confirm in confirmations:
+            confirm(error)
+
+    def close(self, error: KafkaError | None) -> None:
+        """Drop the state with all locks. Waiting fetches get `error`, or load the share partition again if it is None."""
+        if self.is_closed:
+            return
+        self.is_closed, self.error, self._state = True, error, None
+        for pending in (self._lock_timer, self._pause, self._loading):
+            if pending is not None:
+                pending.cancel()
+        self._letters.close()
+        self._gaps.close()
+        self._count_lost(self._lost_below)  # the stored state does not say why an offset is archived
+        self._count_ranges()
+        self._clear_read_failures()
+        self._owner.remove(self)
+        if self._waiters or self._writing or self._unwritten:
+            # The caller may be handling another request, or changing the roles of partitions.
+            self._env.loop.call_soon(self._notify_of_close)
+
+    def _notify_of_close(self) -> None:
+        self._fail_acknowledgements(self.error or KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER))
+        self._wake()
+
+
+def not_acquired() -> KafkaError:
+    """Return the error for acknowledgements to a share partition that is not loaded, and therefore has no locks."""
+    return KafkaError(
+        ErrorCode.INVALID_RECORD_STATE,
+        "The member holds no locks in this partition. Its leader may have changed.",
+    )

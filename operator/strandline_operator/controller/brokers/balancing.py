@@ -1,0 +1,96 @@
+"""Balancing by load (`spec.rebalance: Continuous`): when it starts, what its plans know, and what it cannot help. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import replace
+from typing import Final
+
+from strandline_cluster.cluster_settings import LOAD_WINDOW, setting_or_default
+from strandline_cluster.model import BrokerIdentity, RebalanceMode
+from strandline_cluster.reasons import Reason
+from strandline_cluster.validation.quantity import parse_time_ms
+from strandline_operator.controller.brokers.elections import expected_brokers
+from strandline_operator.controller.brokers.planner import HOT_LOAD, NO_LOADS, Loads, Sizes
+from strandline_operator.controller.status.conditions import Problem, first_names
+from strandline_operator.controller.world import World
+
+MAX_MOVES: Final = 20
+"""The limit for a Rebalance that overload has caused."""
+_PAUSE_WINDOWS: Final = 4
+"""Such a Rebalance starts no sooner than this many windows after the previous one has ended, by default an hour."""
+
+
+def is_enabled(world: World) -> bool:
+    """Return whether the Cluster is balanced by load."""
+    return world.cluster is not None and world.cluster.rebalance_by_load
+
+
+def is_degraded(expected: Collection[int], live: Mapping[int, BrokerIdentity]) -> bool:
+    """Return whether an expected broker is down, is stopping or cannot write, so that other brokers carry its load."""
+    return any(broker_id not in live or live[broker_id].draining for broker_id in expected)
+
+
+def needs_relief(world: World) -> bool:
+    """Return whether the operator creates a Rebalance for overloaded brokers now."""
+    cluster = world.cluster
+    if cluster is None or not cluster.rebalance_by_load or not world.measurements.overloaded:
+        return False
+    if is_degraded(expected_brokers(cluster.replicas, world.leases, world.state), world.live_by_id):
+        return False
+    window_ms = 1000 * setting_or_default(cluster.config, LOAD_WINDOW)
+    for rebalance in world.rebalances or ():
+        if rebalance.mode is RebalanceMode.DRY_RUN:
+            continue
+        # After any Rebalance, the finding is outdated until a whole window has been measured.
+        pause_ms = window_ms * (_PAUSE_WINDOWS if rebalance.is_for_overload else 1)
+        if not rebalance.ended or world.now_ms < parse_time_ms(rebalance.status["completionTime"]) + pause_ms:
+            return False
+    return True
+
+
+def measured_loads(world: World) -> Loads:
+    """Return the loads that a plan balances."""
+    if not is_enabled(world):
+        return NO_LOADS
+    names = {sets.topic_id: sets.topic_name for sets in world.sets if not sets.deleting}
+    partitions = {
+        (names[topic_id], number): load
+        for (topic_id, number), load in world.measurements.partitions.items()
+        if topic_id in names
+    }
+    return Loads(partitions, world.measurements.other)
+
+
+def measured_sizes(world: World) -> Sizes:
+    """Return the sizes that a plan balances: what replicas occupy on volumes, instead of their topic's average."""
+    sizes, measurements = world.sizes, world.measurements
+    if not is_enabled(world) or not measurements.typical_bytes:
+        return sizes
+    stored, local = {}, {}
+    for sets in world.sets:
+        for slice_ in () if sets.deleting else sets.slices:
+            for number, state in enumerate(slice_.partitions, slice_.first_partition):
+                key = sets.topic_name, number
+                typical = sum(measurements.typical_bytes.get(b, 0) for b in state.replicas) // max(
+                    1, len(state.replicas)
+                )
+                stored[key] = measurements.largest.get((sets.topic_id, number), typical)
+                local[key] = sizes.local[key] if sizes.tiered.get(key) else stored[key]
+    return replace(sizes, stored=stored, local=local)
+
+
+def hot_partitions(world: World) -> Iterator[Problem]:
+    """Yield HotPartition if single partitions overload their leaders."""
+    names = sorted(
+        f"{sets.topic_name}-{number}"
+        for topic_id, number in world.measurements.hot
+        if (sets := world.inventory.by_id.get(topic_id)) is not None and not sets.deleting
+    )
+    if names:
+        subject = f"partition {names[0]} uses" if len(names) == 1 else f"each of {first_names(names)} uses"
+        message = (
+            f"{subject} over {100 * HOT_LOAD:.0f} % of a broker, so more brokers do not help: add partitions to the "
+            "topic, spread its keys more evenly, or give the broker more CPU if a limit or a busy node delays it"
+        )
+        yield Problem(Reason.HOT_PARTITION, message)

@@ -1,0 +1,768 @@
+"""Computes which partitions move where when brokers are added, emptied or overloaded. Pure and deterministic.
+
+1. **Empty.** Replicas leave the brokers that must be emptied, the largest first.
+2. **Separate.** A replica moves if it needlessly shares a machine or a rack with another replica of its partition.
+3. **Relieve.** Given `Loads`, brokers with too much load hand over leaderships of busy partitions, which copies
+   nothing. Replicas move only if that is not enough.
+4. **Even out.** Replicas move from brokers above the average to brokers below it, by bytes and by count, so only the
+   excess moves. Partitions that are cheap to copy go first.
+5. **Order.** Preferred leaders and their successors are balanced, which copies nothing.
+
+Each step chooses the emptiest broker that has space and shares a machine or rack with the fewest other replicas. Without
+`Objective.spread`, only step 1 runs, and the leaders of the partitions that it moved are balanced.
+
+Load takes priority, so that the goals cannot undo each other: step 4 raises no broker's load above a ceiling, and step 5
+leaves the leaders of busy partitions alone. A load is a fraction of one broker's capacity.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from operator import itemgetter
+from typing import Final, NamedTuple
+from uuid import UUID
+
+from strandline_cluster import transitions
+from strandline_cluster.broker_groups import SliceShares, uses_groups
+from strandline_cluster.internal_topics import INTERNAL_TOPICS
+from strandline_cluster.model import BrokerIdentity, Move, PartitionSet
+from strandline_cluster.placement import (
+    Domains,
+    Load,
+    NotEnoughBrokers,
+    balance_leaders,
+    with_factor,
+    with_successor,
+)
+from strandline_cluster.validation.quantity import size
+from strandline_operator.controller.status.conditions import name_brokers, plural
+
+MOVES_MAX: Final = 2000
+"""The limit for one plan, which must fit into an object's status."""
+LIMIT_PERCENT: Final = 10
+"""Balancing starts only if a broker deviates from the average by more than this."""
+# Byte imbalance is relative to the brokers' average, but to at least this, so that a few megabytes move nothing.
+_MIN_AVERAGE_BYTES: Final = 1 << 30
+# The limit for balancing rounds over all brokers. Two or three are usual.
+_ROUNDS_MAX: Final = 20
+_NAMED: Final = 5
+# Once started, balancing continues until every broker is this close to the average.
+_AIM_PERCENT: Final = 5
+_EPSILON: Final = 1e-9
+_ORDER: Final = "spread leaders"
+_RELIEF: Final = "spread load"
+
+HOT_LOAD: Final = 0.6
+"""A partition that puts this load on its leader would overload any broker, so balancing does not move it."""
+BUSY_LOAD: Final = 0.001
+"""A partition with less load on each of its brokers is balanced by count and size only."""
+# Margins above the average load. A broker is relieved if it exceeds the limit, until it is within the aim. Other steps may
+# raise it to the ceiling. The margins are fractions of the average, but of at least `_MIN_AVERAGE_LOAD`.
+_LOAD_AIM, _LOAD_CEILING, _LOAD_LIMIT = 0.05, 0.10, 0.15
+_MIN_AVERAGE_LOAD: Final = 0.3
+# What a move must gain in load. Copying 10 GiB has to take 5 % off a broker, and so does pausing a coordinator.
+_CHARGE_PER_REPLICA: Final = 0.002
+_CHARGE_PER_BYTE: Final = 0.05 / (10 << 30)
+_CHARGE_PER_COORDINATOR: Final = 0.05
+
+
+class _Stage(NamedTuple):
+    """The requirements for a balancing move. The first stage accepts only the best moves, and later ones accept more.
+
+    `off_share` is how many replicas of the topic the source must be above its average, and the target below. This balances
+    each topic as well as the total. `worth` is the minimum gain of both brokers relative to the moved load, at most 2.
+    """
+
+    off_share: float
+    worth: float
+
+
+_STAGES: Final = (_Stage(0.5, 1.5), _Stage(0, 1.5), _Stage(0, 0.75), _Stage(-math.inf, 0))
+
+
+@dataclass(frozen=True, slots=True)
+class Sizes:
+    """Known byte counts by (topic, partition) or by broker. Entries are missing until brokers report them.
+
+    `local` is what a new replica copies from another broker. `stored` is the long-term size on a volume, of the largest
+    replica. `tiered` is the size in the bucket. `free` is how many bytes of new replicas a broker's volume admits.
+    """
+
+    local: Mapping[tuple[str, int], int]
+    stored: Mapping[tuple[str, int], int]
+    tiered: Mapping[tuple[str, int], int]
+    free: Mapping[int, int]
+
+
+NO_SIZES: Final = Sizes({}, {}, {}, {})
+
+
+class PartitionLoad(NamedTuple):
+    """The load that a partition puts on its leader, and on each follower."""
+
+    leader: float = 0.0
+    follower: float = 0.0
+
+
+@dataclass(frozen=True, slots=True)
+class Loads:
+    """The measured load of the busy partitions by (topic, partition), and each broker's `other` load, which cannot move."""
+
+    partitions: Mapping[tuple[str, int], PartitionLoad]
+    other: Mapping[int, float]
+
+
+NO_LOADS: Final = Loads({}, {})
+
+
+@dataclass(frozen=True, slots=True)
+class Objective:
+    """The goal of a plan.
+
+    `brokers` are alive and not leaving, and may hold replicas. The `cordoned` ones get no new replicas, and `emptied`
+    brokers must end with none. `spread` also moves partitions for balance and off shared machines.
+
+    With `has_new_brokers`, replicas are evened out before the load is, because a new broker would otherwise get its share
+    of the load in a few replicas. `max_moves` is a limit below `MOVES_MAX`.
+
+    The topics in `floors` give up replicas that no remaining broker can take, down to the number given for their id.
+    """
+
+    brokers: tuple[BrokerIdentity, ...]
+    emptied: frozenset[int] = frozenset()
+    cordoned: frozenset[int] = frozenset()
+    spread: bool = True
+    has_new_brokers: bool = False
+    max_moves: int | None = None
+    floors: Mapping[UUID, int] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """The moves, most urgent first, and their cost. If there are `rejections` (messages for users), nothing may move.
+
+    `later` counts the moves left for the next plan. `to_copy` and `in_bucket` are bytes of the new replicas, and
+    `move_bytes` is each move's part of `to_copy`. A `spread` is the largest deviation of a broker from the average, in
+    percent of bytes or of replicas. `shared_nodes` counts the partitions that end with two replicas on one machine.
+    `load` has each broker's load before and after the moves, if it was measured.
+    """
+
+    moves: tuple[Move, ...]
+    to_copy: int
+    in_bucket: int
+    spread_before: int
+    spread_after: int
+    rejections: tuple[str, ...]
+    shared_nodes: int
+    remark: str
+    later: int = 0
+    move_bytes: tuple[int, ...] = ()
+    load: Mapping[int, tuple[float, float]] = field(default_factory=dict)
+
+
+def plan(
+    partition_sets: Iterable[PartitionSet],
+    objective: Objective,
+    sizes: Sizes = NO_SIZES,
+    factors: Mapping[UUID, int] | None = None,
+    loads: Loads = NO_LOADS,
+) -> Plan:
+    """Return the moves that meet an objective.
+
+    `factors` holds pending changes of the replication factor by topic id. The controller applies them first, so the plan
+    starts from their result. Deleted topics do not move. A running reassignment keeps its target unless that includes an
+    emptied broker.
+    """
+    draft = _Draft(partition_sets, objective, sizes, loads)
+    spread_before, load_before = draft.spread(), draft.load.copy()
+    draft.change_factors(factors or {})
+    draft.empty()
+    if rejections := tuple(draft.rejections()):
+        draft.return_to({})
+        remark = "0 moves: it cannot be done"
+        return Plan((), 0, 0, spread_before, spread_before, rejections, draft.shared_nodes(), remark)
+    if objective.spread:
+        draft.separate()
+        draft.balance()
+    else:
+        draft.relieve(draft.moved, may_copy=False, margin=_LOAD_AIM)
+    later = draft.cut()
+    draft.order(among_all=objective.spread and not later)
+    added = [
+        (partition, len(set(partition.after).difference(partition.before, partition.in_sync)))
+        for partition in draft.moved
+    ]
+    measured = sorted(loads.other and {*loads.other, *(broker.broker_id for broker in objective.brokers)})
+    move_bytes = tuple(partition.copied * count for partition, count in added)
+    return Plan(
+        moves=tuple(partition.move() for partition in draft.moved),
+        to_copy=sum(move_bytes),
+        in_bucket=sum(partition.tiered * count for partition, count in added),
+        spread_before=spread_before,
+        spread_after=draft.spread(),
+        rejections=(),
+        shared_nodes=draft.shared_nodes(),
+        remark=_remark(objective, len(draft.moved), later, spread_before, draft.spread()),
+        later=later,
+        move_bytes=move_bytes,
+        load={b: (max(0.0, load_before[b]), max(0.0, draft.load[b])) for b in measured},
+    )
+
+
+def _remark(objective: Objective, moves: int, later: int, before: int, after: int) -> str:
+    if later:
+        return f"the first {moves} of {moves + later} moves; the next plan has more of them"
+    if not objective.spread:
+        return (
+            plural(moves, "move")
+            if moves
+            else f"0 moves: nothing is on {name_brokers(sorted(objective.emptied))}"
+        )
+    if moves:
+        return f"{plural(moves, 'move')}; imbalance is {before} % before and {after} % after them"
+    text = f"0 moves: imbalance is {after} %, limit {LIMIT_PERCENT} %"
+    return text if after <= LIMIT_PERCENT else f"{text}, but no move would lower it"
+
+
+@dataclass(slots=True, eq=False)
+class _Partition:
+    """A partition in a draft. It may move for balance if `free`, and has load if `busy`. Only a move has a `reason`."""
+
+    topic: str
+    number: int
+    topic_id: UUID
+    in_sync: tuple[int, ...]
+    before: tuple[int, ...]
+    after: tuple[int, ...]
+    stored: int
+    copied: int
+    tiered: int
+    free: bool
+    load: PartitionLoad
+    busy: bool
+    overrides_factor: int = 0
+    reason: str = ""
+
+    @property
+    def is_hot(self) -> bool:
+        return self.load.leader >= HOT_LOAD
+
+    def load_on(self, broker_id: int) -> float:
+        return self.load.leader if broker_id == self.after[0] else self.load.follower
+
+    def move(self) -> Move:
+        return Move(self.topic, self.number, self.before, self.after, self.reason)
+
+
+class _Draft:
+    """The placement of all replicas while a plan is computed, and the resulting load of each broker."""
+
+    def __init__(
+        self, partition_sets: Iterable[PartitionSet], objective: Objective, sizes: Sizes, loads: Loads
+    ) -> None:
+        self._objective = objective
+        self._max_moves = objective.max_moves or MOVES_MAX
+        self._emptied = objective.emptied
+        self._brokers = tuple(sorted(b for b in objective.brokers if b.broker_id not in objective.emptied))
+        self._remaining = tuple(broker.broker_id for broker in self._brokers)
+        self._targets = tuple(b for b in self._remaining if b not in objective.cordoned)
+        self._domains = Domains(objective.brokers)
+        self._room: dict[int, float] = {b: sizes.free.get(b, math.inf) for b in self._remaining}
+        self._counts = Load()
+        self._stored: Counter[int] = Counter()
+        self._held: Counter[tuple[int, str]] = Counter()
+        self._slices = SliceShares() if uses_groups(len(self._remaining)) else None
+        self.load = defaultdict(float, {b: _quantize(load) for b, load in loads.other.items()})
+        """The load of each broker while the preferred replicas lead."""
+        self._load_ceiling = math.inf
+        self._partitions = list(_read_partitions(partition_sets, sizes, loads))
+        self._has_busy = any(partition.busy for partition in self._partitions)
+        for partition in self._partitions:
+            self._count(partition, 1)
+        # The weights of a byte and of a replica in a broker's fullness, which averages 2.
+        count = max(1, len(self._remaining))
+        self._per_byte = count / max(self._stored.total(), count * _MIN_AVERAGE_BYTES)
+        self._per_replica = count / max(self._counts.replicas.total(), 1)
+        self._unplaceable: dict[str, _Partition] = {}
+        self._excessive: dict[str, int] = {}
+        # The replicas and reasons of the moved partitions at the moment when the plan became full.
+        self._first: dict[_Partition, tuple[tuple[int, ...], str]] = {}
+        self.moved: list[_Partition] = []
+        """Partitions that move, in the order in which the steps found them."""
+
+    def spread(self) -> int:
+        """Return the largest deviation from the average in percent. Cordoned brokers below the average are ignored."""
+        furthest = 0.0
+        for loads, least in ((self._stored, _MIN_AVERAGE_BYTES), (self._counts.replicas, 1e-9)):
+            average = sum(loads[b] for b in self._remaining) / max(1, len(self._remaining))
+            for broker_id in self._remaining:
+                off = (loads[broker_id] - average) / max(average, least)
+                if off > 0 or broker_id in self._targets:
+                    furthest = max(furthest, abs(off))
+        return round(100 * furthest)
+
+    def shared_nodes(self) -> int:
+        """Return how many partitions have two replicas on one machine."""
+        node = self._domains.node
+        return sum(
+            len({node(b) for b in partition.after}) < len(partition.after) for partition in self._partitions
+        )
+
+    def change_factors(self, factors: Mapping[UUID, int]) -> None:
+        """Give partitions the replicas that their topic's new replication factor will give them."""
+        targets = [broker for broker in self._brokers if broker.broker_id in self._targets]
+        for partition in self._partitions:
+            factor = factors.get(partition.topic_id, len(partition.after))
+            if partition.topic in INTERNAL_TOPICS:
+                factor = min(factor, max(len(partition.after), len(targets)))
+            if factor in (len(partition.after), partition.overrides_factor):
+                continue
+            partition.free = False
+            if factor > len(self._remaining):
+                self._excessive[partition.topic] = factor
+                continue
+            try:
+                after = with_factor(
+                    partition.after, factor, targets, in_sync=partition.in_sync, load=self._counts
+                )
+            except NotEnoughBrokers:
+                continue  # Cordoned brokers accept no replicas, which the Topic's status reports.
+            self._put(partition, after)
+
+    def empty(self) -> None:
+        """Move all replicas off the emptied brokers, the largest first, because they are the hardest to fit."""
+        leaving = [
+            partition for partition in self._partitions if not self._emptied.isdisjoint(partition.after)
+        ]
+        for partition in sorted(leaving, key=lambda p: (-p.stored, p.topic, p.number)):
+            for source in [b for b in partition.after if b in self._emptied]:
+                staying = [b for b in partition.after if b not in self._emptied]
+                targets = [b for b in self._targets if b not in staying]
+                if targets:
+                    target = self._best(partition, targets, staying)
+                    self._move(partition, source, target, f"broker {source} is emptied")
+                elif self._may_shrink(partition, len(staying)):
+                    self._put(partition, tuple(b for b in partition.after if b != source))
+                    self._record_move(partition, f"broker {source} is emptied")
+                else:
+                    self._unplaceable.setdefault(partition.topic, partition)
+
+    def _may_shrink(self, partition: _Partition, replicas: int) -> bool:
+        """Return whether a partition may be left with this number of replicas."""
+        if partition.topic in INTERNAL_TOPICS:
+            return replicas >= 1
+        floor = self._objective.floors.get(partition.topic_id)
+        return floor is not None and replicas >= floor and not partition.overrides_factor
+
+    def rejections(self) -> Iterator[str]:
+        """Yield why brokers cannot be emptied: too few brokers remain for a topic, or they lack space."""
+        if not self._emptied:
+            return
+        count = len(self._remaining)
+        wanted = {
+            topic: len(partition.after) for topic, partition in self._unplaceable.items()
+        } | self._excessive
+        named = sorted(wanted)
+        for topic in named[:_NAMED]:
+            if wanted[topic] > count:
+                remain = "1 broker remains" if count == 1 else f"{count} brokers remain"
+                yield (
+                    f"topic {topic} has {wanted[topic]} replicas, but only {remain}: lower spec.replicas of the Topic, or "
+                    "keep more brokers"
+                )
+            else:
+                cordoned = name_brokers(b for b in self._remaining if b not in self._targets)
+                yield (
+                    f"topic {topic} has a replica that no broker may take while {cordoned} take no new ones: remove them "
+                    "from spec.cordonedBrokers, or keep more brokers"
+                )
+        if len(named) > _NAMED:
+            yield f"the same applies to {plural(len(named) - _NAMED, 'more topic')}"
+        lacking = {b: -int(room) for b, room in self._room.items() if room < 0}
+        if lacking and self.moved:
+            where = ", ".join(f"broker {b} lacks {size(missing)}" for b, missing in sorted(lacking.items()))
+            yield (
+                f"the volumes of the brokers that remain lack {size(sum(lacking.values()))} for what is on "
+                f"{name_brokers(sorted(self._emptied))} ({where}): enlarge them, shorten retention, or keep more brokers"
+            )
+
+    def separate(self) -> None:
+        """Move replicas that needlessly share a machine or a rack."""
+        nodes = len({self._domains.node(b) for b in self._remaining})
+        racks = len({self._domains.rack(b) for b in self._remaining})
+        for partition in self._partitions:
+            if not partition.free or not self._is_crowded(partition.after, nodes, racks):
+                continue
+            for source in sorted(partition.after, key=self._fullness, reverse=True):
+                others = [b for b in partition.after if b != source]
+                sharing = self._domains.sharing(others)
+                targets = [b for b in self._targets if b not in others and self._room[b] >= partition.stored]
+                target = self._best(partition, targets, others) if targets else source
+                if sharing(target) < sharing(source):
+                    on_node = sharing(source)[0] > 0
+                    where = (
+                        f"machine {self._domains.node(source)}"
+                        if on_node
+                        else f"rack {self._domains.rack(source)}"
+                    )
+                    self._move(partition, source, target, f"two copies on {where}")
+
+    def _is_crowded(self, replicas: Sequence[int], nodes: int, racks: int) -> bool:
+        """Return whether the replicas could be spread better over this many machines and racks."""
+        used_nodes = [self._domains.node(b) for b in replicas]
+        used_racks = [self._domains.rack(b) for b in replicas]
+        return any(
+            len(set(used)) < min(len(used), count) or max(map(used.count, used)) > -(-len(used) // count)
+            for used, count in ((used_nodes, nodes), (used_racks, racks))
+        )
+
+    def balance(self) -> None:
+        """Relieve and even out in turns, because a move of one kind can make room for a move of the other."""
+        if self._objective.has_new_brokers or not self._has_busy:
+            self._even_out()
+        if not self._has_busy:
+            return
+        busy = [partition for partition in self._partitions if partition.busy and partition.free]
+        self._load_ceiling = self._load_above_average(_LOAD_CEILING)
+        margin = _LOAD_AIM if self.moved else _LOAD_LIMIT
+        for _ in range(_ROUNDS_MAX):
+            self.relieve(busy, may_copy=True, margin=margin)
+            margin = _LOAD_LIMIT
+            if not self._even_out():
+                return
+
+    def relieve(self, partitions: Iterable[_Partition], *, may_copy: bool, margin: float) -> None:
+        """Move load off the brokers that exceed the average by `margin`, for as long as a move is worth its cost."""
+        movable = [partition for partition in partitions if partition.busy and not partition.is_hot]
+        if not movable:
+            return
+        limit, aim = self._load_above_average(margin), self._load_above_average(_LOAD_AIM)
+        held: dict[int, dict[_Partition, None]] = defaultdict(dict)
+        for partition in movable:
+            for broker_id in partition.after:
+                held[broker_id][partition] = None
+        overloaded: set[int] = set()
+        # Each move lowers the sum of the squared loads, so the loop ends.
+        while True:
+            overloaded.update(b for b in self._remaining if self.load[b] > limit)
+            sources = sorted((b for b in overloaded if self.load[b] > aim), key=lambda b: (-self.load[b], b))
+            moved = False
+            for source in sources:
+                while self.load[source] > aim and self._hand_over_leadership(source, held[source]):
+                    moved = True
+            if not moved and may_copy:
+                moved = any([self._hand_over_replica(source, held) for source in sources])  # noqa: C419 - one move each
+            if not moved:
+                return
+
+    def _load_above_average(self, margin: float) -> float:
+        average = sum(self.load[b] for b in self._remaining) / max(1, len(self._remaining))
+        return average + margin * max(average, _MIN_AVERAGE_LOAD)
+
+    def _relief(self, partition: _Partition, source: int, target: int, load: float) -> float:
+        """Return by how much moving this load lowers the higher load of two brokers, less the charge for a coordinator."""
+        pauses_coordinator = partition.topic in INTERNAL_TOPICS and source == partition.after[0]
+        gain = min(load, self.load[source] - self.load[target] - load)
+        return gain - _CHARGE_PER_COORDINATOR * pauses_coordinator
+
+    def _hand_over_leadership(self, source: int, held: Iterable[_Partition]) -> bool:
+        """Make the best change of a preferred leader away from a broker. Return whether there was one."""
+        candidates = (
+            (
+                self._relief(partition, source, b, partition.load.leader - partition.load.follower),
+                partition,
+                b,
+            )
+            for partition in held
+            if partition.after[0] == source
+            for b in sorted(partition.after[1:])
+            if b in self._room and (b in partition.in_sync or b not in partition.before)
+        )
+        best = max(candidates, key=itemgetter(0), default=None)
+        if best is None or best[0] < BUSY_LOAD / 2:
+            return False
+        _, partition, target = best
+        self._put(partition, (target, *(b for b in partition.after if b != target)))
+        self._record_move(partition, _RELIEF)
+        return True
+
+    def _hand_over_replica(self, source: int, held: Mapping[int, dict[_Partition, None]]) -> bool:
+        """Make the best move of a replica away from a broker. Return whether there was one."""
+        targets = sorted(self._targets, key=self.load.__getitem__)
+        candidates = []
+        for partition in held[source]:
+            sharing = self._domains.sharing([b for b in partition.after if b != source])
+            for target in targets:
+                if (
+                    target not in partition.after
+                    and self._room[target] >= partition.stored
+                    and sharing(target) <= sharing(source)
+                ):
+                    relief = self._relief(partition, source, target, partition.load_on(source))
+                    charge = _CHARGE_PER_REPLICA + _CHARGE_PER_BYTE * partition.copied
+                    candidates.append((relief - charge, partition, target))
+                    break
+        best = max(candidates, key=itemgetter(0), default=None)
+        if best is None or best[0] <= 0:
+            return False
+        _, partition, target = best
+        self._move(partition, source, target, _RELIEF)
+        held[target][partition] = held[source].pop(partition)
+        return True
+
+    def _keeps_load(self, partition: _Partition, source: int, target: int) -> bool:
+        """Return whether a replica may move for another goal than load."""
+        return not partition.busy or self.load[target] + partition.load_on(source) <= self._load_ceiling
+
+    def _even_out(self) -> bool:
+        """Move replicas from brokers above the average to brokers below it. Return whether a replica moved."""
+        if self.spread() <= LIMIT_PERCENT:
+            return False
+        count = len(self._remaining)
+        self._average = (
+            sum(self._stored[b] for b in self._remaining) * self._per_byte / count,
+            sum(self._counts.replicas[b] for b in self._remaining) * self._per_replica / count,
+        )
+        of_topic = Counter(partition.topic for partition in self._partitions for _ in partition.after)
+        self._share = {topic: replicas / count for topic, replicas in of_topic.items()}
+        # Partitions that are mostly in the bucket come first. The rest are not sorted by size, so that large and small ones
+        # move alike and bytes and counts are balanced together.
+        order = sorted(
+            (partition for partition in self._partitions if partition.free and not partition.is_hot),
+            key=lambda p: (2 * p.copied > p.stored, p.topic, p.number),
+        )
+        moved = False
+        for stage in _STAGES:
+            for _ in range(_ROUNDS_MAX):
+                if self.spread() <= (_AIM_PERCENT if stage.worth > 1 else LIMIT_PERCENT):
+                    return moved
+                if not self._even_out_once(order, stage):
+                    break
+                moved = True
+        return moved
+
+    def _even_out_once(self, order: Sequence[_Partition], stage: _Stage) -> bool:
+        """Move replicas off each broker, the fullest first, while that helps. Return whether a replica moved."""
+        held = defaultdict(list)
+        for partition in order:
+            for broker_id in partition.after:
+                held[broker_id].append(partition)
+        moved = False
+        for source in sorted(self._remaining, key=self._fullness, reverse=True):
+            if max(self._deviation(source)) <= 0:
+                continue
+            targets = sorted((b for b in self._targets if min(self._deviation(b)) < 0), key=self._fullness)
+            for partition in held[source]:
+                target = self._choose_target(partition, source, targets, stage)
+                if target is not None:
+                    self._move(partition, source, target, "spread")
+                    targets.sort(key=self._fullness)
+                    moved = True
+        return moved
+
+    def _choose_target(
+        self, partition: _Partition, source: int, targets: Sequence[int], stage: _Stage
+    ) -> int | None:
+        """Return the first of `targets` that can hold the replica and meets the stage's requirements."""
+        share = self._share[partition.topic]
+        if self._slices is not None:
+            # Spreading each topic over all brokers would dissolve the groups.
+            targets = self._slices.rank(partition.topic, partition.number, targets, strict=stage.worth > 0)
+            stage = stage._replace(off_share=-math.inf)
+        if self._held[source, partition.topic] - share <= stage.off_share:
+            return None
+        bytes_, replica = partition.stored * self._per_byte, self._per_replica
+        least = max(_EPSILON, stage.worth * (bytes_ + replica))
+        gain = self._gain(source, -bytes_, -replica)
+        if gain + bytes_ + replica < least:
+            return None
+        sharing = self._domains.sharing([b for b in partition.after if b != source])
+        for target in targets:
+            if (
+                target not in partition.after
+                and share - self._held[target, partition.topic] > stage.off_share
+                and self._room[target] >= partition.stored
+                and gain + self._gain(target, bytes_, replica) >= least
+                and sharing(target) <= sharing(source)
+                and self._keeps_load(partition, source, target)
+            ):
+                return target
+        return None
+
+    def _deviation(self, broker_id: int) -> tuple[float, float]:
+        """Return how far a broker is above the average in bytes and in replicas, as fractions of the average."""
+        return (
+            self._stored[broker_id] * self._per_byte - self._average[0],
+            self._counts.replicas[broker_id] * self._per_replica - self._average[1],
+        )
+
+    def _gain(self, broker_id: int, bytes_: float, replicas: float) -> float:
+        """Return how much closer to the average this change brings a broker."""
+        off_bytes, off_replicas = self._deviation(broker_id)
+        return abs(off_bytes) - abs(off_bytes + bytes_) + abs(off_replicas) - abs(off_replicas + replicas)
+
+    def order(self, *, among_all: bool) -> None:
+        """Balance preferred leaders among the moved partitions, per topic and overall.
+
+        With `among_all`, other partitions are reordered too if anything moves or the leaders are clearly unbalanced.
+        """
+        led: dict[str, Counter[int]] = defaultdict(Counter)
+        for partition in self._partitions:
+            led[partition.topic][partition.after[0]] += 1
+        moved: dict[str, list[_Partition]] = defaultdict(list)
+        for partition in self.moved:
+            moved[partition.topic].append(partition)
+        for topic, partitions in moved.items():
+            self._order(partitions, led[topic], MOVES_MAX)
+        self._order(self.moved, self._counts.leaders, MOVES_MAX)
+        leaders = [self._counts.leaders[b] for b in self._remaining]
+        average = sum(leaders) / max(1, len(leaders))
+        off = max((abs(count - average) for count in leaders), default=0)
+        if among_all and (self.moved or off > max(1, average * LIMIT_PERCENT / 100)):
+            # Under load, the number of leaders is not worth the pause of a coordinator.
+            fixed = INTERNAL_TOPICS if self._has_busy else ()
+            others = [p for p in self._partitions if p.free and p.topic not in fixed]
+            self._order(others, self._counts.leaders, self._max_moves - len(self.moved))
+        self._forget_returned()
+        self._order_followers()
+
+    def _order_followers(self) -> None:
+        """Spread the successors of each leader, among the partitions that move anyway."""
+        for partition in self.moved:
+            self._counts.count(partition.after, -1)
+        for partition in self.moved:
+            partition.after = with_successor(partition.after, self._counts.successions)
+            self._counts.count(partition.after)
+
+    def cut(self) -> int:
+        """Undo the moves beyond the plan's limit, and return their number.
+
+        The draft returns to its state when the plan became full, because each step until then was an improvement by itself.
+        A final placement may be good only together with later moves, so successive plans could otherwise cycle.
+        """
+        self._forget_returned()
+        found = len(self.moved)
+        if found > self._max_moves:
+            self.return_to(self._first)
+        return found - len(self.moved)
+
+    def return_to(self, places: Mapping[_Partition, tuple[tuple[int, ...], str]]) -> None:
+        """Undo all moves, then apply these replicas and reasons."""
+        for partition in self.moved:
+            self._put(partition, partition.before)
+            partition.reason = ""
+        for partition, (replicas, reason) in places.items():
+            self._put(partition, replicas)
+            partition.reason = reason
+        self.moved = list(places)
+
+    def _forget_returned(self) -> None:
+        """Drop the moves of partitions that ended on their original brokers."""
+        for partition in self.moved:
+            if set(partition.after) == set(partition.before):
+                if partition.after[0] == partition.before[0]:
+                    self._put(partition, partition.before)
+                    partition.reason = ""
+                else:
+                    partition.reason = _RELIEF if partition.busy else _ORDER
+        self.moved = [partition for partition in self.moved if partition.reason]
+
+    def _order(self, partitions: Sequence[_Partition], leaders: Counter[int], most: int) -> None:
+        partitions = [partition for partition in partitions if not partition.busy]
+        placements = [partition.after for partition in partitions]
+        balance_leaders(placements, leaders.copy(), most=most)
+        for partition, replicas in zip(partitions, placements, strict=True):
+            if replicas[0] != partition.after[0]:
+                self._put(partition, replicas)
+                self._record_move(partition, _ORDER)
+
+    def _best(self, partition: _Partition, targets: Iterable[int], others: Iterable[int]) -> int:
+        """Return the best broker for a replica, by free space, separation, being in sync, load, group and fullness."""
+        sharing, room = self._domains.sharing(others), self._room
+        return min(
+            targets,
+            key=lambda b: (
+                room[b] < partition.stored,
+                sharing(b),
+                b not in partition.in_sync,
+                self.load[b] if partition.busy else 0.0,
+                self._slices is not None and not self._slices.is_short(partition.topic, partition.number, b),
+                self._fullness(b),
+            ),
+        )
+
+    def _fullness(self, broker_id: int) -> float:
+        return self._stored[broker_id] * self._per_byte + self._counts.replicas[broker_id] * self._per_replica
+
+    def _move(self, partition: _Partition, source: int, target: int, reason: str) -> None:
+        if partition.busy:
+            # The new replica takes over the role, so that no third broker's load changes.
+            self._put(partition, tuple(target if b == source else b for b in partition.after))
+        else:
+            # The new replica comes last, so that a broker that already has the records leads.
+            self._put(partition, (*(b for b in partition.after if b != source), target))
+        if target in self._room:
+            self._room[target] -= partition.stored
+        self._record_move(partition, reason)
+
+    def _record_move(self, partition: _Partition, reason: str) -> None:
+        if not partition.reason:
+            if len(self.moved) == self._max_moves and not self._first:
+                self._forget_returned()
+            if len(self.moved) == self._max_moves and not self._first:
+                self._first = {moved: (moved.after, moved.reason) for moved in self.moved}
+            partition.reason = reason
+            self.moved.append(partition)
+
+    def _put(self, partition: _Partition, replicas: tuple[int, ...]) -> None:
+        self._count(partition, -1)
+        partition.after = replicas
+        self._count(partition, 1)
+
+    def _count(self, partition: _Partition, sign: int) -> None:
+        self._counts.count(partition.after, sign)
+        if self._slices is not None:
+            self._slices.count(partition.topic, partition.number, partition.after, sign)
+        for broker_id in partition.after:
+            self._stored[broker_id] += sign * partition.stored
+            self._held[broker_id, partition.topic] += sign
+            if partition.busy:
+                self.load[broker_id] += sign * partition.load_on(broker_id)
+
+
+def _quantize(load: float) -> float:
+    """Round a load to a binary fraction, so that sums are exact and do not depend on the order of the moves."""
+    return round(load * 2**20) / 2**20
+
+
+def _read_partitions(
+    partition_sets: Iterable[PartitionSet], sizes: Sizes, loads: Loads
+) -> Iterator[_Partition]:
+    """Yield the partitions of visible topics in a deterministic order. An unknown size counts as the average."""
+    typical = sum(sizes.stored.values()) // max(1, len(sizes.stored))
+    for slice_ in sorted(partition_sets, key=lambda s: (s.topic_name, s.slice_index, s.name)):
+        if slice_.deleting:
+            continue
+        for number, state in enumerate(slice_.partitions, slice_.first_partition):
+            key = slice_.topic_name, number
+            stored = sizes.stored.get(key, typical)
+            goal = transitions.target_of(state)
+            measured = loads.partitions.get(key)
+            yield _Partition(
+                topic=slice_.topic_name,
+                number=number,
+                topic_id=slice_.topic_id,
+                in_sync=state.isr_ids,
+                before=goal,
+                after=goal,
+                stored=stored,
+                copied=sizes.local.get(key, stored),
+                tiered=sizes.tiered.get(key, 0),
+                free=not transitions.is_reassigning(state),
+                load=PartitionLoad(*map(_quantize, measured or ())),
+                busy=measured is not None,
+                overrides_factor=state.overrides_factor,
+            )

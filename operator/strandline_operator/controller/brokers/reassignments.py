@@ -1,0 +1,203 @@
+"""Starts reassignments and reports their progress. Pure.
+
+A partition moves because a Kafka client set its `target`, because its replica count differs from `spec.replicas`, or to
+reach the default replication factor (`default_replicas`). At most `reassignment.max.partitions` partitions of a Cluster are
+copied at once. Dropping replicas copies nothing and does not wait. If a client has chosen a partition's replica count, that
+count stays until `spec.replicas` changes.
+
+Plans identify partitions by topic name, which a hidden topic does not own. Hidden partitions therefore move without a plan,
+and only to leave a broker that is being emptied.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from functools import cached_property
+from uuid import UUID
+
+from strandline_cluster import placement, transitions
+from strandline_cluster.cluster_settings import REASSIGNMENT_MAX_PARTITIONS, setting_or_default
+from strandline_cluster.model import NO_LEADER, PartitionState
+from strandline_cluster.reasons import Effect, Reason
+from strandline_operator.controller.status.conditions import Problem
+from strandline_operator.controller.topics.default_replicas import grown_factor
+from strandline_operator.controller.topics.slices import Placer
+from strandline_operator.controller.world import TopicSets, World
+
+
+class Reassigner:
+    """Starts the reassignments of one pass, within the concurrency limit.
+
+    `factors` holds the target replication factors by topic id; other topics keep theirs. `goals` are the moves that a plan
+    starts now. `examined` must include every topic with a moving partition.
+    """
+
+    def __init__(
+        self,
+        world: World,
+        placer: Placer,
+        factors: Mapping[UUID, int],
+        goals: Mapping[tuple[str, int], tuple[int, ...]],
+        examined: Collection[TopicSets],
+    ) -> None:
+        self._world = world
+        self._placer = placer
+        self._factors = factors
+        self._goals = goals
+        self._examined = examined
+        self._planned = frozenset(topic for topic, _ in goals)
+
+    def is_idle(self, sets: TopicSets, state: PartitionState) -> bool:
+        """Return whether no partition of the topic with this state, ignoring epochs, needs to move."""
+        if sets.deleting:
+            return self._world.emptied.isdisjoint(state.replicas) and not transitions.is_reassigning(state)
+        return sets.topic_name not in self._planned and self._is_in_place(sets, state)
+
+    def _is_in_place(self, sets: TopicSets, state: PartitionState) -> bool:
+        factor = self._factors.get(sets.topic_id)
+        if transitions.is_reassigning(state) or _has_stale_override(state, factor):
+            return False
+        return self._required_factor(sets, state) in (None, len(state.replicas))
+
+    def _required_factor(self, sets: TopicSets, state: PartitionState) -> int | None:
+        """Return the number of replicas that a partition should have now, or None if it may keep its own."""
+        factor = self._factors.get(sets.topic_id)
+        if factor is None:
+            return grown_factor(self._world, sets, state)
+        return transitions.required_factor(state, factor)
+
+    def advance(self, sets: TopicSets, number: int, state: PartitionState) -> PartitionState:
+        """Return the state with its reassignment started or redirected, or the same object if that must wait."""
+        if sets.deleting:
+            return self._advance_hidden(state)
+        planned = self._goals.get((sets.topic_name, number))
+        if planned is not None:
+            return self._start(state, planned)
+        if self._is_in_place(sets, state):
+            return state
+        if _has_stale_override(state, self._factors.get(sets.topic_id)):
+            return transitions.override_factor(state, 0)
+        goal = transitions.target_of(state)
+        factor = self._required_factor(sets, state) or len(goal)
+        if factor == len(goal):
+            return self._start(state, goal) if state.target else state
+        if state.leader == NO_LEADER or (factor > len(goal) and self._free_slots <= 0):
+            return state
+        try:
+            return self._start(state, self._placer.change_factor(state, factor))
+        except placement.NotEnoughBrokers:
+            return state  # The Topic's status reports this.
+
+    def _advance_hidden(self, state: PartitionState) -> PartitionState:
+        """Replace the replicas on brokers that are being emptied, with fewer replicas if too few brokers remain."""
+        world, goal = self._world, transitions.target_of(state)
+        kept = tuple(broker_id for broker_id in goal if broker_id not in world.emptied)
+        if len(kept) == len(goal):
+            return self._start(state, goal) if state.target else state
+        factor = min(len(goal), len({*kept, *(broker.broker_id for broker in world.usable)}))
+        if factor == 0 or not world.settled or (factor > len(kept) and self._free_slots <= 0):
+            return state
+        return self._start(state, self._placer.add_replicas(kept, factor))
+
+    def _start(self, state: PartitionState, target: tuple[int, ...]) -> PartitionState:
+        """Start a reassignment if a slot is free and the target brokers accept replicas."""
+        added = set(target).difference(state.replicas)
+        if not can_begin(state, target, self._world) or (added and self._free_slots <= 0):
+            return state
+        if added:
+            self._free_slots -= 1
+        return transitions.start_reassignment(state, target)
+
+    @cached_property
+    def _free_slots(self) -> int:
+        groups = (group for sets in self._examined for slice_ in sets.slices for group in slice_.groups)
+        copied = sum(count for state, count in groups if is_copied(state, self._world))
+        # A copy that waits for room occupies no slot, because it would block the moves to other brokers.
+        waiting = sum(
+            is_copied(shortage.state, self._world) for shortage in self._world.without_room.values()
+        )
+        return max_moving(self._world) - copied + waiting
+
+
+def _has_stale_override(state: PartitionState, factor: int | None) -> bool:
+    """Return whether `spec.replicas` has changed since a client chose the partition's number of replicas."""
+    return factor is not None and state.overrides_factor not in (0, factor)
+
+
+def max_moving(world: World) -> int:
+    """Return how many partitions are copied at once."""
+    config = world.cluster.config if world.cluster is not None else {}
+    return setting_or_default(config, REASSIGNMENT_MAX_PARTITIONS)
+
+
+def can_begin(state: PartitionState, target: Collection[int], world: World) -> bool:
+    """Return whether a partition has a leader and all its new brokers accept replicas."""
+    added = set(target).difference(state.replicas)
+    return state.leader != NO_LEADER and added.issubset(broker.broker_id for broker in world.usable)
+
+
+def is_copied(state: PartitionState, world: World) -> bool:
+    """Return whether a partition occupies a slot.
+
+    A move that waits for a dead broker occupies none, because such moves could otherwise block all others.
+    """
+    if not state.adding or state.leader == NO_LEADER:
+        return False
+    missing = set(state.adding).difference(state.isr_ids)
+    return bool(missing) and missing.issubset(world.live_by_id)
+
+
+def progress(world: World, sets: TopicSets, factor: int | None) -> Problem:
+    """Report how many partitions of a topic move or wait, and what blocks them. `factor` is the target, if any."""
+    moving = waiting = 0
+    has_factor = True
+    blockers = []
+    for slice_ in sets.slices:
+        for number, state in enumerate(slice_.partitions, slice_.first_partition):
+            required = transitions.required_factor(state, factor)
+            has_factor &= required in (None, len(state.replicas) - len(state.adding))
+            if state.adding or state.removing:
+                moving += 1
+            elif state.target or required not in (None, len(state.replicas)):
+                waiting += 1
+            else:
+                continue
+            blockers.append(blocker(world, f"{sets.topic_name}-{number}", state))
+    message = f"moving {moving} of {sets.partition_count} partitions"
+    if waiting:
+        message += f", {waiting} wait for their turn (at most {max_moving(world)} at once)"
+    # A broker that is down or lacks room comes first, because it needs a user's attention.
+    _, first = min(blockers, key=lambda found: found[0], default=(2, ""))
+    if first:
+        message += f"; waiting for {first}"
+    return Problem(Reason.REASSIGNING, message, Effect.CHANGING if has_factor else Effect.WAITING)
+
+
+def factor_overrides(sets: TopicSets, factor: int) -> list[Problem]:
+    """Return a note if Kafka clients have given some partitions another number of replicas than `spec.replicas`."""
+    count = sum(
+        alike for slice_ in sets.slices for state, alike in slice_.groups if state.overrides_factor == factor
+    )
+    if not count:
+        return []
+    message = (
+        f"a Kafka client has reassigned {count} of {sets.partition_count} partitions to another number of replicas than "
+        f"spec.replicas ({factor}); they keep it until they are reassigned again or spec.replicas changes"
+    )
+    return [Problem(Reason.REPLICAS_OVERRIDDEN, message)]
+
+
+def blocker(world: World, partition: str, state: PartitionState) -> tuple[int, str]:
+    """Return a rank and a description of what a partition waits for: 0 needs attention, 1 is copying, 2 a free slot."""
+    if state.leader not in world.live_by_id:
+        return 0, f"a leader of {partition}"
+    missing = [broker_id for broker_id in state.adding if broker_id not in state.isr_ids]
+    missing += [broker_id for broker_id in state.target if broker_id not in state.replicas]
+    for broker_id in missing:
+        if broker_id not in world.live_by_id:
+            return 0, f"broker {broker_id}, which is down, on {partition}"
+    if (shortage := world.without_room.get(partition)) is not None:
+        return 0, f"room for {partition}, because {shortage.cause}"
+    if not transitions.is_moving(state):
+        return 2, ""
+    return 1, f"broker {missing[0]} on {partition}" if missing else f"enough in-sync replicas of {partition}"

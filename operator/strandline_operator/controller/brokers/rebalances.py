@@ -1,0 +1,460 @@
+"""Rebalance objects: creating, planning and executing them. Pure.
+
+A Rebalance empties brokers, spreads partitions over new brokers, does what a user requested, or relieves overloaded
+brokers, in this order of precedence. Only one runs at a time. Its plan (`planner`) is computed once and never revised, so
+two controllers that know different sizes cannot work against each other. A plan that balances skips partitions that were
+reassigned after it was computed. A plan that empties a broker moves them regardless.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Any, Final
+from uuid import UUID
+
+from strandline_cluster import transitions
+from strandline_cluster.model import (
+    CLUSTER_STATE,
+    LABEL_CLUSTER,
+    LABEL_CREATED_BY,
+    REBALANCE,
+    ClusterState,
+    Move,
+    PartitionState,
+    Rebalance,
+    RebalanceMode,
+    leaving_object,
+    new_object,
+)
+from strandline_cluster.model.rebalance import CAUSE_OVERLOAD, LABEL_CAUSE
+from strandline_cluster.reasons import Effect, Listing, Reason
+from strandline_cluster.validation.quantity import format_time, parse_time_ms, size
+from strandline_operator.controller.actions import Action, Create, Delete, Patch, Priority, StatusWrite
+from strandline_operator.controller.brokers import balancing, planner
+from strandline_operator.controller.brokers.reassignments import blocker, can_begin, is_copied, max_moving
+from strandline_operator.controller.status.conditions import Problem, conditions, internal_error, plural
+from strandline_operator.controller.topics import default_replicas
+from strandline_operator.controller.world import World
+
+logger = logging.getLogger(__name__)
+
+# The replicas that partitions should move to now, by topic name and partition number.
+Goals = Mapping[tuple[str, int], tuple[int, ...]]
+CREATED_BY_OPERATOR: Final = "operator"
+HISTORY_LIMIT: Final = 10
+"""The number of finished automatic Rebalances that are kept."""
+COPY_BYTES_PER_S: Final = 50_000_000
+"""The assumed replication rate between brokers, for estimates."""
+_MOVES_PER_SLOT: Final = 50
+"""A plan moves one partition at a time, plus one for each this many moves."""
+_RAMP_UP_MS: Final = 60_000
+"""A plan gains one slot after each such period, so that a stuck partition cannot block the others."""
+SPREAD_MS: Final = 30_000
+MAX_MOVE_INTERVAL_MS: Final = 3_000
+"""A plan's moves start over `SPREAD_MS`, at most this far apart, so that few requests notice a leader change (0.1 s)."""
+
+
+@dataclass(slots=True)
+class Scaling:
+    """The decision about brokers and Rebalances. `unplanned` is a Rebalance that needs a plan."""
+
+    actions: list[Action] = field(default_factory=list)
+    statuses: list[StatusWrite] = field(default_factory=list)
+    problems: list[Problem] = field(default_factory=list)
+    goals: Goals = field(default_factory=dict)
+    unplanned: Rebalance | None = None
+    wake_at_ms: int | None = None
+    """When the next move may start, if it waits only for its time."""
+
+
+Intent = frozenset[int]
+"""The operator's own goal: to empty these brokers or, if there are none, to use new brokers."""
+
+
+def change_state(
+    old: ClusterState, new: ClusterState, unless_assigned: frozenset[int] = frozenset()
+) -> Patch:
+    """Return the write of the leaving brokers and of `spreadOver`."""
+    operations: list[dict[str, Any]] = []
+    if new.leaving != old.leaving:
+        operations.append({"op": "add", "path": "/spec/leaving", "value": leaving_object(new.leaving)})
+    if new.spread_over != old.spread_over:
+        operations.append({"op": "add", "path": "/spec/spreadOver", "value": sorted(new.spread_over or ())})
+    # The test is on the version, because the list of leaving brokers can recur in a later round.
+    tests = (("/metadata/resourceVersion", old.resource_version),)
+    return Patch(CLUSTER_STATE, old.name, old.uid, tests, tuple(operations), unless_assigned=unless_assigned)
+
+
+class Rebalances:
+    """Decides about all Rebalances in one pass."""
+
+    def __init__(self, world: World, intent: Intent | None, decision: Scaling) -> None:
+        self._world = world
+        self._intent = intent
+        self._decision = decision
+        self._all = sorted(
+            world.rebalances or (), key=lambda rebalance: (rebalance.meta.creation_timestamp, rebalance.name)
+        )
+
+    def decide(self) -> Rebalance | None:
+        """Return the running Rebalance, if there is one."""
+        current = None
+        unfinished = [
+            rebalance
+            for rebalance in self._all
+            if not rebalance.ended and rebalance.meta.deletion_timestamp is None
+        ]
+        for rebalance in sorted(unfinished, key=lambda rebalance: not self._is_intended(rebalance)):
+            try:
+                current = self._reconcile(rebalance, current)
+            except Exception as error:
+                logger.exception("cannot reconcile Rebalance %s", rebalance.name)
+                self._decision.statuses += _failure_writes(rebalance, error, self._world)
+        for rebalance in self._all:
+            # `kubectl wait` ignores the conditions of an earlier generation.
+            if (
+                rebalance.ended
+                and rebalance.status.get("observedGeneration", rebalance.meta.generation)
+                != rebalance.meta.generation
+            ):
+                self._report(rebalance)
+        if self._intent is not None and not any(map(self._is_intended, unfinished)):
+            self._create(self._intent)
+        elif self._intent is None and balancing.needs_relief(self._world):
+            self._create(frozenset(), {LABEL_CAUSE: CAUSE_OVERLOAD})
+        return current
+
+    def _reconcile(self, rebalance: Rebalance, current: Rebalance | None) -> Rebalance | None:
+        """Advance one Rebalance. `current` and the result are the running Rebalance before and after this one."""
+        if _is_automatic(rebalance) and rebalance.leaving and not self._has_current_brokers(rebalance):
+            self._end(rebalance, "Cancelled", "the set of brokers to empty has changed")
+        elif rebalance.is_for_overload and self._intent is not None:
+            self._end(rebalance, "Cancelled", "the set of brokers has changed")
+        elif rebalance.is_for_overload and not balancing.is_enabled(self._world):
+            self._end(rebalance, "Cancelled", "spec.rebalance of the Cluster is no longer Continuous")
+        elif rebalance.is_for_overload and rebalance.plan is None and not self._world.measurements.other:
+            # A new controller has no loads yet, and a plan by counts would undo the balancing by load.
+            self._end(rebalance, "Cancelled", "the brokers' loads are no longer known")
+        elif rebalance.mode is RebalanceMode.CANCEL and not (
+            self._is_intended(rebalance) and rebalance.leaving
+        ):
+            self._cancel(rebalance)
+        elif rebalance.plan is None:
+            if self._decision.unplanned is None and self._world.settled:
+                self._decision.unplanned = rebalance
+            return rebalance if self._is_intended(rebalance) else current
+        elif rebalance.mode is not RebalanceMode.DRY_RUN:
+            if current is None:
+                self._execute(rebalance)
+                return rebalance
+            self._report(rebalance, phase="Planned", message=f"waits until {current.name} is done")
+        return current
+
+    def _is_intended(self, rebalance: Rebalance) -> bool:
+        if self._intent is None or not _is_automatic(rebalance) or rebalance.is_for_overload:
+            return False
+        return self._has_current_brokers(rebalance) if self._intent else not rebalance.leaving
+
+    def _has_current_brokers(self, rebalance: Rebalance) -> bool:
+        """Return whether a Rebalance covers all brokers to empty, and none that is wanted again. Some may be gone."""
+        assert self._world.cluster is not None
+        done = rebalance.leaving - self._world.emptied
+        return self._world.emptied <= rebalance.leaving and all(
+            b >= self._world.cluster.replicas for b in done
+        )
+
+    def _create(self, intent: Intent, cause: Mapping[str, str] | None = None) -> None:
+        automatic = [rebalance for rebalance in self._all if _is_automatic(rebalance)]
+        suffixes = (rebalance.name.rpartition("-")[2] for rebalance in automatic)
+        number = 1 + max((int(suffix) for suffix in suffixes if suffix.isdecimal()), default=0)
+        spec: dict[str, Any] = {"clusterRef": {"name": self._world.cluster_name}, "mode": "Run"}
+        if intent:
+            spec["leavingBrokers"] = sorted(intent)
+        labels = {
+            LABEL_CLUSTER: self._world.cluster_name,
+            LABEL_CREATED_BY: CREATED_BY_OPERATOR,
+            **(cause or {}),
+        }
+        taken = {rebalance.name for rebalance in self._all}  # A user may have chosen the same name.
+        while (name := f"{self._world.cluster_name}-{number}") in taken:
+            number += 1
+        self._decision.actions.append(Create(REBALANCE, new_object(REBALANCE, name, spec, labels=labels)))
+        ended = [rebalance for rebalance in automatic if rebalance.ended]
+        self._decision.actions += (
+            Delete(REBALANCE, rebalance.name, rebalance.uid) for rebalance in ended[: 1 - HISTORY_LIMIT]
+        )
+
+    def _execute(self, rebalance: Rebalance) -> None:
+        """Choose the moves that start now, and report the progress."""
+        assert rebalance.plan is not None
+        goals: dict[tuple[str, int], tuple[int, ...]] = {}
+        begun, waiting = rebalance.begun, None
+        unfinished: list[int] = []
+        all_begun = True
+        due = self._due(rebalance)
+        states = self._states(rebalance.plan)
+        free_slots = self._pace(rebalance) - self._count_copied(rebalance.plan, states)
+        for index, (move, state) in enumerate(zip(rebalance.plan, states, strict=True)):
+            if state is None or not self._concerns(rebalance, move, state):
+                begun = index + 1 if all_begun else begun
+                continue
+            if transitions.target_of(state) != move.after and index >= rebalance.begun:
+                # A move that cannot start takes no slot, because it would block all later moves.
+                if len(goals) < free_slots and index < due and can_begin(state, move.after, self._world):
+                    goals[move.topic, move.partition] = move.after
+                waiting = waiting or (move, state)
+                unfinished.append(index)
+                all_begun = False
+            elif transitions.is_reassigning(state):
+                waiting = waiting or (move, state)
+                unfinished.append(index)
+            if all_begun:
+                begun = index + 1
+        self._decision.goals = goals
+        moved = len(rebalance.plan) - len(unfinished)
+        if unfinished:
+            message = f"{moved} of {len(rebalance.plan)} partitions are in place"
+            if waiting is not None:
+                _, what = blocker(self._world, f"{waiting[0].topic}-{waiting[0].partition}", waiting[1])
+                message += f"; waiting for {what}" if what else ""
+            message += f"; {remaining_work(rebalance, unfinished)}"
+            self._report(rebalance, phase="Running", message=message, begun=begun, moved=moved)
+        elif self._may_end(rebalance):
+            # An empty plan keeps its message, which explains why nothing had to move.
+            message = (
+                f"{plural(moved, 'partition')} in place" if rebalance.plan else rebalance.status["message"]
+            )
+            self._end(rebalance, "Done", message, begun=begun, moved=moved)
+
+    def _count_copied(self, plan: Sequence[Move], states: Sequence[PartitionState | None]) -> int:
+        """Return how many moves of a plan occupy a slot. A copy that waits for room occupies none."""
+        return sum(
+            is_copied(state, self._world) and f"{move.topic}-{move.partition}" not in self._world.without_room
+            for move, state in zip(plan, states, strict=True)
+            if state is not None
+        )
+
+    def _pace(self, rebalance: Rebalance) -> int:
+        """Return how many partitions may move at once. A short plan moves few, because each move delays producers."""
+        assert rebalance.plan is not None
+        minutes = self._elapsed_ms(rebalance) // _RAMP_UP_MS
+        return min(max_moving(self._world), 1 + len(rebalance.plan) // _MOVES_PER_SLOT + minutes)
+
+    def _due(self, rebalance: Rebalance) -> int:
+        """Return how many moves may have started by now, and set the time of the next decision."""
+        assert rebalance.plan is not None
+        interval_ms = _move_interval_ms(len(rebalance.plan))
+        elapsed_ms = self._elapsed_ms(rebalance)
+        due = 1 + elapsed_ms // interval_ms
+        next_ms = interval_ms if due < len(rebalance.plan) else _RAMP_UP_MS
+        self._decision.wake_at_ms = self._world.now_ms + next_ms - elapsed_ms % next_ms
+        return due
+
+    def _elapsed_ms(self, rebalance: Rebalance) -> int:
+        return max(0, self._world.now_ms - parse_time_ms(rebalance.status["startTime"]))
+
+    def _concerns(self, rebalance: Rebalance, move: Move, state: PartitionState) -> bool:
+        """Return whether a move is still pending or running, and has not been superseded by another reassignment."""
+        goal = transitions.target_of(state)
+        if goal == move.after:
+            return True
+        if not rebalance.leaving.isdisjoint(goal):
+            return self._can_take(move)
+        return goal == move.before and not transitions.is_reassigning(state) and self._can_take(move)
+
+    def _can_take(self, move: Move) -> bool:
+        """Return whether all new brokers of a move still accept replicas."""
+        return self._world.closed.isdisjoint(set(move.after).difference(move.before))
+
+    def _states(self, plan: Sequence[Move]) -> list[PartitionState | None]:
+        """Return the partition of each move, or None if it no longer exists."""
+        topics = {name: self._world.live_sets(name) for name in {move.topic for move in plan}}
+        return [
+            sets.partition(move.partition) if (sets := topics[move.topic]) is not None else None
+            for move in plan
+        ]
+
+    def _may_end(self, rebalance: Rebalance) -> bool:
+        """Return whether a Rebalance may end. Its brokers must be in `spreadOver` first, so this requests that write."""
+        state = self._world.state
+        assert state is not None
+        used = frozenset(rebalance.status.get("brokers") or ())
+        if (
+            not _is_automatic(rebalance)
+            or rebalance.leaving
+            or rebalance.is_for_overload
+            or rebalance.status.get("later")
+            or state.spread_over is None
+        ):
+            return True
+        spread_over = (state.spread_over | used) - self._world.emptied
+        if spread_over == state.spread_over:
+            return True
+        if not any(
+            isinstance(action, Patch) and action.kind == CLUSTER_STATE for action in self._decision.actions
+        ):
+            self._decision.actions.append(change_state(state, replace(state, spread_over=spread_over)))
+        return False
+
+    def _cancel(self, rebalance: Rebalance) -> None:
+        """Revert the moves that are still copying, then end the Rebalance."""
+        goals = {}
+        plan = rebalance.plan or ()
+        for move, state in zip(plan, self._states(plan), strict=True):
+            if (
+                state is not None
+                and transitions.target_of(state) == move.after
+                and not set(state.adding).issubset(state.isr_ids)
+                and self._world.closed.isdisjoint(move.before)
+            ):
+                goals[move.topic, move.partition] = move.before
+        self._decision.goals = {**self._decision.goals, **goals}
+        if not goals and self._may_end(rebalance):
+            self._end(rebalance, "Cancelled", "cancelled; completed moves are not reverted")
+
+    def _report(self, rebalance: Rebalance, **columns: Any) -> None:
+        self._decision.statuses += _status_writes(rebalance, columns, self._world)
+
+    def _end(self, rebalance: Rebalance, phase: str, message: str, **columns: Any) -> None:
+        self._report(
+            rebalance, phase=phase, message=message, completionTime=format_time(self._world.now_ms), **columns
+        )
+
+
+def _is_automatic(rebalance: Rebalance) -> bool:
+    return rebalance.meta.labels.get(LABEL_CREATED_BY) == CREATED_BY_OPERATOR
+
+
+def _status_writes(
+    rebalance: Rebalance, columns: Mapping[str, Any], world: World, failure: Problem | None = None
+) -> Iterator[StatusWrite]:
+    """Yield a write of the changed status fields only, so that the long plan is not sent again."""
+    columns = {"observedGeneration": rebalance.meta.generation, **columns}
+    columns = world.crd_gaps.storable_status(REBALANCE, columns)
+    changed = {key: value for key, value in columns.items() if rebalance.status.get(key) != value}
+    if not changed:
+        return
+    flips = failure is not None or not changed.keys() <= {"message", "moved"}
+    changed["conditions"] = _rebalance_conditions(
+        rebalance, {**rebalance.status, **columns}, world.now_ms, failure
+    )
+    operations: list[dict[str, Any]] = (
+        [{"op": "add", "path": "/status", "value": {}}] if not rebalance.status else []
+    )
+    operations += ({"op": "add", "path": f"/status/{key}", "value": value} for key, value in changed.items())
+    tests = (("/metadata/resourceVersion", rebalance.resource_version),)
+    patch = Patch(
+        REBALANCE, rebalance.name, rebalance.uid, tests, tuple(operations), "status", Priority.STATUS
+    )
+    yield StatusWrite(patch, flips=flips)
+
+
+def _failure_writes(rebalance: Rebalance, error: Exception, world: World) -> Iterator[StatusWrite]:
+    failure = internal_error(error)
+    return _status_writes(rebalance, {"message": failure.message}, world, failure)
+
+
+def _rebalance_conditions(
+    rebalance: Rebalance, status: Mapping[str, Any], now_ms: int, failure: Problem | None
+) -> list[dict[str, Any]]:
+    """Return the conditions for a new status. A Rebalance is ready when it has ended, and a dry run when it has a plan."""
+    phase, message = status.get("phase"), status.get("message", "")
+    pending = [failure] if failure is not None else []
+    if phase == "Refused":
+        pending.append(Problem(Reason.SCALE_DOWN_REFUSED, message, Effect.BLOCKED, Listing.SUMMARY))
+    elif "completionTime" not in status and rebalance.mode is not RebalanceMode.DRY_RUN:
+        pending.append(Problem(Reason.REBALANCING, message, Effect.WAITING, Listing.SUMMARY))
+    return conditions(
+        pending,
+        ready_message=message,
+        generation=rebalance.meta.generation,
+        previous=rebalance.status.get("conditions") or (),
+        now_ms=now_ms,
+    )
+
+
+def _move_interval_ms(moves: int) -> int:
+    """Return the time between the starts of two moves in a plan of this length."""
+    return min(MAX_MOVE_INTERVAL_MS, max(1, SPREAD_MS // max(1, moves)))
+
+
+def _estimate_s(planned_moves: int, moves: int, byte_count: int) -> int:
+    """Return how long some moves of a plan take. The pacing of moves determines this unless there is much to copy."""
+    return math.ceil(max(byte_count / COPY_BYTES_PER_S, moves * _move_interval_ms(planned_moves) / 1000))
+
+
+def remaining_work(rebalance: Rebalance, unfinished: Sequence[int]) -> str:
+    """Return the bytes and the time that a Rebalance still needs for the moves with these indexes."""
+    plan = rebalance.status["plan"]
+    # Plans of older operators have no sizes.
+    byte_count = sum(plan[index].get("bytes", 0) for index in unfinished)
+    duration = f"about {_estimate_s(len(plan), len(unfinished), byte_count)} s left"
+    return f"{size(byte_count)} to copy, {duration}" if byte_count else duration
+
+
+def make_plan(
+    world: World, rebalance: Rebalance, factors: Mapping[UUID, int]
+) -> tuple[list[StatusWrite], bool]:
+    """Return the write of a Rebalance's plan, and whether planning failed. It takes seconds for very many partitions."""
+    objective = _objective(world, rebalance)
+    served = (slice_ for sets in world.sets if not sets.deleting for slice_ in sets.slices)
+    if objective.spread:
+        # Partitions below their target are about to grow, so moving them too would copy them twice.
+        factors = {**default_replicas.reachable_targets(world), **factors}
+    try:
+        # Uploaded segments can be deleted from a volume, so they must not cause the rejection of a drain.
+        sizes = world.sizes if rebalance.leaving else balancing.measured_sizes(world)
+        result = planner.plan(served, objective, sizes, factors, balancing.measured_loads(world))
+    except Exception as error:
+        logger.exception("cannot plan Rebalance %s", rebalance.name)
+        return [*_failure_writes(rebalance, error, world)], True
+    if result.rejections:
+        columns: dict[str, Any] = {"phase": "Refused", "message": "; ".join(result.rejections)}
+        return [*_status_writes(rebalance, columns, world)], True
+    columns = {
+        "phase": "Planned",
+        "message": result.remark,
+        "moves": len(result.moves),
+        "moved": 0,
+        "begun": 0,
+        "toCopy": size(result.to_copy),
+        "inBucket": size(result.in_bucket),
+        "estimatedSeconds": _estimate_s(len(result.moves), len(result.moves), result.to_copy),
+        "spreadBefore": result.spread_before,
+        "spreadAfter": result.spread_after,
+        "brokers": sorted(broker.broker_id for broker in objective.brokers),
+        "later": result.later,
+        "startTime": format_time(world.now_ms),
+        "plan": [
+            {**move.to_object(), "bytes": byte_count}
+            for move, byte_count in zip(result.moves, result.move_bytes, strict=True)
+        ],
+    }
+    if result.load:
+        columns["load"] = [
+            {"broker": broker_id, "before": round(100 * before), "after": round(100 * after)}
+            for broker_id, (before, after) in result.load.items()
+        ]
+    return [*_status_writes(rebalance, columns, world)], False
+
+
+def _objective(world: World, rebalance: Rebalance) -> planner.Objective:
+    emptied = rebalance.leaving | world.emptied
+    return planner.Objective(
+        brokers=tuple(b for b in world.live if not b.draining and b.broker_id not in emptied),
+        emptied=emptied,
+        cordoned=world.closed - emptied,
+        spread=not rebalance.leaving,
+        has_new_brokers=has_new_brokers(world),
+        max_moves=balancing.MAX_MOVES if rebalance.is_for_overload else None,
+        floors=default_replicas.scale_down_floors(world),
+    )
+
+
+def has_new_brokers(world: World) -> bool:
+    """Return whether a broker accepts replicas and has not been part of an automatic Rebalance."""
+    spread_over = world.state.spread_over if world.state is not None else None
+    return spread_over is not None and any(broker.broker_id not in spread_over for broker in world.usable)

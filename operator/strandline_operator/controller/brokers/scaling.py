@@ -1,0 +1,323 @@
+"""Removes brokers safely, and decides when the operator needs a Rebalance. Pure.
+
+    runs ──spec.replicas falls──▶ leaving ──empty and retired──▶ removing ──process is gone──▶ forgotten
+      ▲                             │
+      └────spec.replicas rises──────┘
+
+A leaving broker gets no new replicas. `ClusterState.leaving` informs all controllers and brokers, and holds the round of
+the broker's retirement (`Leaving`). No write can test a PartitionSet and a StatefulSet together, so the broker itself
+confirms: once its Lease shows that it has retired, it serves nothing in this round, even if a partition is assigned to it.
+**Only `may_remove` decides whether its process, pod or volume may be removed.** A suspension stops all brokers and removes
+none.
+
+`ClusterState.spreadOver` distinguishes new brokers from existing ones, so an upgrade of the operator moves nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+from functools import cached_property
+
+from strandline_cluster import transitions
+from strandline_cluster.formats import FORMAT_5
+from strandline_cluster.json_patch import pointer
+from strandline_cluster.model import (
+    ANNOTATION_RETIRED,
+    LEASE,
+    BrokerLease,
+    ClusterState,
+    Leaving,
+    PartitionState,
+    Rebalance,
+)
+from strandline_cluster.reasons import Effect, Reason
+from strandline_cluster.recovery import is_store_older, named_brokers, recovery_of
+from strandline_cluster.suspension import suspension_of
+from strandline_cluster.validation.quantity import format_time
+from strandline_operator.controller.actions import Action, Create, Delete, Patch
+from strandline_operator.controller.brokers.balancing import hot_partitions
+from strandline_operator.controller.brokers.reassignments import blocker
+from strandline_operator.controller.brokers.rebalances import (
+    Intent,
+    Rebalances,
+    Scaling,
+    change_state,
+    has_new_brokers,
+)
+from strandline_operator.controller.brokers.shared_machines import shared_machines
+from strandline_operator.controller.bucket.restore import is_restored
+from strandline_operator.controller.rollback.hold import newest_cluster
+from strandline_operator.controller.status.conditions import Problem, name_brokers
+from strandline_operator.controller.topics.slices import patch_slice
+from strandline_operator.controller.world import World, is_paused
+
+
+def may_remove(state: ClusterState | None, broker_id: int) -> bool:
+    """Return whether a broker is empty and stays empty, so that it may be removed. Only purging a Cluster skips this."""
+    entry = state.leaving.get(broker_id) if state is not None else None
+    return entry is not None and entry.removing and not recovery_of(state).is_frozen
+
+
+def broker_count(
+    state: ClusterState | None, wanted: int, running: int, leases: Mapping[int, BrokerLease] = {}
+) -> int:
+    """Return the number of brokers to run now, given that the first `running` have a process or a StatefulSet ordinal."""
+    if is_store_older(state, leases):
+        return max(wanted, running, *(broker_id + 1 for broker_id in named_brokers(state, leases)))
+    return 0 if suspension_of(state).is_stopped else member_count(state, wanted, running)
+
+
+def member_count(state: ClusterState | None, wanted: int, running: int) -> int:
+    """Return the number of brokers that belong to the cluster, even if a suspension has stopped them.
+
+    Brokers are removed from the highest id down, as far as `may_remove` allows. A broker that is being removed does not
+    return before it is gone. A leaving broker that is not running is started, so that it can be emptied.
+    """
+    if (newest := newest_cluster(recovery_of(state).hold)) is not None:
+        wanted = max(wanted, newest.replicas)
+    running = max(running, suspension_of(state).brokers)
+    brokers = {*range(running), *(state.leaving if state is not None else ())}
+    needed = max((broker_id for broker_id in brokers if not may_remove(state, broker_id)), default=-1) + 1
+    return max(needed, min([wanted, *(broker_id for broker_id in brokers if broker_id >= needed)]))
+
+
+_REBALANCES_AWAITED = Problem(Reason.REBALANCING, "the operator is listing the Rebalances", Effect.CHANGING)
+_REBALANCE_DUE = Problem(Reason.REBALANCING, "the operator is creating a Rebalance")
+_NO_REBALANCES = Problem(
+    Reason.REBALANCING,
+    "the API server has no Rebalances: kubectl apply --server-side -f crds/",
+    Effect.CHANGE_BLOCKED,
+)
+
+
+def decide_scaling(world: World, *, has_lost_partitions: bool = False) -> Scaling:
+    """Decide which brokers leave, which Rebalance is planned or runs, and which moves start now.
+
+    While partitions are lost, no broker is removed, because one that looks empty may have their records.
+    """
+    cluster, state = world.cluster, world.state
+    if cluster is None or state is None or cluster.meta.deletion_timestamp is not None:
+        return Scaling()
+    if is_paused(cluster.meta) or cluster.suspended or world.suspension.phase or world.recovery.is_held:
+        return Scaling()  # Running moves continue, and an empty broker is not removed.
+    decision = Scaling()
+    assigned = _Assignments(world)
+    decision.actions += _decide_leaving(world, state, assigned, may_remove_any=not has_lost_partitions)
+    decision.actions += _drop_deleted_replicas(world)
+    if world.rebalances is None:
+        if world.emptied and world.emptied & assigned.by_goals:
+            decision.problems.append(_REBALANCES_AWAITED if world.awaits_rebalances else _NO_REBALANCES)
+        elif world.awaits_rebalances and _intent(world, assigned) is not None:
+            decision.problems.append(_REBALANCES_AWAITED)
+        return decision
+    intent = _intent(world, assigned)
+    current = Rebalances(world, intent, decision).decide()
+    if intent is not None and current is None and any(isinstance(one, Create) for one in decision.actions):
+        decision.problems.append(_REBALANCE_DUE)  # `Reconciling` must stay True until the Rebalance exists.
+    decision.problems += shared_machines(world, rebalancing=current is not None)
+    decision.problems += hot_partitions(world)
+    decision.problems += _leaving_problems(world, assigned, current)
+    return decision
+
+
+class _Assignments:
+    """The brokers that PartitionSets refer to. Each set is computed on first use."""
+
+    def __init__(self, world: World) -> None:
+        self._world = world
+
+    @cached_property
+    def by_goals(self) -> frozenset[int]:
+        """The brokers with replicas of visible topics after all running reassignments."""
+        return frozenset(b for state in self._states(deleting=False) for b in transitions.target_of(state))
+
+    @cached_property
+    def by_topics(self) -> frozenset[int]:
+        """The brokers with current or target replicas of visible topics."""
+        return frozenset(
+            b for state in self._states(deleting=False) for b in (*state.replicas, *state.target)
+        )
+
+    @cached_property
+    def by_deleted(self) -> frozenset[int]:
+        """The brokers with replicas of deleted topics that can still be undeleted."""
+        return frozenset(b for state in self._states(deleting=True) for b in (*state.replicas, *state.target))
+
+    def __contains__(self, broker_id: int) -> bool:
+        return broker_id in self.by_topics or broker_id in self.by_deleted
+
+    def _states(self, *, deleting: bool) -> Iterator[PartitionState]:
+        for sets in self._world.sets:
+            if sets.deleting is deleting and sets.topic_id not in self._world.purged:
+                for slice_ in sets.slices:
+                    yield from (state for state, _ in slice_.groups)
+
+
+def _decide_leaving(
+    world: World, state: ClusterState, assigned: _Assignments, *, may_remove_any: bool
+) -> Iterator[Action]:
+    """Update `ClusterState` for the Cluster's desired number of brokers."""
+    assert world.cluster is not None
+    wanted = world.cluster.replicas
+    # The generation only grows, so no earlier round had this number.
+    new_round = Leaving(state.generation + 1)
+    known = world.leases.keys() | (world.present or set())
+    leaving = {broker_id: new_round for broker_id in known if broker_id >= wanted} | state.leaving
+    removable: set[int] = set()
+    # A StatefulSet removes its pods from the highest ordinal down.
+    higher_are_removable = may_remove_any
+    for broker_id, entry in sorted(leaving.items(), reverse=True):
+        if broker_id not in state.leaving:
+            higher_are_removable = False
+        elif entry.removing:
+            if world.present is not None and broker_id not in world.present | world.alive:
+                if broker_id in world.leases:
+                    lease = world.leases[broker_id]
+                    yield Delete(LEASE, lease.name, lease.uid)
+                else:
+                    del leaving[broker_id]
+        elif broker_id < wanted:
+            del leaving[broker_id]
+        else:
+            if broker_id not in assigned and _is_down(world, broker_id):
+                yield from _retire(world, broker_id, entry)
+            higher_are_removable &= _serves_nothing(world, broker_id, entry) and broker_id not in assigned
+            if higher_are_removable:
+                leaving[broker_id] = entry._replace(removing=True)
+                removable.add(broker_id)
+            elif broker_id in assigned and _has_retired(world, broker_id, entry):
+                leaving[broker_id] = new_round  # A writer with a stale view assigned a replica to the broker.
+    spread_over = state.spread_over
+    if spread_over is not None:
+        spread_over = spread_over.difference(leaving, world.cluster.drained)
+    elif world.gathered and world.usable:
+        spread_over = _initially_spread_over(world)
+    if (leaving, spread_over) != (state.leaving, state.spread_over):
+        new = replace(state, leaving=leaving, spread_over=spread_over)
+        yield change_state(state, new, unless_assigned=frozenset(removable))
+
+
+def _initially_spread_over(world: World) -> frozenset[int]:
+    """Return the brokers that need no Rebalance when the cluster first runs.
+
+    A restore places replicas before any broker has reported its rack. If some brokers share a rack and others do not,
+    all brokers count as new, so that the operator's Rebalance separates the replicas.
+    """
+    racks = {broker.rack for broker in world.usable}
+    if is_restored(world.state) and 1 < len(racks) < len(world.usable):
+        return frozenset()
+    return frozenset(broker.broker_id for broker in world.usable)
+
+
+def _serves_nothing(world: World, broker_id: int, entry: Leaving) -> bool:
+    """Return whether a broker will serve nothing: it has retired, or it never had a Lease and is not running."""
+    return _has_retired(world, broker_id, entry) or (
+        broker_id not in world.leases and _is_down(world, broker_id)
+    )
+
+
+def _is_down(world: World, broker_id: int) -> bool:
+    return broker_id not in world.alive | world.awaited
+
+
+def _retire(world: World, broker_id: int, entry: Leaving) -> Iterator[Action]:
+    """Write the retirement into the Lease of a broker that is down.
+
+    The broker could start before `removing` is stored, and lead a partition that a late writer assigns to it. If it takes
+    its Lease first, this write fails. Otherwise it finds the round in the Lease and accepts no role.
+    """
+    lease = world.leases.get(broker_id)
+    if lease is not None and lease.retired != entry.round:
+        path = pointer("metadata", "annotations", ANNOTATION_RETIRED)
+        operation = {"op": "add", "path": path, "value": str(entry.round)}
+        tests = (("/metadata/resourceVersion", lease.resource_version),)
+        yield Patch(LEASE, lease.name, lease.uid, tests, (operation,))
+
+
+def _has_retired(world: World, broker_id: int, entry: Leaving) -> bool:
+    lease = world.leases.get(broker_id)
+    return lease is not None and lease.retired == entry.round
+
+
+def _drop_deleted_replicas(world: World) -> Iterator[Action]:
+    """Drop the replicas of deleted topics from leaving brokers while older brokers keep such topics from moving."""
+    leaving = world.state.leaving.keys() if world.state is not None else ()
+    if not leaving or world.format_version >= FORMAT_5:
+        return
+    for sets in world.sets:
+        if not sets.deleting or sets.topic_id in world.purged:
+            continue
+        for slice_ in sets.slices:
+            minimum = slice_.min_insync_replicas
+            states = tuple(
+                transitions.drop_leaving_replicas(state, leaving, min_isr=minimum)
+                for state in slice_.partitions
+            )
+            if states != slice_.partitions:
+                new = replace(slice_, partitions=states, topic_epoch=slice_.topic_epoch + 1)
+                yield patch_slice(slice_, new)
+
+
+def _intent(world: World, assigned: _Assignments) -> Intent | None:
+    assert world.cluster is not None
+    if world.emptied and world.emptied & assigned.by_goals:
+        return world.emptied
+    is_due = world.cluster.rebalance_automatic and world.gathered and has_new_brokers(world)
+    return frozenset() if is_due else None
+
+
+def _leaving_problems(world: World, assigned: _Assignments, current: Rebalance | None) -> Iterator[Problem]:
+    """Report the progress of scaling and what it waits for."""
+    assert world.state is not None
+    leaving = sorted(world.state.leaving)
+    if current is not None:
+        yield _progress(current)
+        return
+    waiting = [b for b in leaving if not may_remove(world.state, b)]
+    if world.emptied and world.emptied & assigned.by_deleted:
+        yield _hidden_progress(world, sorted(world.emptied & assigned.by_deleted))
+    elif waiting:
+        message = f"nothing is left on {name_brokers(waiting)}; waiting for the brokers to confirm it"
+        yield Problem(Reason.REBALANCING, message)
+    elif leaving:
+        yield Problem(Reason.REBALANCING, f"waiting for {name_brokers(leaving)} to stop")
+
+
+def _hidden_progress(world: World, brokers: Sequence[int]) -> Problem:
+    """Report the partitions of deleted topics that are still on brokers that are being emptied, and what blocks them."""
+    left = [
+        (sets, f"{sets.topic_name}-{number}", state)
+        for sets in world.sets
+        if sets.deleting and sets.topic_id not in world.purged
+        for slice_ in sets.slices
+        for number, state in enumerate(slice_.partitions, slice_.first_partition)
+        if not world.emptied.isdisjoint((*state.replicas, *state.target))
+    ]
+    until = format_time(max(sets.purge_at_ms for sets, _, _ in left))
+    if world.format_version < FORMAT_5:
+        message = (
+            f"the last copies of deleted topics are on {name_brokers(brokers)} until {until}; they move when every "
+            "broker has been upgraded, or when they are undeleted (strandline.io/undelete)"
+        )
+        return Problem(Reason.REBALANCING, message)
+    message = f"emptying {name_brokers(brokers)}: partitions of deleted topics left to move: {len(left)}"
+    rank, cause = min(blocker(world, name, state) for _, name, state in left)
+    if cause:
+        message += f"; waiting for {cause}" + (f", at most until the purge at {until}" if rank == 0 else "")
+    return Problem(Reason.REBALANCING, message)
+
+
+def _progress(current: Rebalance) -> Problem:
+    status = current.status
+    emptied = sorted(current.leaving)
+    what = f"emptying {name_brokers(emptied)}" if emptied else "spreading partitions over all brokers"
+    if status.get("phase") == "Refused":
+        message = f"{what} is not possible: {status['message']}"
+        return Problem(Reason.SCALE_DOWN_REFUSED, message)
+    if current.plan is None:
+        return Problem(Reason.REBALANCING, f"{what}: a plan is being computed")
+    message = f"{what}: {status.get('message', '')}"
+    if status.get("phase") == "Planned" and status.get("estimatedSeconds"):
+        message += f"; {status['toCopy']} to copy, about {status['estimatedSeconds']} s"
+    return Problem(Reason.REBALANCING, f"{message} (Rebalance {current.name})")

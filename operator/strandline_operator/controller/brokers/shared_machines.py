@@ -1,0 +1,62 @@
+"""Reports partitions that have two replicas on one machine, with the remedy that fits the cause. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+
+from strandline_cluster.reasons import Reason
+from strandline_cluster.transitions import target_of
+from strandline_operator.controller.status.conditions import Problem, first_names, name_brokers
+from strandline_operator.controller.world import World
+
+
+def shared_machines(world: World, *, rebalancing: bool) -> Iterator[Problem]:
+    """Yield MachinesShared if the failure of one machine would lose two replicas of a partition."""
+    # A broker that is down counts on its last machine, so a restart does not change the result.
+    known = {broker_id: lease.identity for broker_id, lease in world.leases.items()} | dict(world.live_by_id)
+    machine_of = {broker_id: one.node or str(broker_id) for broker_id, one in sorted(known.items())}
+    if world.cluster is None or len(set(machine_of.values())) == len(machine_of):
+        return
+    topics = dict(_affected_topics(world, machine_of))
+    if not topics:
+        return
+    staying = {b: machine for b, machine in machine_of.items() if b < world.cluster.replicas}
+    available = {machine for broker_id, machine in staying.items() if broker_id not in world.closed}
+    if max(topics.values()) > len(available):
+        advice = _shortage_advice(world, staying, available)
+    elif rebalancing:
+        return  # the running plan may separate them
+    else:
+        advice = "There are enough machines: apply a Rebalance with mode Run (strandline rebalance --run)"
+    message = f"partitions of {first_names(sorted(topics), 3)} have two replicas on one machine. {advice}"
+    yield Problem(Reason.MACHINES_SHARED, message)
+
+
+def _affected_topics(world: World, machine_of: Mapping[int, str]) -> Iterator[tuple[str, int]]:
+    """Yield the name and replica count of each topic in which replicas of a partition share a machine."""
+    for sets in world.sets:
+        if sets.deleting:
+            continue
+        for replicas in (target_of(state) for slice_ in sets.slices for state, _ in slice_.groups):
+            if len({machine_of.get(broker_id, broker_id) for broker_id in replicas}) < len(replicas):
+                yield sets.topic_name, len(replicas)
+                break
+
+
+def _shortage_advice(world: World, machine_of: Mapping[int, str], available: set[str]) -> str:
+    """Return how to get more machines that accept replicas."""
+    excluded = [broker_id for broker_id, machine in machine_of.items() if machine not in available]
+    if excluded:
+        return (
+            f"The machine of {name_brokers(excluded)} is excluded by spec.drainedBrokers or spec.cordonedBrokers: "
+            "remove the entry, then apply a Rebalance with mode Run"
+        )
+    machines = list(machine_of.values())
+    fullest = max(machines, key=machines.count, default="")
+    sharing = [broker_id for broker_id, machine in machine_of.items() if machine == fullest]
+    if len(sharing) < 2:
+        return "Too few brokers remain: raise spec.replicas"
+    return (
+        f"Machine {fullest} runs {name_brokers(sharing)}. If a machine has no broker, move one there (kubectl delete pod "
+        f"{world.cluster_name}-broker-{sharing[-1]}; its volume must be able to follow); otherwise add machines"
+    )

@@ -1,0 +1,1 @@
+"""The controller's part of flushes, restores and restore points. Brokers and the restore pod access the bucket."""

@@ -1,0 +1,220 @@
+"""Requests a flush, and describes its progress for the Cluster's status and for the command (design 7.6).
+
+Brokers carry out the flush. This module only writes the request and reads what they have stored.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, Final, NamedTuple, TypeVar
+
+from strandline_cluster.flush import (
+    ANNOTATION_REQUEST,
+    FlushPhase,
+    FlushState,
+    duties,
+    flush_of,
+    problems,
+    report_of,
+    request_of,
+)
+from strandline_cluster.model import (
+    CLUSTER,
+    CLUSTER_STATE,
+    LABEL_CLUSTER,
+    LEASE,
+    MALFORMED,
+    PARTITION_SET,
+    BrokerLease,
+    Cluster,
+    ClusterState,
+    Object,
+    PartitionSet,
+    cluster_state_name,
+)
+from strandline_cluster.patches import swap_annotation
+from strandline_cluster.store import ClusterStore, Unavailable, retry_on_conflict
+from strandline_cluster.validation.quantity import format_time
+from strandline_operator.controller.status.conditions import plural
+
+T = TypeVar("T")
+
+PENDING: Final = "Pending"
+"""The phase of a request that no broker has started."""
+POLL_INTERVAL_S: Final = 0.25
+LIST_INTERVAL_S: Final = 2.0
+"""Interval between two searches for problems."""
+_REUSE_S_PER_SLICE: Final = 0.1
+"""A list of PartitionSets is reused for this time while it shows no problem, because a large one takes many seconds."""
+
+
+class FlushStatus(NamedTuple):
+    """A flush, the number of partitions that its current phase waits for, and what blocks it."""
+
+    flush: FlushState
+    pending: int = 0
+    problems: tuple[str, ...] = ()
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether everything that was committed before the request is in the bucket."""
+        return self.flush.phase == FlushPhase.COMPLETE
+
+    @property
+    def reasons(self) -> tuple[str, ...]:
+        """Why the flush is not complete yet."""
+        if self.problems:
+            return self.problems
+        if self.flush.phase == PENDING:
+            return ("no broker has started the flush",)
+        return (
+            f"time ran out in the phase {self.flush.phase}, with {plural(self.pending, 'partition')} left to upload",
+        )
+
+    def to_object(self) -> dict[str, Any]:
+        """Return the JSON shape of `Cluster.status.flush`."""
+        flush = self.flush
+        shown: dict[str, Any] = {"request": flush.request, "phase": str(flush.phase)}
+        if flush.id:
+            shown["startTime"] = format_time(flush.requested_at_ms)
+        if self.is_complete:
+            shown |= {
+                "completedRequest": flush.request,
+                "completionTime": format_time(flush.completed_at_ms),
+                "quiescent": flush.quiescent,
+            }
+        optional = {
+            "writtenAfter": flush.written_after,
+            "pendingPartitions": self.pending,
+            "problems": list(self.problems),
+            "optedOut": list(flush.opted_out),
+            "optedOutCount": flush.opted_out_count,
+            "skippedDeleted": list(flush.skipped_deleted),
+        }
+        return shown | {key: value for key, value in optional.items() if value}
+
+
+def flush_status(
+    cluster: Cluster,
+    state: ClusterState | None,
+    leases: Mapping[int, BrokerLease],
+    sets: Iterable[PartitionSet],
+) -> FlushStatus | None:
+    """Return the status of the newest request, or None if there has been none. A completed flush does not read `sets`."""
+    flush, request = flush_of(state), request_of(cluster)
+    if request not in ("", flush.request):
+        flush = FlushState(request=request, phase=PENDING)
+    return _status(flush, state, leases, sets) if flush.request else None
+
+
+def _status(
+    flush: FlushState,
+    state: ClusterState | None,
+    leases: Mapping[int, BrokerLease],
+    sets: Iterable[PartitionSet],
+) -> FlushStatus:
+    if flush.phase == FlushPhase.COMPLETE:
+        return FlushStatus(flush)
+    purged = frozenset(state.purged_topic_ids if state is not None else ())
+    assigned = duties(part for part in sets if part.topic_id not in purged)
+    pending = 0
+    if flush.phase in (PENDING, FlushPhase.UPLOADING):
+        for broker_id, own in assigned.items():
+            report = report_of(leases.get(broker_id))
+            pending += report.pending if report.belongs_to(flush) else len(own)
+    return FlushStatus(flush, pending, tuple(problems(flush, leases, assigned)))
+
+
+async def request_flush(
+    store: ClusterStore,
+    cluster: str,
+    request: str,
+    *,
+    timeout_s: float = 600.0,
+    blocked_timeout_s: float = 15.0,
+    on_progress: Callable[[FlushStatus], None] = lambda status: None,
+) -> FlushStatus:
+    """Request a flush with a value that was never used, wait for it, and return its last status.
+
+    Waiting ends after `timeout_s`, or when the flush has had problems and made no progress for `blocked_timeout_s`. The
+    flush itself continues. Raises NotFound if the Cluster or its state is missing, and Unavailable if access is denied.
+    """
+    waiter, loop = _Waiter(store, cluster, request), asyncio.get_running_loop()
+    status, blocked_since = FlushStatus(FlushState(request=request, phase=PENDING)), loop.time()
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(timeout_s):
+            while True:
+                former = status
+                try:
+                    status = await waiter.poll()
+                except Unavailable as error:
+                    if error.denied:
+                        raise
+                    status = status._replace(problems=(f"the cluster store is unavailable: {error}",))
+                on_progress(status)
+                if not status.problems or not former.problems or status.pending < former.pending:
+                    blocked_since = loop.time()
+                if status.is_complete or (
+                    status.problems and loop.time() - blocked_since >= blocked_timeout_s
+                ):
+                    break
+                await asyncio.sleep(POLL_INTERVAL_S)
+    return status
+
+
+class _Waiter:
+    """Follows one request. Any flush that starts after the request was stored serves it."""
+
+    def __init__(self, store: ClusterStore, cluster: str, request: str) -> None:
+        self._store = store
+        self._cluster = cluster
+        self._request = request
+        # The flush that was current after the request had been stored, or None before that.
+        self._earlier_id: str | None = None
+        self._last = FlushStatus(FlushState())
+        self._list_at = 0.0
+        self._sets: list[PartitionSet] = []
+        self._sets_expire_at = 0.0
+
+    async def poll(self) -> FlushStatus:
+        """Store the request if necessary, and return its status. Raises StoreError."""
+        if self._earlier_id is None:
+            await retry_on_conflict(self._annotate)
+        state = ClusterState.from_object(
+            await self._store.get(CLUSTER_STATE, cluster_state_name(self._cluster))
+        )
+        flush = flush_of(state)
+        if self._earlier_id is None:
+            self._earlier_id = flush.id
+        if flush.request != self._request and flush.id == self._earlier_id:
+            stored = request_of(Cluster.from_object(await self._store.get(CLUSTER, self._cluster)))
+            if stored in ("", flush.request):
+                # Another writer has replaced the request, and no further flush is due.
+                await retry_on_conflict(self._annotate)
+            flush = FlushState(request=self._request, phase=PENDING)
+        now = asyncio.get_running_loop().time()
+        if flush.phase == FlushPhase.COMPLETE:
+            return FlushStatus(flush)
+        if now >= self._list_at:
+            leases = {lease.broker_id: lease for lease in await self._list(LEASE, BrokerLease.from_object)}
+            status = _status(flush, state, leases, self._sets)
+            if status.problems or now >= self._sets_expire_at:
+                self._sets = await self._list(PARTITION_SET, PartitionSet.from_object)
+                self._sets_expire_at = now + len(self._sets) * _REUSE_S_PER_SLICE
+                status = _status(flush, state, leases, self._sets)
+            self._last = status
+            self._list_at = now + LIST_INTERVAL_S
+        return self._last._replace(flush=flush)
+
+    async def _annotate(self) -> None:
+        obj = await self._store.get(CLUSTER, self._cluster)
+        await swap_annotation(self._store, CLUSTER, obj, ANNOTATION_REQUEST, self._request)
+
+    async def _list(self, kind: str, parse: Callable[[Object], T]) -> list[T]:
+        found = []
+        for obj in (await self._store.list(kind, (LABEL_CLUSTER, self._cluster)))[0]:
+            with contextlib.suppress(*MALFORMED):  # Brokers skip these too, and log them.
+                found.append(parse(obj))
+        return found

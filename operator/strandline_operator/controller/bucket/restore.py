@@ -1,0 +1,177 @@
+"""The controller's part of `spec.bootstrap`: it requests the restore, waits for it and reports it (design 7.7). Pure.
+
+`strandline_cli.restore` performs the restore. The two communicate only through the `RestoreStatus` on the ClusterState.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from typing import Any, Final
+
+from strandline_cluster.formats import FORMAT_5
+from strandline_cluster.internal_topics import SHARE_GROUP_STATE
+from strandline_cluster.json_patch import pointer
+from strandline_cluster.model import (
+    CLUSTER,
+    CLUSTER_STATE,
+    TOPIC_FINALIZER,
+    Cluster,
+    ClusterState,
+    Topic,
+)
+from strandline_cluster.reasons import Listing, Reason
+from strandline_cluster.restore_status import (
+    ANNOTATION_RESTORE,
+    NEVER,
+    REQUIRED,
+    BootstrapSpec,
+    RestorePhase,
+    RestoreStatus,
+)
+from strandline_operator.controller.actions import Action, Notice, Patch
+from strandline_operator.controller.status.conditions import Finding, Problem, name_brokers
+from strandline_operator.controller.world import World
+
+RESTORED: Final = "Restored"
+_EVENTS: Final = {
+    RestorePhase.RESTORING: Reason.RESTORING.value,
+    RestorePhase.STALLED: Reason.RESTORE_STALLED.value,
+    RestorePhase.COMPLETED: RESTORED,
+    RestorePhase.SKIPPED: "RestoreSkipped",
+}
+
+
+def initial_status(world: World) -> RestoreStatus | None:
+    """Return the status for a new ClusterState. A cluster that has run before is newer than its bucket."""
+    cluster = world.cluster
+    if cluster is None or BootstrapSpec.of(cluster.spec).from_bucket == NEVER:
+        return None
+    if cluster.status.get("clusterId") and "restore" in cluster.status:
+        # The ClusterState was deleted, so the Cluster's copy is the only trace of the restore.
+        return RestoreStatus(json.dumps(cluster.status["restore"]))
+    if cluster.status.get("clusterId") or world.inventory.by_id:
+        return None
+    return RestoreStatus.of(RestorePhase.PENDING, message="looking for a cluster to restore in the bucket")
+
+
+def is_restoring(world: World) -> bool:
+    """Whether topics must wait for the restore."""
+    if world.state is not None:
+        return world.state.restoring
+    status = initial_status(world)
+    return status is not None and not status.is_finished
+
+
+def _may_start_empty(world: World) -> bool:
+    """Whether the bucket is still being searched, and the Cluster starts empty if nothing is found."""
+    status = world.state.restore if world.state is not None else initial_status(world)
+    if world.cluster is None or status is None or status.phase is not RestorePhase.PENDING:
+        return False
+    return BootstrapSpec.of(world.cluster.spec).from_bucket != REQUIRED
+
+
+def topic_problem(world: World) -> Problem:
+    """Return the problem of a Topic that the restore `holds`."""
+    if _may_start_empty(world):
+        return Problem(Reason.CREATING, "waiting for the Cluster to check its bucket")
+    message = "waiting for the Cluster's restore from the bucket"
+    return Problem(Reason.RESTORING, message, listing=Listing.SUMMARY)
+
+
+def is_restored(state: ClusterState | None) -> bool:
+    """Whether the cluster began with a restore that has completed."""
+    return state is not None and state.restore is not None and state.restore.phase is RestorePhase.COMPLETED
+
+
+def holds(world: World, topic: Topic) -> bool:
+    """Whether a Topic must wait before it adopts or changes its topic."""
+    if topic.deleting:
+        return False
+    if is_restoring(world):
+        return True
+    # A topic that opted out after its first uploads is restored with tiering. Its leaders must find these records first.
+    if topic.config.get("remote.storage.enable", "").lower() != "false" or not is_restored(world.state):
+        return False
+    sets = world.live_sets(topic.topic_name)
+    if sets is None or not sets.head.tierable or TOPIC_FINALIZER in topic.meta.finalizers:
+        return False
+    return any(state.recovering for part in sets.slices for state, _ in part.groups)
+
+
+def cancellation(world: World) -> list[Action]:
+    """Return the write that ends a restore which the Cluster no longer requests, unless the copy has begun."""
+    cluster, state = world.cluster, world.state
+    if cluster is None or state is None or state.restore is None or state.restore.is_finished:
+        return []
+    if BootstrapSpec.of(cluster.spec).from_bucket != NEVER or state.restore.source_cluster_id:
+        return []
+    path = pointer("metadata", "annotations", ANNOTATION_RESTORE)
+    skipped = RestoreStatus.of(
+        RestorePhase.SKIPPED,
+        message="spec.bootstrap.fromBucket was changed to Never, so the cluster started empty",
+    )
+    operation = {"op": "add", "path": path, "value": skipped.text}
+    return [Patch(CLUSTER_STATE, state.name, state.uid, ((path, state.restore.text),), (operation,))]
+
+
+def problems(world: World) -> list[Problem]:
+    """Return why the Cluster is not ready while it is being restored."""
+    if world.cluster is None or not is_restoring(world):
+        return []
+    if not world.cluster.spec.get("tiering"):
+        message = "spec.bootstrap needs a bucket: add spec.tiering, or set spec.bootstrap.fromBucket to Never"
+        return [Problem(Reason.RESTORE_STALLED, message)]
+    status = world.state.restore if world.state is not None else initial_status(world)
+    assert status is not None
+    message = str(status.fields.get("message", ""))
+    if status.phase is RestorePhase.STALLED:
+        return [Problem(Reason.RESTORE_STALLED, message)]
+    return [Problem(Reason.CREATING if _may_start_empty(world) else Reason.RESTORING, message)]
+
+
+def share_group_problems(world: World) -> list[Problem]:
+    """Return a problem if a restored cluster has share state and brokers that cannot load it.
+
+    Such a broker reports that the partitions have recovered, and leaves them empty. Withholding their election would keep
+    every broker unready, which also blocks the upgrade.
+    """
+    if world.state is None or not world.state.restored_at_ms or world.live_sets(SHARE_GROUP_STATE) is None:
+        return []
+    older = sorted(key for key, lease in world.leases.items() if lease.format_version < FORMAT_5)
+    if not older:
+        return []
+    message = (
+        f"{name_brokers(older)}: an older version cannot load share groups from the bucket. If the restored cluster began "
+        "with that version, their start offsets are missing, even after an upgrade. To keep them, restore the old cluster "
+        "again with a newer spec.image; otherwise upgrade, and reset the groups before their consumers start"
+    )
+    return [Problem(Reason.SHARE_GROUPS_NOT_RESTORED, message)]
+
+
+def findings(world: World) -> list[Finding]:
+    """Return the condition that summarizes a completed restore."""
+    status = world.state.restore if world.state is not None else None
+    if status is None or status.phase is not RestorePhase.COMPLETED:
+        return []
+    fields = status.fields
+    reason = "Flushed" if fields.get("exactlyOnce") else "NotFlushed"
+    return [Finding(RESTORED, reason, str(fields.get("message", "")), holds=True)]
+
+
+def notices(cluster: Cluster, status: Mapping[str, Any], *, has_leases: bool = False) -> tuple[Notice, ...]:
+    """Return the Events for a new phase, or for a new reason to stall."""
+    old, new = cluster.status.get("restore") or {}, status.get("restore") or {}
+    if has_leases and not cluster.status.get("clusterId"):
+        return ()  # The Cluster resumes with the state of a deleted one, whose restore is long past.
+    phase = new.get("phase")
+    if phase not in _EVENTS or (phase, new.get("reason")) == (old.get("phase"), old.get("reason")):
+        return ()
+    message, is_stalled = str(new.get("message", "")), phase == RestorePhase.STALLED
+    return (
+        Notice(CLUSTER, cluster.name, _EVENTS[phase], message, warning=is_stalled),
+        *(
+            Notice(CLUSTER, cluster.name, "RestoreWarning", one, warning=True)
+            for one in new.get("warnings", ())
+        ),
+    )

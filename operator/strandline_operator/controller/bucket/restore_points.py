@@ -1,0 +1,49 @@
+"""Describes the newest restore point for the Cluster's status (design 7.8). Brokers take the points."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from strandline_cluster.formats import FORMAT_6
+from strandline_cluster.restore_points import points_of
+from strandline_cluster.restore_status import NEVER, BootstrapSpec, RecoveryTarget
+from strandline_cluster.validation.quantity import format_time
+from strandline_operator.controller.status.conditions import plural
+from strandline_operator.controller.world import World
+
+
+def point_status(world: World) -> dict[str, Any] | None:
+    """Return `Cluster.status.restorePoint`, or None if points are off."""
+    points = points_of(world.state)
+    if not points.interval_ms:
+        return None
+    status: dict[str, Any] = {"intervalSeconds": -(-points.interval_ms // 1000)}
+    if obstacle := _obstacle(world):
+        message = f"{obstacle}, so a restore may split transactions"
+    else:
+        status["time"] = format_time(points.taken_at_ms)
+        message = f"if everything is lost now, a restore returns to {status['time']}"
+        bootstrap = BootstrapSpec.of(world.cluster.spec if world.cluster else {})
+        if bootstrap.from_bucket != NEVER and bootstrap.recovery_target is not RecoveryTarget.POINT:
+            message += ", but only if you set spec.bootstrap.recoveryTarget to Point"
+        if points.uncovered:
+            status["uncovered"] = list(points.uncovered)
+        if points.uncovered_count:
+            status["uncoveredCount"] = points.uncovered_count
+            message += f"; the point does not cover {plural(points.uncovered_count, 'partition')}"
+    if points.problem:
+        message += f"; no new point can be taken: {points.problem}"
+    return status | {"message": message}
+
+
+def _obstacle(world: World) -> str:
+    """Return why no point can be promised, or an empty string. No broker may be left that could withdraw the point."""
+    points = points_of(world.state)
+    if not points.taken_at_ms:
+        return "there is no restore point"
+    if world.leases and world.format_version < FORMAT_6:
+        return "brokers of an earlier version do not keep the restore point"
+    # A point expires only for brokers that write after its time limit.
+    if points.is_expired(world.suspension.stopped_at_ms if world.suspension.is_stopped else world.now_ms):
+        return f"the restore point of {format_time(points.taken_at_ms)} has expired"
+    return ""

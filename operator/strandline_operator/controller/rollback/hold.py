@@ -1,0 +1,177 @@
+"""The hold that follows a write-back (design 11.6). Pure.
+
+Brokers write back what they enforce, but not the Cluster, Topics and Users that it was derived from. Those may still be
+old, and applying them would undo the recovery. A *difference* is a sentence that describes one such change. The controller
+makes none of them until the objects agree with the brokers' state, or an administrator accepts the incident.
+
+`topic_hold` compares the Topics, and `user_hold` the Users.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from typing import Final, NamedTuple
+
+from strandline_cluster.model import (
+    ANNOTATION_ACCEPT,
+    CLUSTER,
+    CLUSTER_STATE,
+    MALFORMED,
+    Cluster,
+    Hold,
+    RecoveryPhase,
+    new_object,
+)
+from strandline_cluster.reasons import Effect, Reason
+from strandline_cluster.recovery import is_accepted, recovery_patch
+from strandline_cluster.tenancy import encode_tenants
+from strandline_operator.controller.actions import Action, Notice, Patch
+from strandline_operator.controller.losses import cluster_losses
+from strandline_operator.controller.status.conditions import Problem, first_names
+from strandline_operator.controller.users import tenants
+from strandline_operator.controller.world import World
+
+_LISTED_DIFFERENCES: Final = 20
+_MAX_DIFFERENCE_LENGTH: Final = 1_000
+_MAX_VALUE_LENGTH: Final = 300
+# These fields are expected to change around a restore, and their old values destroy nothing.
+_UNCOMPARED_FIELDS: Final = frozenset({"suspended", "bootstrap"})
+
+
+class HoldOutcome(NamedTuple):
+    """The write that ends the hold, or the problem that reports it."""
+
+    actions: Sequence[Action] = ()
+    problems: Sequence[Problem] = ()
+
+
+def restrict(world: World) -> World:
+    """Return the world as all other decisions must see it: with the brokers and the defaults of the newest Cluster."""
+    if world.cluster is None or (newest := newest_cluster(world.recovery.hold)) is None:
+        return world
+    cluster = replace(
+        world.cluster,
+        replicas=newest.replicas,
+        config=newest.config,
+        cordoned=newest.cordoned,
+        drained=newest.drained,
+    )
+    return replace(world, cluster=cluster)
+
+
+def newest_cluster(hold: Hold | None) -> Cluster | None:
+    """Return the Cluster that the brokers last saw before the restore, if it is known."""
+    if hold is None or hold.cluster_spec is None:
+        return None
+    try:
+        return Cluster.from_object(new_object(CLUSTER, "", hold.cluster_spec))
+    except MALFORMED:
+        return None  # `_warnings` then requires an acceptance.
+
+
+def decide_hold(world: World, topic_differences: Sequence[str], *, is_rewriting: bool) -> HoldOutcome:
+    """End or report the hold. `is_rewriting` means that Topics of Kafka clients still have their old specs."""
+    recovery = world.recovery
+    if not recovery.is_held or world.cluster is None:
+        return HoldOutcome()
+    differences = [*_cluster_differences(world), *topic_differences, *(world.user_differences or ())]
+    warnings = list(_warnings(recovery.hold))
+    unread = tenants.unlisted(world)
+    if world.user_differences is None:
+        unread.append("the Users")
+    if is_rewriting:
+        unread.append("the Topics of Kafka clients")
+    elif is_accepted(world.cluster, recovery.incident):
+        return HoldOutcome([_end(world, "the restored objects were accepted")])
+    if not (differences or warnings or unread):
+        return HoldOutcome([_end(world, "the objects agree with the brokers' state")])
+    sentences = ["the cluster's state was recovered from the brokers"]
+    if differences:
+        sentences.append(f"These changes may be outdated, and are not applied: {_listed(differences)}")
+        sentences.append("Sync Git or correct the objects first")
+    if hidden := sorted({sets.topic_name for sets in world.inventory.deleted.values()}):
+        sentences.append(
+            f"Deleted topics are purged after the hold and their grace period: {first_names(hidden)}"
+        )
+    if unread:
+        sentences.append(f"Not compared yet: {first_names(unread)}")
+    acceptance = f"{ANNOTATION_ACCEPT}={recovery.incident}"
+    sentences += [*warnings, f"To apply the objects as they are, annotate the Cluster with {acceptance}"]
+    effect = Effect.NEEDS_ACTION if differences or warnings else Effect.DEGRADED
+    return HoldOutcome(problems=[Problem(Reason.RECOVERY_HELD, ". ".join(sentences), effect)])
+
+
+def held_problem(differences: Sequence[str]) -> Problem:
+    """Return the problem of a Topic or a User whose spec is not applied."""
+    message = (
+        f"the Cluster was recovered, and these changes may come from an old backup: {_listed(differences)}. Correct this "
+        "object, or ask the Cluster's administrator to end the hold"
+    )
+    return Problem(Reason.RECOVERY_HELD, message)
+
+
+def describe_change(name: str, current: object, declared: object) -> str:
+    """Return a difference with both values. None means that the value is unset."""
+
+    def shown(value: object) -> str:
+        if value is None:
+            return "unset"
+        text = value if value and isinstance(value, str) else json.dumps(value, sort_keys=True)
+        return _shortened(text, _MAX_VALUE_LENGTH)
+
+    return f"{name} changes from {shown(current)} to {shown(declared)}"
+
+
+def _cluster_differences(world: World) -> Iterator[str]:
+    assert world.cluster is not None
+    prefix, spec = f"Cluster {world.cluster_name}", world.cluster.spec
+    if (newest := newest_cluster(world.recovery.hold)) is not None:
+        declared = Cluster.from_object(new_object(CLUSTER, "", spec))  # `restrict` leaves the spec unchanged.
+        yield from (f"{prefix}: {loss}" for loss in cluster_losses(newest, declared))
+        for name in sorted((spec.keys() | newest.spec.keys()) - _UNCOMPARED_FIELDS):
+            if spec.get(name) != newest.spec.get(name):
+                yield f"{prefix}: {describe_change(f'spec.{name}', newest.spec.get(name), spec.get(name))}"
+    # The labels of Namespaces may be old too.
+    recorded, requested = (
+        json.loads(encode_tenants(tenancy.granted) or "{}")
+        for tenancy in (world.tenancy, world.requested_tenancy)
+    )
+    for namespace in sorted(recorded.keys() | requested.keys()):
+        if recorded.get(namespace) != requested.get(namespace):
+            yield describe_change(f"tenant {namespace}", recorded.get(namespace), requested.get(namespace))
+
+
+def _warnings(hold: Hold | None) -> Iterator[str]:
+    """Yield the risks that no comparison can rule out. Each of them requires an acceptance."""
+    if newest_cluster(hold) is None:
+        yield "The brokers have no copy of the Cluster, so check its spec"
+    if hold is not None and hold.has_older_credentials:
+        yield "The Secrets may be older than the last change of a password, so replace revoked passwords again"
+    if hold is not None and hold.is_recreated:
+        yield (
+            "The objects were created again, so this may be a clone, and nothing is written to a bucket. Make sure that "
+            "the original cluster has stopped"
+        )
+
+
+def _end(world: World, cause: str) -> Patch:
+    state = world.state
+    assert state is not None
+    tests, operations = recovery_patch(state, replace(state.recovery, phase=RecoveryPhase.DONE, hold=None))
+    notice = Notice(
+        CLUSTER, world.cluster_name, "Recovered", f"recovery {state.recovery.incident} is complete: {cause}"
+    )
+    return Patch(CLUSTER_STATE, state.name, state.uid, tuple(tests), tuple(operations), notices=(notice,))
+
+
+def _listed(differences: Sequence[str]) -> str:
+    shown = [_shortened(text, _MAX_DIFFERENCE_LENGTH) for text in differences[:_LISTED_DIFFERENCES]]
+    if omitted := len(differences) - len(shown):
+        shown.append(f"and {omitted} more, see the conditions of the Topics and Users")
+    return "; ".join(shown)
+
+
+def _shortened(text: str, limit: int) -> str:
+    return text if len(text) <= limit else f"{text[:limit]}..."

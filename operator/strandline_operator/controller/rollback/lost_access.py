@@ -1,0 +1,72 @@
+"""Notices AccessRules that disappear although Strandline has not removed them (design section 11.9). Pure.
+
+The evidence is only what this process has seen in the store. `last_valid` and `client_users` keep evidence that outlasts
+the process, for invalid Users and for the users of Kafka clients.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+from strandline_cluster.model import CLIENT_QUOTAS_MANAGER, CLUSTER, CREATED_BY_KAFKA_ADMIN, AccessRules
+from strandline_cluster.reasons import Reason
+from strandline_operator.controller.actions import Notice
+from strandline_operator.controller.status.conditions import first_names, plural
+from strandline_operator.controller.users.last_valid import LastValid
+from strandline_operator.controller.users.user_plans import Plan, Stored
+
+_MAX_DELETED_RULES: Final = 1_000
+
+
+class AccessMemory:
+    """What the passes of one Users' controller have found in the store."""
+
+    def __init__(self, cluster: str) -> None:
+        self._cluster = cluster
+        self.seen_rules: dict[str, LastValid | None] = {}
+        """The AccessRules that were stored and should still exist, by the UID of their User. None if it has none."""
+        # The deleted AccessRules of Kafka clients that no pass has checked yet, by name.
+        self._deleted_rules: dict[str, AccessRules] = {}
+
+    def note_plans(self, plans: Mapping[str, Plan], stored: Stored) -> None:
+        """Update `seen_rules` after a pass. A pass without plans or without a list shows nothing."""
+        if not plans or stored.rules is None:
+            return
+        seen: dict[str, LastValid | None] = {}
+        for key, plan in plans.items():
+            if plan.user is None:
+                continue
+            uid = plan.user.uid
+            rules = stored.rules_of(key, uid)
+            needs_rules = plan.rules is None or bool(plan.rules or plan.quotas)
+            if not needs_rules:
+                seen[uid] = plan.last_valid
+            elif rules is not None:
+                seen[uid] = rules.last_valid()
+            else:  # The write has failed.
+                seen[uid] = plan.last_valid or self.seen_rules.get(uid)
+        self.seen_rules = seen
+
+    def note_deleted_rules(self, rules: AccessRules) -> bool:
+        """Record deleted AccessRules. Return whether they had ACLs or quotas of Kafka clients."""
+        is_from_clients = rules.managed_by in (CREATED_BY_KAFKA_ADMIN, CLIENT_QUOTAS_MANAGER)
+        if not is_from_clients or not (rules.rules or rules.quotas):
+            return False
+        if len(self._deleted_rules) < _MAX_DELETED_RULES:
+            self._deleted_rules[rules.name] = rules
+        return True
+
+    def take_notices(self, stored_names: frozenset[str]) -> list[Notice]:
+        """Return an Event if AccessRules of Kafka clients were deleted, and are not among those that a pass has listed."""
+        lost = [rules for name, rules in self._deleted_rules.items() if name not in stored_names]
+        self._deleted_rules = {}
+        if not lost:
+            return []
+        acls, quotas = sum(len(rules.rules) for rules in lost), sum(len(rules.quotas) for rules in lost)
+        message = (
+            f"the AccessRules {first_names(sorted(rules.name for rules in lost))} were deleted, with "
+            f"{plural(acls, 'ACL')} and {plural(quotas, 'quota')} of Kafka clients. Unless that was a revocation, "
+            "restore the objects from a backup, or create the ACLs and quotas again"
+        )
+        return [Notice(CLUSTER, self._cluster, Reason.ACCESS_LOST.value, message, warning=True)]

@@ -1,0 +1,357 @@
+"""Compares the partitions that topics had with those in the store (design section 11.9). Pure.
+
+A partition is *lost* if its PartitionSet has disappeared although its topic was not deleted. Three witnesses can know that:
+
+    witness                 knows                               lacks
+    the brokers' reports    every topic, across restarts        the last seconds, and brokers before format version 8
+    the controller's view   every topic, at once                losses from before the controller's start
+    the recorded status     Topic objects and internal topics   topics without a Topic
+
+A lost partition is never created again, because it would start empty while the brokers have its records. An administrator
+either lets the brokers write their copies back, or *abandons* a topic, which frees its name. Both are incidents in
+`strandline.io/accept`.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass
+from typing import Any, Final
+from uuid import UUID
+
+from strandline_cluster.formats import FORMAT_8
+from strandline_cluster.internal_topics import INTERNAL_TOPICS
+from strandline_cluster.model import ANNOTATION_ACCEPT, CLUSTER, CLUSTER_STATE, TOPIC_FINALIZER, Topic
+from strandline_cluster.model.lost_slices import (
+    ANNOTATION_ABANDONED_TOPICS,
+    MAX_ABANDONED_TOPICS,
+    LossReport,
+    LostSlice,
+    format_abandoned,
+)
+from strandline_cluster.patches import patch_annotation
+from strandline_cluster.reasons import Effect, Reason
+from strandline_cluster.recovery import is_accepted
+from strandline_operator.controller.actions import Action, Notice, Patch
+from strandline_operator.controller.status.conditions import Problem, first_names, name_brokers, plural
+from strandline_operator.controller.topics.ownership import heir_of
+from strandline_operator.controller.topics.undelete import parse_topic_id
+from strandline_operator.controller.world import TopicSets, World
+
+INTERNAL_STATUS_KEY: Final = "internalTopics"
+"""The field of the Cluster's status that records the partition counts of the internal topics."""
+_MAX_NAMED: Final = 20
+
+
+@dataclass(frozen=True, slots=True)
+class Loss:
+    """The lost partitions of one topic."""
+
+    topic_name: str
+    # None if only the status of an internal topic shows the loss.
+    topic_id: UUID | None
+    missing: int
+    # The slices that remain, if any.
+    stored: TopicSets | None
+    # Whether the Cluster reports the loss. A tenant may be able to write its Topic's status, which then proves nothing.
+    is_confirmed: bool
+
+    @property
+    def partition_count(self) -> int:
+        """The number of partitions that the topic had."""
+        return self.missing + (self.stored.partition_count if self.stored is not None else 0)
+
+    @property
+    def can_be_abandoned(self) -> bool:
+        """Whether the whole topic is lost, and the cluster can do without it."""
+        return self.stored is None and self.topic_name not in INTERNAL_TOPICS
+
+
+# -- finding losses --
+
+
+def find_loss(world: World, name: str) -> Loss | None:
+    """Return the lost partitions of the topic with this name, if it has any."""
+    stored, topic = world.live_sets(name), world.owner(name)
+    reported = _missing_slices(world, world.reported_slices.get(name, ()), stored)
+    vanished = _missing_slices(world, world.vanished_by_name.get(name, ()), stored)
+    topic_id, recorded = _recorded(world, name, stored)
+    missing = recorded - (stored.partition_count if stored is not None else 0)
+    if witnessed := [*reported, *vanished]:
+        # Witnesses list their losses oldest first, and an earlier topic of this name is only of interest afterwards.
+        witnessed_id = witnessed[-1].topic_id
+        is_recorded = topic_id in (None, witnessed_id)
+        missing = max(missing if is_recorded else 0, _count_partitions(witnessed, witnessed_id))
+        topic_id = witnessed_id
+    if missing <= 0:
+        return None
+    if witnessed:
+        # After a restore of the store, the controller sees slices vanish before the brokers announce the older store.
+        is_confirmed = bool(reported) or topic is not None or world.format_version < FORMAT_8
+    else:
+        is_confirmed = topic is None or not topic.is_foreign
+    return Loss(name, topic_id, missing, stored, is_confirmed)
+
+
+def _missing_slices(world: World, slices: Iterable[LostSlice], stored: TopicSets | None) -> list[LostSlice]:
+    """Return the slices that the store still lacks, of a topic that was neither deleted nor replaced."""
+    present = {part.slice_index for part in stored.slices} if stored is not None else set()
+    return [
+        lost
+        for lost in slices
+        if lost.slice_index not in present
+        and (stored is None or stored.topic_id == lost.topic_id)
+        and not _has_ended(world, lost.topic_id)
+    ]
+
+
+def _count_partitions(slices: Iterable[LostSlice], topic_id: UUID) -> int:
+    """Count a topic's partitions in slices that several witnesses may list, some before the topic grew."""
+    sizes: dict[int, int] = {}
+    for lost in slices:
+        if lost.topic_id == topic_id:
+            sizes[lost.slice_index] = max(lost.partition_count, sizes.get(lost.slice_index, 0))
+    return sum(sizes.values())
+
+
+def _recorded(world: World, name: str, stored: TopicSets | None) -> tuple[UUID | None, int]:
+    """Return the id and the partition count that a status records for the current topic of this name."""
+    if name in INTERNAL_TOPICS:
+        status = world.cluster.status if world.cluster is not None else {}
+        return None, int((status.get(INTERNAL_STATUS_KEY) or {}).get(name, 0))
+    topic = world.owner(name)
+    # A cluster in which no broker has registered is new, and the status describes its predecessor.
+    if topic is None or (stored is None and not world.leases):
+        return None, 0
+    topic_id = _recorded_id(topic)
+    is_replaced = stored is not None and topic_id not in (None, stored.topic_id)
+    if is_replaced or (stored is None and _has_ended(world, topic_id)):
+        return None, 0
+    return topic_id, int(topic.status.get("partitions") or 0)
+
+
+def _recorded_id(topic: Topic) -> UUID | None:
+    return parse_topic_id(topic.status.get("topicId") or "")
+
+
+def _has_ended(world: World, topic_id: UUID | None) -> bool:
+    is_abandoned = topic_id in world.abandoned and topic_id not in world.inventory.by_id
+    return topic_id in world.purged or topic_id in world.inventory.deleted or is_abandoned
+
+
+def omitted_partitions(world: World) -> int:
+    """Return the number of lost partitions that the report of a running broker has no room to name."""
+    reports = (report for broker_id, report in world.loss_reports.items() if broker_id in world.alive)
+    return max((report.omitted_partitions for report in reports if _is_current(world, report)), default=0)
+
+
+def _is_current(world: World, report: LossReport) -> bool:
+    """Return whether the store confirms a part of a report, which may be a few seconds old."""
+    return any(_missing_slices(world, [lost], world.live_sets(lost.topic_name)) for lost in report.slices)
+
+
+def offline_count(world: World, loss: Loss) -> int:
+    """Count the lost partitions, and those of later slices, which brokers do not serve even with a live leader."""
+    count = loss.missing
+    for position, part in enumerate(loss.stored.slices if loss.stored is not None else ()):
+        if part.slice_index != position:
+            count += sum(state.leader in world.live_by_id for state in part.partitions)
+    return count
+
+
+# -- Topics --
+
+
+def topic_problem(world: World, topic: Topic) -> Problem | None:
+    """Return why a Topic may neither create, adopt nor change its topic, or None."""
+    name = topic.topic_name
+    if (loss := find_loss(world, name)) is not None:
+        message = (
+            f"{loss.missing} of {loss.partition_count} partitions are no longer in the store, but the topic was not "
+            "deleted; brokers keep their records. The Cluster's condition PartitionsLost says how to bring them back"
+        )
+        if TOPIC_FINALIZER in topic.meta.finalizers and _recorded_id(topic) == loss.topic_id:
+            message += (
+                ". To give the records up, set deletionPolicy Delete, delete this Topic and apply it again, which "
+                "creates an empty topic"
+            )
+        return Problem(Reason.PARTITIONS_LOST, message)
+    has_topic = world.live_sets(name) is not None
+    if not has_topic and _recorded_id(topic) in world.abandoned:
+        message = (
+            f"the lost topic {name} was given up; delete this Topic, and apply it again for an empty topic"
+        )
+        return Problem(Reason.PARTITIONS_LOST, message)
+    is_managing = has_topic and TOPIC_FINALIZER in topic.meta.finalizers
+    if not is_managing and omitted_partitions(world):
+        message = (
+            "the Cluster has lost more PartitionSets than its brokers can list, and this topic may be among them; see "
+            "the Cluster's condition PartitionsLost"
+        )
+        return Problem(Reason.PARTITIONS_LOST, message, Effect.WAITING)
+    return None
+
+
+def is_deleted_by(world: World, topic: Topic, loss: Loss | None) -> bool:
+    """Return whether the deletion of a Topic gives up the lost topic that it has managed.
+
+    The topic is not purged, because the deletion of a namespace removes PartitionSets and Topics in any order.
+    """
+    if loss is None or not loss.can_be_abandoned or loss.topic_id is None or world.state is None:
+        return False
+    return (
+        topic.deleting
+        and topic.deletion_policy == "Delete"
+        and TOPIC_FINALIZER in topic.meta.finalizers
+        and _recorded_id(topic) == loss.topic_id
+        and heir_of(world, topic) is None
+    )
+
+
+# -- the administrator's decisions --
+
+
+def _digest(*parts: object) -> str:
+    return hashlib.sha256(" ".join(map(str, parts)).encode()).hexdigest()[:7]
+
+
+def write_back_incident(world: World) -> str:
+    """Return the name under which a write-back is accepted. Each recovery changes it, so it is used only once."""
+    return "write-back-" + _digest(world.state.uid if world.state is not None else "", world.recovery.era)
+
+
+def _abandonment_incident(losses: Iterable[Loss]) -> str:
+    """Return the name under which exactly these topics are given up."""
+    return "give-up-" + _digest(*sorted(str(loss.topic_id) for loss in losses))
+
+
+def _abandonable(losses: Iterable[Loss]) -> list[Loss]:
+    return [loss for loss in losses if loss.is_confirmed and loss.can_be_abandoned and loss.topic_id]
+
+
+def _has_copies(world: World) -> bool:
+    """Return whether brokers have copies, and all brokers take part in a write-back."""
+    reports = world.loss_reports.values()
+    return world.format_version >= FORMAT_8 and any(_is_current(world, report) for report in reports)
+
+
+def expected_writers(world: World) -> set[int]:
+    """Return the brokers that may have the newest copy of a lost slice."""
+    leaving = world.state.leaving if world.state is not None else {}
+    registered = world.leases.keys() - {broker_id for broker_id, entry in leaving.items() if entry.removing}
+    return registered.union(range(world.cluster.replicas if world.cluster is not None else 0))
+
+
+def _absent_brokers(world: World) -> list[int]:
+    return sorted(expected_writers(world) - world.alive)
+
+
+def is_write_back_due(world: World) -> bool:
+    """Return whether to begin an accepted write-back. It stops failovers until all brokers have taken part."""
+    return (
+        bool(world.loss_reports)
+        and is_accepted(world.cluster, write_back_incident(world))
+        and not _absent_brokers(world)
+        and _has_copies(world)
+    )
+
+
+def record_abandoned(world: World, losses: Collection[Loss]) -> list[Action]:
+    """Return the write that lists the topics that were given up or replaced, and no longer those that have returned."""
+    state = world.state
+    if state is None:
+        return []
+    abandonable = _abandonable(losses)
+    if abandonable and is_accepted(world.cluster, _abandonment_incident(abandonable)):
+        given_up = abandonable
+    else:
+        given_up = [
+            loss
+            for loss in losses
+            if (topic := world.owner(loss.topic_name)) is not None and is_deleted_by(world, topic, loss)
+        ]
+    topic_ids = [topic_id for topic_id in state.abandoned_topic_ids if topic_id not in world.inventory.by_id]
+    topic_ids += sorted(loss.topic_id for loss in given_up if loss.topic_id is not None)
+    topic_ids += sorted(_replaced_ids(world))
+    wanted = tuple(dict.fromkeys(topic_ids))[-MAX_ABANDONED_TOPICS:]
+    if wanted == state.abandoned_topic_ids:
+        return []
+    tests, operations = patch_annotation(
+        ANNOTATION_ABANDONED_TOPICS,
+        state.abandoned_topics,
+        format_abandoned(wanted),
+        has_annotations=state.has_annotations,
+    )
+    names = first_names(sorted(loss.topic_name for loss in given_up))
+    message = f"lost topics were given up, and their names are free: {names}"
+    notices = (Notice(CLUSTER, world.cluster_name, "Abandoned", message, warning=True),) if given_up else ()
+    return [Patch(CLUSTER_STATE, state.name, state.uid, tuple(tests), tuple(operations), notices=notices)]
+
+
+def _replaced_ids(world: World) -> set[UUID]:
+    """Return the lost topics whose names other topics have, which earlier versions allowed."""
+    return {
+        lost.topic_id
+        for name, slices in world.reported_slices.items()
+        for lost in slices
+        if world.live_sets(name) is not None
+        and lost.topic_id not in world.inventory.by_id
+        and not _has_ended(world, lost.topic_id)
+    }
+
+
+# -- the Cluster's status --
+
+
+def cluster_problems(world: World, losses: Mapping[str, Loss]) -> list[Problem]:
+    """Return the problem that names the lost topics, and the ways out."""
+    confirmed = [losses[name] for name in sorted(losses) if losses[name].is_confirmed]
+    if not confirmed:
+        return []
+    missing = sum(loss.missing for loss in confirmed) + _unnamed_partitions(world, confirmed)
+    names = first_names([loss.topic_name for loss in confirmed], _MAX_NAMED)
+    subject = f"{plural(missing, 'partition')} of {names} {'is' if missing == 1 else 'are'}"
+    sentences = [
+        f"{subject} no longer in the store, although no topic was deleted; brokers keep their records",
+        _write_back_advice(world),
+    ]
+    if world.state is not None and world.state.leaving:
+        sentences.append("No broker is removed until then")
+    if abandonable := _abandonable(confirmed):
+        names = first_names([loss.topic_name for loss in abandonable], _MAX_NAMED)
+        sentences.append(
+            f"To give up the records of {names} instead, annotate the Cluster with "
+            f"{ANNOTATION_ACCEPT}={_abandonment_incident(abandonable)}"
+        )
+    return [Problem(Reason.PARTITIONS_LOST, ". ".join(sentences))]
+
+
+def _write_back_advice(world: World) -> str:
+    if world.format_version < FORMAT_8:
+        return "Restore the PartitionSet objects from a backup, or upgrade all brokers, which can then write them back"
+    if not _has_copies(world):
+        return "Wait a few seconds for the brokers to offer their copies. If none does, restore the objects from a backup"
+    incident = write_back_incident(world)
+    advice = f"To let the brokers write their copies back, annotate the Cluster with {ANNOTATION_ACCEPT}={incident}"
+    if absent := _absent_brokers(world):
+        advice += f". The write-back waits for {name_brokers(absent)}"
+    return advice
+
+
+def _unnamed_partitions(world: World, losses: Iterable[Loss]) -> int:
+    """Return the number of lost partitions whose topics no witness names."""
+    named_by_others = sum(loss.missing for loss in losses if loss.topic_name not in world.reported_slices)
+    return max(0, omitted_partitions(world) - named_by_others)
+
+
+def add_to_totals(world: World, losses: Iterable[Loss], status: dict[str, Any]) -> None:
+    """Count lost partitions in a Cluster's status. Internal topics count as offline, but not in the totals."""
+    confirmed = [loss for loss in losses if loss.is_confirmed]
+    unnamed = _unnamed_partitions(world, confirmed)
+    status["offline"] += unnamed + sum(offline_count(world, loss) for loss in confirmed)
+    status["partitions"] += unnamed
+    for loss in confirmed:
+        if loss.topic_name not in INTERNAL_TOPICS:
+            status["partitions"] += loss.missing
+            status["topics"] += loss.stored is None

@@ -1,0 +1,147 @@
+"""Compares Topics with the recovered PartitionSets during a hold (see `hold`). Pure.
+
+No manifest would ever correct a Topic that a Kafka client created. Such a Topic is *rewritten* from its PartitionSets,
+once for each incident. It is current from then on, so the client's later changes apply.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+from typing import Any, Final
+
+from strandline_cluster import tenancy
+from strandline_cluster.config_losses import config_losses
+from strandline_cluster.default_replicas import may_omit_replicas
+from strandline_cluster.model import GROUP, TOPIC, TOPIC_FINALIZER, Topic
+from strandline_operator.controller.actions import Action, Delete, Patch
+from strandline_operator.controller.rollback.hold import describe_change, held_problem
+from strandline_operator.controller.rollback.lost_topics import find_loss
+from strandline_operator.controller.topics.adoption import current_replicas
+from strandline_operator.controller.topics.lifecycle import (
+    Outcome,
+    desired_config,
+    prepare,
+    was_deleted,
+)
+from strandline_operator.controller.topics.ownership import heir_of
+from strandline_operator.controller.topics.undelete import undelete_target
+from strandline_operator.controller.world import ANNOTATION_UNDELETE, TopicSets, World
+
+ANNOTATION_REWRITTEN: Final = f"{GROUP}/rewritten"
+"""The incident after which a Topic was last rewritten."""
+
+
+def decide_held(world: World, topic: Topic) -> Outcome | None:
+    """Return the decision about a Topic that the hold affects, or None if the usual rules apply."""
+    if not world.recovery.is_held or world.cluster is None or world.owner(topic.topic_name) is not topic:
+        return None
+    sets = world.live_sets(topic.topic_name)
+    if (
+        not topic.deleting
+        and not needs_rewrite(world, topic)
+        and find_loss(world, topic.topic_name) is not None
+    ):
+        return None  # The usual rules adopt and change nothing.
+    if needs_rewrite(world, topic):
+        return Outcome([_rewrite(world, topic, sets)])
+    changes = list(_changes(world, topic, sets))
+    if not changes:
+        return None
+    # An adoption changes only the Topic, and may resolve the differences.
+    adoption = prepare(world, topic, sets) if sets is not None and not topic.deleting else None
+    return Outcome([adoption] if adoption is not None else [], [held_problem(changes)])
+
+
+def differences(world: World, name: str) -> list[str]:
+    """Return what the end of the hold would do to the topic of this name."""
+    topic, sets = world.owner(name), world.live_sets(name)
+    changes = list(_changes(world, topic, sets)) if topic is not None else []
+    if sets is not None and (owner := sets.head.owner) is not None:
+        declared = tenancy.next_owner(world.tenancy, name, owner, topic, world.listed_tenants)
+        readers = declared.shared_with if declared is not None else ()
+        if readers != owner.shared_with:
+            changes.append(describe_change("spec.sharedWith", owner.shared_with, readers))
+    label = f"{topic.foreign_namespace}/{topic.name}".removeprefix("/") if topic is not None else name
+    return [f"Topic {label}: {change}" for change in changes]
+
+
+def needs_rewrite(world: World, topic: Topic) -> bool:
+    """Return whether a Topic of a Kafka client may still have its spec from the backup."""
+    if not _is_from_client(topic) or topic.deleting or _is_rewritten(world, topic):
+        return False
+    # Without its status, a restored Topic looks like a client's request for a new topic under a deleted name.
+    name, hold = topic.topic_name, world.recovery.hold
+    is_hidden = world.live_sets(name) is None and bool(world.deleted_sets(name))
+    return not (is_hidden and hold is not None and hold.is_recreated)
+
+
+def _is_from_client(topic: Topic) -> bool:
+    return topic.created_by_kafka_admin and not topic.is_foreign
+
+
+def _is_rewritten(world: World, topic: Topic) -> bool:
+    return (
+        _is_from_client(topic) and topic.meta.annotations.get(ANNOTATION_REWRITTEN) == world.recovery.incident
+    )
+
+
+def _changes(world: World, topic: Topic, sets: TopicSets | None) -> Iterator[str]:
+    if _is_rewritten(world, topic):
+        return
+    if topic.deleting:
+        if (
+            sets is not None
+            and topic.deletion_policy == "Delete"
+            and TOPIC_FINALIZER in topic.meta.finalizers
+            and heir_of(world, topic) is None
+        ):
+            yield "the topic is deleted with its records, unless you set deletionPolicy to Retain"
+    elif sets is None:
+        if undelete_target(world, topic) is not None:
+            yield "it brings a deleted topic back"
+        elif world.deleted_sets(topic.topic_name):
+            yield f"the topic was deleted, and its records return only with the annotation {ANNOTATION_UNDELETE}"
+        elif was_deleted(world, topic):
+            yield "it declares a topic that was deleted"
+    elif sets.head.slice_index == 0:  # Otherwise the topic is still being created.
+        yield from _spec_changes(world, topic, sets)
+
+
+def _spec_changes(world: World, topic: Topic, sets: TopicSets) -> Iterator[str]:
+    replicas, current = current_replicas(sets), sets.head.config
+    if not topic.declares_replicas:
+        topic = replace(topic, replicas=replicas)
+    if topic.partitions != sets.partition_count:
+        yield describe_change("spec.partitions", sets.partition_count, topic.partitions)
+    if topic.replicas != replicas:
+        yield describe_change("spec.replicas", replicas, topic.replicas)
+    declared = desired_config(world, topic, sets, problems=[])
+    if declared is None:
+        return  # An invalid configuration is never applied.
+    losses = list(config_losses(current, declared))
+    yield from losses
+    for name in sorted(current.keys() | declared.keys()):
+        is_described = any(loss.startswith(f"{name} ") for loss in losses)
+        if current.get(name) != declared.get(name) and not is_described:
+            yield describe_change(name, current.get(name), declared.get(name))
+
+
+def _rewrite(world: World, topic: Topic, sets: TopicSets | None) -> Action:
+    unchanged = (("/metadata/resourceVersion", topic.resource_version),)
+    if sets is None and was_deleted(world, topic):
+        return Delete(TOPIC, topic.name, topic.uid, unchanged)
+    values: dict[str, Any] = {
+        "/metadata/annotations": topic.meta.annotations | {ANNOTATION_REWRITTEN: world.recovery.incident}
+    }
+    if sets is not None:
+        values["/spec/partitions"] = max(topic.partitions, sets.partition_count)
+        values["/spec/config"] = {
+            name: value
+            for name, value in sets.head.config.items()
+            if name in topic.config or value != world.topic_defaults.get(name)
+        }
+        if topic.declares_replicas or not may_omit_replicas(sets.head.default_factor, values["/spec/config"]):
+            values["/spec/replicas"] = current_replicas(sets)
+    operations = tuple({"op": "add", "path": path, "value": value} for path, value in values.items())
+    return Patch(TOPIC, topic.name, topic.uid, unchanged, operations)

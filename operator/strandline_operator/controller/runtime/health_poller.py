@@ -1,0 +1,119 @@
+"""Polls the brokers over HTTP for their problems, repairs and scrubs (design 4.1).
+
+A broker that does not respond keeps its last report, and counts as silent after `SILENT_AFTER_S`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Final
+
+from strandline_cluster.model import BrokerLease
+from strandline_operator.controller.status.health import Health, Report, parse_report
+
+if TYPE_CHECKING:
+    from strandline_cluster.cache import Change
+    from strandline_operator.controller.runtime.loop import Controller
+
+logger = logging.getLogger(__name__)
+
+INTERVAL_S: Final = 10.0
+MIN_INTERVAL_S: Final = 0.5
+"""A Lease that announces a failing bucket operation causes an earlier poll."""
+SILENT_AFTER_S: Final = 30.0
+"""Covers the time between a broker's start and that of its HTTP port."""
+VERIFIED_EVERY: Final = 6
+"""The times of scrubs have a row for each topic, so only one poll in this many requests them."""
+
+Fetch = Callable[["BrokerLease", str], Awaitable[Any]]
+"""Returns a broker's JSON document at a path, or None if the broker lacks the path. Raises OSError, ValueError."""
+
+
+@dataclass(slots=True)
+class _Polled:
+    """One incarnation of a broker. `failing_since` is the monotonic time of the first poll that has failed in a row."""
+
+    incarnation: str
+    report: Report | None = None
+    failing_since: float | None = None
+
+
+class HealthPoller:
+    """Polls one Cluster."""
+
+    def __init__(self, controller: Controller, fetch: Fetch, monotonic: Callable[[], float]) -> None:
+        self._controller = controller
+        self._fetch = fetch
+        self._monotonic = monotonic
+        self._brokers: dict[int, _Polled] = {}
+        self._rounds = 0
+        self._is_known = False
+
+    async def run(self) -> None:
+        """Poll until cancelled. Never raises because of a broker."""
+        announced = asyncio.Event()
+
+        def on_change(change: Change) -> None:
+            old, new = change.old, change.new
+            if (
+                isinstance(old, BrokerLease)
+                and isinstance(new, BrokerLease)
+                and old.storage.failing != new.storage.failing
+            ):
+                announced.set()
+
+        stop_listening = self._controller.view.on_change(on_change)
+        try:
+            while True:
+                await asyncio.sleep(MIN_INTERVAL_S)
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(INTERVAL_S - MIN_INTERVAL_S):
+                        await announced.wait()
+                announced.clear()
+                await self.poll()
+        finally:
+            stop_listening()
+
+    async def poll(self) -> None:
+        """Poll every live broker once, and pass the result to the controller."""
+        view = self._controller.view
+        leases = [view.leases[broker_id] for broker_id in self._controller.live() if broker_id in view.leases]
+        self._brokers = {
+            lease.broker_id: known
+            if (known := self._brokers.get(lease.broker_id)) and known.incarnation == lease.incarnation
+            else _Polled(lease.incarnation)
+            for lease in leases
+        }
+        path = "/v1/problems" if self._rounds % VERIFIED_EVERY else "/v1/problems?verified"
+        self._rounds += 1
+        await asyncio.gather(*(self._poll_broker(lease, path) for lease in leases))
+        now = self._monotonic()
+        silent = frozenset(
+            broker_id
+            for broker_id, polled in self._brokers.items()
+            if polled.failing_since is not None and now - polled.failing_since >= SILENT_AFTER_S
+        )
+        reports = {key: polled.report for key, polled in self._brokers.items() if polled.report is not None}
+        # Until every broker is accounted for, the statuses keep the problems that the previous operator wrote.
+        self._is_known |= view.fresh_since is not None and self._brokers.keys() <= reports.keys() | silent
+        if self._is_known:
+            self._controller.report_health(Health.of(reports.values(), silent))
+
+    async def _poll_broker(self, lease: BrokerLease, path: str) -> None:
+        polled, began_at = self._brokers[lease.broker_id], self._monotonic()
+        try:
+            document = await self._fetch(lease, path)
+            # An older broker lacks the path. It reports its problems in its Lease and with its sizes.
+            report = Report() if document is None else parse_report(lease.broker_id, document)
+        except (OSError, ValueError) as error:
+            if polled.failing_since is None:
+                polled.failing_since = began_at
+                logger.info("broker %d did not report its problems: %r", lease.broker_id, error)
+            return
+        if report.verified is None and polled.report is not None:
+            report = report._replace(verified=polled.report.verified)
+        polled.report, polled.failing_since = report, None

@@ -1,0 +1,153 @@
+"""Feeds a LivenessTracker from a view of one Cluster's Leases, and lists the Leases when the tracker needs a list.
+
+Every controller has a monitor. A standby operator runs one without a controller and hands its `Observation` to the
+controller that it starts on takeover, so a broker's Lease and the operator's Lease expire at the same time instead of
+one after the other (design section 4).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Final
+
+from strandline_cluster.cache import Change
+from strandline_cluster.model import LEASE
+from strandline_cluster.view import ClusterView
+from strandline_operator.controller.brokers.liveness import LivenessTracker
+
+logger = logging.getLogger(__name__)
+
+# A gap of more than twice this interval means that the process was paused (SIGSTOP, CPU starvation). It could not have
+# seen renewals, so the gap does not count against any broker.
+CLOCK_INTERVAL_S: Final = 0.5
+# Shorter pauses are normal: a decision about very many partitions takes a second.
+LONG_PAUSE_S: Final = 5.0
+
+
+@dataclass(frozen=True, slots=True)
+class Observation:
+    """The state of a monitor that watched the Leases from `started_at` to `ended_at`, in monotonic seconds."""
+
+    liveness: LivenessTracker
+    started_at: float
+    ended_at: float
+
+
+class LeaseMonitor:
+    """Keeps `liveness` current while `run` and the view's `run` are running.
+
+    `on_change` is called when the set of live brokers changes. `previous` must come from the same monotonic clock.
+    """
+
+    def __init__(
+        self,
+        view: ClusterView,
+        monotonic: Callable[[], float],
+        on_change: Callable[[], None] = lambda: None,
+        previous: Observation | None = None,
+    ) -> None:
+        self.liveness = previous.liveness if previous is not None else LivenessTracker()
+        # The previous monitor may have been stopped during a list.
+        self.liveness.list_failed()
+        # When this process first listed the Leases.
+        self.started_at = previous.started_at if previous is not None else None
+        self._resume_from = previous.ended_at if previous is not None else None
+        self._view = view
+        self._monotonic = monotonic
+        self._on_change = on_change
+        self._wake = asyncio.Event()
+        # The view's `fresh_since` at the last check. It changes when the store was unavailable.
+        self._fresh_since: float | None = None
+        self._clock_checked_at: float | None = None
+
+    async def run(self) -> None:
+        """Run until cancelled. Start it before the view, or it misses changes."""
+        stop_listening = self._view.on_change(self._take_change)
+        try:
+            async with asyncio.TaskGroup() as group:
+                group.create_task(self._list_when_due(), name="lease-monitor-lists")
+                group.create_task(self._watch_clock(), name="lease-monitor-clock")
+        finally:
+            stop_listening()
+
+    def observation(self) -> Observation | None:
+        """Return the state for another monitor to resume from, or None while the store is unavailable."""
+        if self._view.fresh_since is None or self._view.fresh_since != self._fresh_since:
+            return None
+        assert self.started_at is not None
+        self.check_clock()
+        return Observation(self.liveness, self.started_at, self.liveness.observed_until(self._monotonic()))
+
+    async def wait_fresh(self) -> None:
+        """Wait until the view is fresh, and discount the time in which renewals could not be seen."""
+        await self._view.wait_fresh()
+        if self._view.fresh_since == self._fresh_since:
+            return
+        self._fresh_since = self._view.fresh_since
+        now = self._monotonic()
+        self.liveness.observe(self._view.leases.values(), now)
+        if self._resume_from is None:
+            self.liveness.reset_deadlines(now)
+        else:
+            self.liveness.discount_gap(now - self._resume_from, now)
+            self._resume_from = None
+        if self.started_at is None:
+            self.started_at = now
+
+    def check_clock(self) -> None:
+        """Discount the time since the last call if the process was paused."""
+        now = asyncio.get_running_loop().time()
+        gap_s = now - (self._clock_checked_at if self._clock_checked_at is not None else now)
+        self._clock_checked_at = now
+        if gap_s > 2 * CLOCK_INTERVAL_S:
+            level = logging.WARNING if gap_s > LONG_PAUSE_S else logging.INFO
+            logger.log(level, "the controller was paused for %.1f s", gap_s)
+            self.liveness.discount_gap(gap_s, self._monotonic())
+
+    def wake(self) -> None:
+        """Check again whether a list is due."""
+        self._wake.set()
+
+    async def _watch_clock(self) -> None:
+        while True:
+            self.check_clock()
+            await asyncio.sleep(CLOCK_INTERVAL_S)
+
+    async def _list_when_due(self) -> None:
+        while True:
+            await self.wait_fresh()
+            self.check_clock()
+            self._wake.clear()
+            due_s = self.liveness.list_due_s(self._monotonic())
+            if due_s == 0.0:
+                await self._list()
+                continue
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(due_s):
+                    await self._wake.wait()
+
+    async def _list(self) -> None:
+        before = self.liveness.live()
+        self.liveness.list_started(self._monotonic())
+        if not await self._view.refresh(LEASE):
+            self.liveness.list_failed()
+            return
+        now = self._monotonic()
+        self.liveness.observe(self._view.leases.values(), now)
+        self.liveness.list_succeeded(now)
+        if self.liveness.live() != before:
+            self._on_change()
+
+    def _take_change(self, change: Change) -> None:
+        if change.kind != LEASE:
+            return
+        before = self.liveness.live()
+        self.liveness.observe(self._view.leases.values(), self._monotonic())
+        self._wake.set()
+        # A late renewal revives a broker whose Lease had expired.
+        if self.liveness.live() != before:
+            self._on_change()

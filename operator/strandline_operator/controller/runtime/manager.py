@@ -1,0 +1,88 @@
+"""Builds the controllers of one Cluster. Kopf's daemon and `strandline dev` both run exactly this set."""
+
+from __future__ import annotations
+
+import importlib
+import random
+import time
+from collections.abc import Awaitable, Callable, Coroutine
+from functools import partial
+from typing import Any, NamedTuple
+
+from strandline_cluster.model import KINDS, BrokerLease, Cluster, Endpoint
+from strandline_cluster.store import ClusterStore
+from strandline_operator.controller.actions import Notice
+from strandline_operator.controller.runtime import tier_poller
+from strandline_operator.controller.runtime.broker_http import BrokerHttp
+from strandline_operator.controller.runtime.health_poller import HealthPoller
+from strandline_operator.controller.runtime.lease_monitor import Observation
+from strandline_operator.controller.runtime.loop import Controller
+from strandline_operator.controller.runtime.objects import run_objects
+from strandline_operator.controller.runtime.record_checks import RecordChecker
+from strandline_operator.controller.users.controller import UserController
+from strandline_operator.controller.users.user_passwords import Connection, Passwords
+
+Tasks = dict[str, Callable[[], Coroutine[Any, Any, None]]]
+
+
+class Environment(NamedTuple):
+    """What differs between Kubernetes and `strandline dev`. The controllers' constructors describe the fields."""
+
+    store: ClusterStore
+    notify: Callable[[Notice], None]
+    passwords: Passwords
+    connection: Callable[[Cluster], Connection | None]
+    http_endpoint: Callable[[BrokerLease], Endpoint | None]
+    auto_create_topics: bool
+    monotonic: Callable[[], float] = time.monotonic
+    poll_interval_s: float = tier_poller.INTERVAL_S
+    open_store: Callable[[str], ClusterStore] | None = None
+    dismiss: Callable[[str], None] = lambda _: None
+    observed: Observation | None = None
+    on_pass: Callable[[float, bool], None] = lambda _duration_s, _failed: None
+    on_users: Callable[[UserController], None] = lambda _: None
+    has_volumes: Callable[[], Awaitable[bool]] | None = None
+
+
+def build_controllers(cluster: str, env: Environment) -> tuple[Controller, Tasks]:
+    """Return the Cluster's controller, and the tasks to run by name. Each task runs until it is cancelled."""
+    store, rng, now_ms = env.store, random.SystemRandom(), lambda: time.time_ns() // 1_000_000
+    users = UserController(
+        store,
+        cluster,
+        env.passwords,
+        env.connection,
+        now_ms=now_ms,
+        rng=rng,
+        open_store=env.open_store,
+        dismiss=env.dismiss,
+        notify=env.notify,
+    )
+    env.on_users(users)
+    controller = Controller(
+        store,
+        cluster,
+        monotonic=env.monotonic,
+        now_ms=now_ms,
+        notify=env.notify,
+        auto_create_topics=env.auto_create_topics,
+        observed=env.observed,
+        on_pass=env.on_pass,
+        open_store=env.open_store,
+        dismiss=env.dismiss,
+        confine=users.confine,
+        has_volumes=env.has_volumes,
+        has_users=True,
+    )
+    users.follow_recoveries(controller.view, controller.report_user_differences)
+    users.follow_brokers(controller.view)
+    fetch = BrokerHttp(env.http_endpoint).fetch
+    poller = tier_poller.TierPoller(controller, fetch, interval_s=env.poll_interval_s, rng=rng)
+    tasks: Tasks = {"controller": controller.run, "tiers": poller.run, "users": users.run}
+    tasks["health"] = HealthPoller(controller, fetch, env.monotonic).run
+    tasks["records"] = RecordChecker(controller, fetch, now_ms).run
+    for kind, info in KINDS.items():
+        if info.reconciler:
+            module = importlib.import_module(f"{__package__}.{info.reconciler}")
+            tasks[info.plural] = partial(run_objects, store, cluster, kind, module.reconcile, now_ms)
+    return controller, tasks

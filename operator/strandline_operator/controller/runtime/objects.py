@@ -1,0 +1,75 @@
+"""Runs a reconcile function for every object of one kind, for kinds whose objects do not depend on each other.
+
+The function returns an `Outcome`, and this module does the rest: the watch, the work queue, retries and the status. An
+exception becomes the object's `InternalError` condition and is retried with backoff.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import Any, NamedTuple
+
+from strandline_cluster.cache import Change
+from strandline_cluster.model import CLUSTER, Resource
+from strandline_cluster.store import ClusterStore, StoreError
+from strandline_cluster.view import ClusterView
+from strandline_operator.controller.runtime.work_queue import Key, Result, WorkQueue
+from strandline_operator.controller.runtime.writer import write
+from strandline_operator.controller.status.conditions import Problem, conditions, internal_error
+from strandline_operator.controller.status.summaries import status_patch
+
+logger = logging.getLogger(__name__)
+
+
+class Outcome(NamedTuple):
+    """The status fields and the problems of an object, and when to reconcile it again without a change."""
+
+    status: Mapping[str, Any] = {}
+    problems: Sequence[Problem] = ()
+    requeue_after_s: float | None = None
+
+
+# The view contains the Cluster and the objects of the kind. A StoreError is retried without changing the status.
+Reconcile = Callable[[Resource, ClusterView, ClusterStore], Awaitable[Outcome]]
+
+
+async def run_objects(
+    store: ClusterStore, cluster: str, kind: str, reconcile: Reconcile, now_ms: Callable[[], int]
+) -> None:
+    """Reconcile an object whenever it or the Cluster changes, until cancelled."""
+    view = ClusterView(store, cluster, kinds=(CLUSTER, kind))
+    queue = WorkQueue(asyncio.get_running_loop().time, random.SystemRandom())
+
+    def enqueue(change: Change) -> None:
+        for obj in view.objects(kind).values() if change.kind == CLUSTER else (change.new,):
+            if change.substantial and isinstance(obj, Resource):
+                queue.add(Key(kind, obj.meta.namespace, obj.meta.name))
+
+    async def reconcile_key(key: Key) -> Result:
+        await view.wait_fresh()
+        obj, failed = view.objects(kind).get(key.name), False
+        if not isinstance(obj, Resource):
+            return Result()
+        try:
+            outcome = await reconcile(obj, view, store)
+        except StoreError:
+            raise
+        except Exception as error:
+            logger.exception("cannot reconcile %s %s", kind, key.name)
+            outcome, failed = Outcome(obj.status, [internal_error(error)]), True
+        generation, previous = obj.meta.generation, obj.status.get("conditions") or ()
+        found = conditions(
+            outcome.problems, ready_message="", generation=generation, previous=previous, now_ms=now_ms()
+        )
+        status = {**outcome.status, "observedGeneration": generation, "conditions": found}
+        if status != obj.status:
+            await write(store, status_patch(kind, obj.meta, status))
+        return Result(failed, outcome.requeue_after_s)
+
+    view.on_change(enqueue)
+    async with asyncio.TaskGroup() as group:
+        group.create_task(view.run())
+        group.create_task(queue.run(reconcile_key))

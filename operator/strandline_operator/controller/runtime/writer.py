@@ -1,0 +1,263 @@
+"""Applies actions to the cluster store in priority order, and waits until the informer shows the writes."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass, field
+from uuid import UUID
+
+from strandline_cluster.cache import Change
+from strandline_cluster.kubernetes_api import Denied
+from strandline_cluster.model import (
+    LABEL_CLUSTER,
+    LABEL_TOPIC,
+    LEASE,
+    MALFORMED,
+    PARTITION_SET,
+    TOPIC,
+    Topic,
+    topic_label,
+)
+from strandline_cluster.store import (
+    AlreadyExists,
+    ClusterStore,
+    Conflict,
+    Invalid,
+    NotFound,
+    Unavailable,
+)
+from strandline_cluster.view import ClusterView
+from strandline_operator.controller.actions import Action, Create, Delete, Notice, Patch, Priority, target_of
+from strandline_operator.controller.runtime.work_queue import Key
+from strandline_operator.controller.topics.ownership import find_heir
+
+logger = logging.getLogger(__name__)
+
+# Measured on a real API server: 16 concurrent writes saturate it, and 64 add little.
+WRITE_CONCURRENCY = 16
+# After this time, the remaining Topic writes of one priority yield, so that Topics created meanwhile get their turn.
+TIME_SLICE_S = 2.0
+# How long to wait for the informer to show a write. A write that it still lacks causes a conflict in the next pass.
+OWN_WRITES_TIMEOUT_S = 2.0
+# Up to this many topic names are looked up by label. For more names, all PartitionSets are listed.
+MAX_NAME_LOOKUPS = 4
+# The number of rejected writes that conditions report. Further rejections are only logged.
+MAX_REJECTIONS = 1_000
+
+
+@dataclass(slots=True)
+class Applied:
+    """The outcome of a series of writes."""
+
+    # The object and resulting resourceVersion of each write. The version is empty if the object is gone.
+    written: set[tuple[Key, str]] = field(default_factory=set)
+    # False if the pass must be retried. The rejection of a write that has an owner affects only that owner.
+    clean: bool = True
+    # Whether a write failed for a reason other than a conflict.
+    failed: bool = False
+    # The owners whose writes the store rejected, and those whose writes yielded to more urgent work.
+    rejected: set[Key] = field(default_factory=set)
+    postponed: set[Key] = field(default_factory=set)
+
+
+async def write(store: ClusterStore, action: Action) -> str:
+    """Apply one action. Return the new resourceVersion, or an empty string if the object is gone. Raises StoreError."""
+    kind, name = action.kind, action.name
+    if isinstance(action, Delete):
+        await store.delete_if(kind, name, uid=action.uid, tests=action.tests)
+        return ""
+    if isinstance(action, Create):
+        obj = await store.create(kind, action.object)
+    else:
+        obj = await store.patch_if(
+            kind,
+            name,
+            uid=action.uid,
+            tests=action.tests,
+            operations=action.operations,
+            subresource=action.subresource,
+        )
+    # Removing the last finalizer completes a pending deletion.
+    is_gone = obj["metadata"].get("deletionTimestamp") and not obj["metadata"].get("finalizers")
+    return "" if is_gone else str(obj["metadata"]["resourceVersion"])
+
+
+def _retry(action: Action, applied: Applied) -> None:
+    """Arrange another attempt. A failure in a tenant's namespace delays only that Topic, and any other the whole pass."""
+    if target_of(action).namespace and action.owner is not None:
+        applied.rejected.add(action.owner)
+    else:
+        applied.clean = False
+
+
+class Writer:
+    """The writes of one controller. Writes that have an owner are postponed while `is_preempted` returns True."""
+
+    def __init__(
+        self,
+        store: ClusterStore,
+        view: ClusterView,
+        notify: Callable[[Notice], None],
+        is_preempted: Callable[[], bool],
+        tenant_store: Callable[[str], ClusterStore],
+    ) -> None:
+        """`tenant_store` returns the store of a tenant's namespace."""
+        self._tenant_store = tenant_store
+        self._store = store
+        self._view = view
+        self._notify = notify
+        self._is_preempted = is_preempted
+        # The store's error message for each rejected write, by object, until the write succeeds.
+        self.rejections: dict[Key, str] = {}
+        self._versions: dict[Key, str] = {}
+        self._seen_in_pass: set[tuple[Key, str]] = set()
+        self._unseen: set[tuple[Key, str]] = set()
+        view.on_change(self._record_change)
+
+    def begin_pass(self, wanted: Sequence[Action]) -> None:
+        """Forget the changes of the previous pass, and the rejections of writes that are no longer wanted."""
+        self._seen_in_pass.clear()
+        if self.rejections:
+            keys = set(map(target_of, wanted))
+            self.rejections = {key: message for key, message in self.rejections.items() if key in keys}
+
+    async def apply(self, actions: Sequence[Action], applied: Applied) -> None:
+        """Apply actions and record the outcome in `applied`. Raises StoreError if a preceding list fails."""
+        limit = asyncio.Semaphore(WRITE_CONCURRENCY)
+        for priority in sorted({action.priority for action in actions}):
+            wanted = [action for action in actions if action.priority is priority]
+            group = await self._confirm(wanted)
+            applied.clean &= len(group) == len(wanted)
+            group = await self._confirm_no_heirs(group, applied)
+            yield_at = asyncio.get_running_loop().time() + TIME_SLICE_S
+            async with asyncio.TaskGroup() as tasks:
+                for action in group:
+                    tasks.create_task(self._write(action, limit, yield_at, applied))
+            if priority is Priority.RECORD_PURGE and not applied.clean:
+                break  # Nothing may be removed before its id is recorded.
+
+    async def wait_until_seen(self, applied: Applied) -> None:
+        """Wait until the informer shows the writes, so that the next pass does not repeat them."""
+        self._unseen = {
+            one for one in applied.written - self._seen_in_pass if self._versions.get(one[0], "") != one[1]
+        }
+        with contextlib.suppress(TimeoutError):
+            await self._view.wait_until(lambda _: not self._unseen, OWN_WRITES_TIMEOUT_S)
+
+    def _record_change(self, change: Change) -> None:
+        if change.kind == LEASE:
+            return
+        version = change.new.resource_version if change.new is not None else ""
+        changed = change.new or change.old
+        key = Key(change.kind, changed.foreign_namespace if isinstance(changed, Topic) else "", change.name)
+        self._versions[key] = version
+        if not version:
+            del self._versions[key]
+        self._seen_in_pass.add((key, version))
+        self._unseen.discard((key, version))
+
+    async def _write(
+        self, action: Action, limit: asyncio.Semaphore, yield_at: float, applied: Applied
+    ) -> None:
+        key, owner = target_of(action), action.owner
+        label = f"{key.kind} {key.name}" + (f" in namespace {key.namespace}" if key.namespace else "")
+        async with limit:
+            if owner is not None and (self._is_preempted() or asyncio.get_running_loop().time() > yield_at):
+                applied.postponed.add(owner)
+                return
+            try:
+                store = self._tenant_store(key.namespace) if key.namespace else self._store
+                applied.written.add((key, await write(store, action)))
+            except (Conflict, NotFound, AlreadyExists) as error:
+                logger.debug("%s changed concurrently; deciding again: %s", label, error)
+                _retry(action, applied)
+            except (Invalid, Denied) as error:
+                logger.error("the cluster store rejected %s: %s", label, error)
+                if len(self.rejections) < MAX_REJECTIONS:
+                    self.rejections[key] = str(error)
+                applied.failed = True
+                applied.clean &= owner is not None
+                applied.rejected.update([owner] if owner is not None else [])
+            except Unavailable as error:
+                logger.warning("the cluster store is unavailable; retrying: %s", error)
+                applied.failed = True
+                _retry(action, applied)
+            else:
+                self.rejections.pop(key, None)
+                for notice in action.notices:
+                    self._notify(notice)
+
+    async def _confirm(self, actions: list[Action]) -> list[Action]:
+        """Drop the actions that rely on the absence of an object that the store has and the informer still lacks."""
+        creations = [one for one in actions if isinstance(one, Create) and one.needs_fresh_list]
+        taken = await self._topic_ids({one.object["spec"]["topicName"] for one in creations})
+        removes_brokers = any(isinstance(one, Patch) and one.unless_assigned for one in actions)
+        assigned = await self._assigned_brokers() if removes_brokers else set()
+
+        def is_confirmed(action: Action) -> bool:
+            if isinstance(action, Create) and action.needs_fresh_list:
+                spec = action.object["spec"]
+                return taken.get(spec["topicName"], set()) <= {UUID(spec["topicId"])}
+            return not isinstance(action, Patch) or assigned.isdisjoint(action.unless_assigned)
+
+        return list(filter(is_confirmed, actions))
+
+    async def _confirm_no_heirs(self, actions: list[Action], applied: Applied) -> list[Action]:
+        """Drop the deletions of topics whose heirs a lagging watch may hide. That delays only their own Topics."""
+        confirmed: list[Action] = []
+        listed: dict[str, Mapping[str, Sequence[Topic]] | None] = {}
+        for action in actions:
+            topic = action.unless_heir_of if isinstance(action, Patch) else None
+            if topic is None:
+                confirmed.append(action)
+                continue
+            if topic.foreign_namespace not in listed:
+                listed[topic.foreign_namespace] = await self._topics_by_name(topic.foreign_namespace)
+            topics = listed[topic.foreign_namespace]
+            if topics is not None and find_heir(topic, topics.get(topic.topic_name, ())) is None:
+                confirmed.append(action)
+            elif action.owner is not None:
+                applied.rejected.add(action.owner)
+        return confirmed
+
+    async def _topics_by_name(self, namespace: str) -> dict[str, list[Topic]] | None:
+        """List the Topics of a tenant's namespace or the Cluster's, by topic name. Return None if the list fails."""
+        store = self._tenant_store(namespace) if namespace else self._store
+        try:
+            objects, _ = await store.list(TOPIC)
+        except Unavailable as error:
+            logger.warning("a deletion waits, because the Topics cannot be listed: %s", error)
+            return None
+        topics: dict[str, list[Topic]] = {}
+        for obj in objects:
+            with contextlib.suppress(*MALFORMED):  # The informer has logged the object.
+                topic = Topic.from_object(obj)
+                topics.setdefault(topic.topic_name, []).append(topic)
+        return topics
+
+    async def _topic_ids(self, names: Collection[str]) -> dict[str, set[UUID]]:
+        """Return the ids of the stored topics by name, for at least these names. Deleted topics are left out."""
+        labels = (
+            [(LABEL_TOPIC, topic_label(name)) for name in names] if len(names) <= MAX_NAME_LOOKUPS else [None]
+        )
+        ids: dict[str, set[UUID]] = {}
+        for label in labels:
+            # The partitions are not parsed, because there may be very many.
+            for obj in (await self._store.list(PARTITION_SET, label))[0]:
+                with contextlib.suppress(*MALFORMED):  # The informer has logged the object.
+                    cluster, spec = (obj["metadata"].get("labels") or {}).get(LABEL_CLUSTER), obj["spec"]
+                    if cluster == self._view.cluster_name and not spec.get("deleting"):
+                        ids.setdefault(spec["topicName"], set()).add(UUID(spec["topicId"]))
+        return ids
+
+    async def _assigned_brokers(self) -> set[int]:
+        """Return the brokers that the stored PartitionSets assign replicas to, including those of deleted topics."""
+        assigned: set[int] = set()
+        for obj in (await self._store.list(PARTITION_SET))[0]:
+            if (obj["metadata"].get("labels") or {}).get(LABEL_CLUSTER) == self._view.cluster_name:
+                for partition in obj["spec"]["partitions"]:
+                    assigned.update(partition["replicas"], partition.get("target") or ())
+        return assigned

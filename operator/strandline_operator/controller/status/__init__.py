@@ -1,0 +1,1 @@
+"""Derives the statuses and conditions of all resources. Start with `summaries`."""

@@ -1,0 +1,74 @@
+"""Decides what outdated CRDs mean for a Cluster. Pure.
+
+Missing kinds and fields (`crd_gaps`) are a warning. Only a new Cluster with a bucket waits, and only for a field in
+`UNSAFE_TO_LOSE`. The controller then creates no ClusterState, so neither brokers nor a restore start.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from strandline_cluster.model import CLUSTER, Cluster
+from strandline_cluster.reasons import Effect, Reason
+from strandline_operator.controller.status.conditions import Problem
+from strandline_operator.controller.status.crd_gaps import REMEDY, dotted
+from strandline_operator.controller.world import World
+
+# Without these fields, a Cluster would upload unencrypted records, start empty, or restore other records than requested.
+# The fields are listed one by one, so that a field which a later version adds does not stop what worked before.
+UNSAFE_TO_LOSE: Final = frozenset(
+    {
+        "spec.tiering.encryption",
+        "spec.bootstrap",
+        "spec.bootstrap.allowGaps",
+        "spec.bootstrap.asOf",
+        "spec.bootstrap.clusterId",
+        "spec.bootstrap.fromBucket",
+        "spec.bootstrap.recoveryTarget",
+        "spec.bootstrap.replaces",
+        "spec.bootstrap.skipTopics",
+        "spec.bootstrap.source",
+    }
+)
+
+
+def first_start_obstacle(world: World) -> Problem | None:
+    """Return why a new Cluster must not start: the API server may have dropped a field whose loss is unsafe."""
+    cluster = world.cluster
+    if cluster is None or world.state is not None or not cluster.spec.get("tiering"):
+        return None
+    if cluster.status.get("clusterId") or world.inventory.by_id or world.leases or world.has_volumes:
+        return None  # The cluster has run before.
+    unsafe = sorted(UNSAFE_TO_LOSE.intersection(map(dotted, world.crd_gaps.fields.get(CLUSTER, ()))))
+    if unsafe:
+        message = (
+            f"the Cluster does not start, because the installed CRD lacks {', '.join(unsafe)}, which the API server "
+            f"would drop from its manifest. Run {REMEDY}, and then apply the Cluster again"
+        )
+    elif _was_stored_with_gaps(cluster):
+        # A newer CRD does not bring back the fields that were dropped.
+        message = (
+            "the Cluster does not start, because it was stored while its CRD lacked fields of spec.tiering or "
+            "spec.bootstrap. Apply its manifest again; if that changes nothing, delete the Cluster first"
+        )
+    else:
+        return None
+    return Problem(Reason.CRDS_OUTDATED, message, Effect.BLOCKED)
+
+
+def crd_problems(world: World) -> list[Problem]:
+    """Return the Cluster's problem with the installed CRDs, if it has one."""
+    if obstacle := first_start_obstacle(world):
+        return [obstacle]
+    message = world.crd_gaps.describe()
+    return [Problem(Reason.CRDS_OUTDATED, message)] if message else []
+
+
+def _was_stored_with_gaps(cluster: Cluster) -> bool:
+    """Return whether the Cluster's current spec has already been refused a start."""
+    if cluster.status.get("observedGeneration") != cluster.meta.generation:
+        return False
+    return any(
+        condition.get("type") == "Stalled" and condition.get("reason") == Reason.CRDS_OUTDATED
+        for condition in cluster.status.get("conditions") or ()
+    )

@@ -1,0 +1,56 @@
+"""Carries the deadlines of a Cluster's problems across the moments in which its pods have not been observed. Pure.
+
+A problem with a deadline becomes `Stalled` when it has lasted too long (`conditions.stall_time_ms`). The time is stored in
+a condition or in a pod, so the operator keeps no timer.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import replace
+from typing import Any
+
+from strandline_cluster.model import Cluster
+from strandline_cluster.reasons import DEADLINES_S, Effect, Reason
+from strandline_operator.controller.status.conditions import NEVER, Problem, stall_time_ms
+from strandline_operator.controller.world import World
+
+
+def platform_problems(world: World) -> list[Problem]:
+    """Return the problems of the Cluster's pods and other objects, also while a spec has not been applied yet."""
+    assert world.cluster is not None
+    if all(problem.reason is not Reason.APPLYING for problem in world.outside):
+        return list(world.outside)
+    if not world.bootstrap:
+        # A new operator has observed nothing. Dropping a condition would start its deadline again.
+        shown = {problem.reason for problem in world.outside}
+        kept = (problem for problem in _shown_problems(world.cluster) if problem.reason not in shown)
+        return [*kept, *world.outside]
+    # The problems may be those of the former spec, and the new spec may be their remedy.
+    return [replace(problem, stalls_at_ms=NEVER) for problem in world.outside]
+
+
+def next_deadline_ms(
+    problems: Iterable[Problem], conditions: Iterable[Mapping[str, Any]], now_ms: int
+) -> int | None:
+    """Return when the next of these problems stalls an object that has these conditions."""
+    by_type = {condition.get("type"): condition for condition in conditions}
+    times_ms = (stall_time_ms(problem, by_type.get(problem.reason)) for problem in problems)
+    return min((int(time_ms) for time_ms in times_ms if now_ms < time_ms < NEVER), default=None)
+
+
+def _shown_problems(cluster: Cluster) -> list[Problem]:
+    """Return the problems with a deadline that the Cluster's status shows, with the effects that it shows."""
+    conditions = {condition["type"]: condition for condition in cluster.status.get("conditions") or ()}
+    is_current = cluster.status.get("observedGeneration") == cluster.meta.generation
+    problems = []
+    for reason in DEADLINES_S:
+        if reason not in conditions:
+            continue
+        ready = conditions.get("Ready", {})
+        is_cause = ready.get("status") == "False" and ready.get("reason") == reason
+        effect = Effect.WAITING if is_cause else Effect.CHANGING
+        if is_current and conditions.get("Stalled", {}).get("reason") == reason:
+            effect = effect.stalled
+        problems.append(Problem(reason, conditions[reason]["message"], effect, stalls_at_ms=NEVER))
+    return problems

@@ -1,0 +1,1 @@
+"""Decisions about topics, from their creation to their purge. Start with `lifecycle`."""

@@ -1,0 +1,140 @@
+"""Creates a Cluster's internal topics, once and permanently. Pure.
+
+`__consumer_offsets` is created with the Cluster. `__transaction_state` and `__share_group_state` are created when a broker
+reports their first use in the ClusterState, because most clusters never need them. Slice 0 is created last.
+
+No Topic may have these names, so decisions about Topics never touch them, but elections do. The partition count never
+changes, because it determines where each group and transactional id is stored. The replication factor only grows, with the
+number of brokers, up to the configured factor. `min.insync.replicas` follows it. While a broker is down or cordoned, a
+topic starts with fewer replicas, but never with fewer than its `min.insync.replicas`.
+
+The Cluster's status records the partition counts. If PartitionSets disappear from the store, brokers still have their
+records, so `lost_topics` reports the loss, and no empty topic is created.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from uuid import UUID
+
+from strandline_cluster import internal_topics, transitions
+from strandline_cluster.cluster_settings import CLUSTER_SETTINGS
+from strandline_cluster.internal_topics import (
+    INTERNAL_TOPICS,
+    SHARE_GROUP_STATE,
+    TRANSACTION_STATE,
+    InternalTopic,
+)
+from strandline_cluster.model import SLICE_SIZE, PartitionSet, derive_topic_id
+from strandline_cluster.topic_config import InvalidTopicConfig
+from strandline_operator.controller.actions import Action
+from strandline_operator.controller.rollback.lost_topics import INTERNAL_STATUS_KEY, find_loss
+from strandline_operator.controller.status.conditions import Problem
+from strandline_operator.controller.topics.default_replicas import missing_brokers
+from strandline_operator.controller.topics.slices import Placer, create_slice, patch_slice
+from strandline_operator.controller.world import TopicSets, World
+
+
+@dataclass(slots=True)
+class InternalOutcome:
+    """The writes, the problems, the partition counts by name, and the target replication factors by id."""
+
+    actions: list[Action] = field(default_factory=list)
+    problems: list[Problem] = field(default_factory=list)
+    partition_counts: dict[str, int] = field(default_factory=dict)
+    factors: dict[UUID, int] = field(default_factory=dict)
+
+
+def decide_internal(world: World, placer: Placer) -> InternalOutcome:
+    """Decide about `__consumer_offsets`, and about the other internal topics once they are in use."""
+    cluster = world.cluster
+    if cluster is None:
+        return InternalOutcome()
+    recorded = cluster.status.get(INTERNAL_STATUS_KEY) or {}
+    outcome = InternalOutcome(
+        partition_counts={name: int(recorded[name]) for name in recorded if name in INTERNAL_TOPICS}
+    )
+    try:
+        own = {name: text for name, text in cluster.config.items() if name in CLUSTER_SETTINGS}
+        config = own | world.topic_defaults
+        wanted = [internal_topics.consumer_offsets(config, brokers=cluster.replicas)]
+        if TRANSACTION_STATE in recorded or (world.state is not None and world.state.uses_transactions):
+            wanted.append(internal_topics.transaction_state(config, brokers=cluster.replicas))
+        is_known = (
+            SHARE_GROUP_STATE in recorded or world.live_sets(SHARE_GROUP_STATE) is not None
+        )  # or restored
+        if is_known or (world.state is not None and world.state.uses_share_groups):
+            wanted.append(internal_topics.share_group_state(config, brokers=cluster.replicas))
+    except InvalidTopicConfig:
+        return outcome  # The Cluster's status already reports the error.
+    for topic in wanted:
+        _decide_one(world, topic, placer, outcome)
+    return outcome
+
+
+def _decide_one(world: World, wanted: InternalTopic, placer: Placer, outcome: InternalOutcome) -> None:
+    sets, recorded = world.live_sets(wanted.name), outcome.partition_counts.get(wanted.name, 0)
+    present = {slice_.slice_index: slice_ for slice_ in sets.slices} if sets is not None else {}
+    stored = sets.partition_count if sets is not None else 0
+    if find_loss(world, wanted.name) is not None:
+        return
+    if sets is not None and (0 in present or recorded):
+        outcome.partition_counts[wanted.name] = stored
+        outcome.actions += _reconfigure(sets, wanted)
+        outcome.factors |= _factors(world, sets, wanted)
+    elif world.settled and len(world.usable) >= wanted.required_brokers:
+        outcome.actions += _create(world, wanted, present, placer)
+    elif _open_brokers(world) < wanted.required_brokers:  # The status already names brokers that are down.
+        subject = f"{_users_of(wanted.name)} wait, because {wanted.name}"
+        outcome.problems.append(missing_brokers(world, subject, wanted.required_brokers))
+
+
+def _factors(world: World, sets: TopicSets, wanted: InternalTopic) -> Mapping[UUID, int]:
+    """Return the higher replication factor to move to, as far as brokers are available."""
+    factor = _available_factor(world, wanted)
+    # While brokers are still starting, one step for all of them spreads the leaders better than a step for each.
+    if not world.settled or (factor < wanted.replication_factor and not world.gathered):
+        return {}
+    factors = [len(transitions.target_of(state)) for slice_ in sets.slices for state, _ in slice_.groups]
+    return {sets.topic_id: factor} if min(factors) < factor >= max(factors) else {}
+
+
+def _open_brokers(world: World) -> int:
+    """Return the number of brokers that accept new replicas when they run."""
+    assert world.cluster is not None
+    return len(set(range(world.cluster.replicas)) - world.closed)
+
+
+def _available_factor(world: World, wanted: InternalTopic) -> int:
+    return min(wanted.replication_factor, len(world.usable))
+
+
+def _reconfigure(sets: TopicSets, wanted: InternalTopic) -> Iterator[Action]:
+    min_isr = {key: text for key, text in wanted.config.items() if key == "min.insync.replicas"}
+    for slice_ in sets.slices:
+        config = {**slice_.config, **min_isr}
+        if config != slice_.config:
+            yield patch_slice(slice_, transitions.change_config(slice_, config))
+
+
+def _create(
+    world: World, wanted: InternalTopic, present: Mapping[int, PartitionSet], placer: Placer
+) -> tuple[Action, ...]:
+    """Create the missing slices. Slice 0 comes last, when all others exist."""
+    assert world.cluster is not None
+    topic_id = derive_topic_id(world.cluster.uid, wanted.name)
+    actions: list[Action] = []
+    for slice_index in reversed(range(-(-wanted.partitions // SLICE_SIZE))):
+        if slice_index in present:
+            continue
+        if slice_index == 0 and actions:
+            break
+        size = min(SLICE_SIZE, wanted.partitions - slice_index * SLICE_SIZE)
+        states = placer.place(size, _available_factor(world, wanted))
+        actions.append(create_slice(world, wanted.name, topic_id, slice_index, wanted.config, states))
+    return tuple(actions)
+
+
+def _users_of(name: str) -> str:
+    return {TRANSACTION_STATE: "transactions", SHARE_GROUP_STATE: "share groups"}.get(name, "consumer groups")

@@ -1,0 +1,715 @@
+"""The lifecycle of one Topic: creation, configuration, growth, deletion, undelete and purge. Pure.
+
+    (no Topic) ──apply──▶ finalizer set ──▶ slices created ──▶ served ◀──────────────┐
+                                                                 │                   │ re-applied: adopted
+             Topic deleted, policy Retain or an heir: finalizer released, slices stay┘
+                        Topic deleted, policy Delete: slices `deleting`, finalizer released
+                              │                       ▲
+              grace period over, id recorded          └─ re-applied with strandline.io/undelete: `deleting` taken back
+              in ClusterState.purgedTopicIds, slices removed
+
+Records are deleted only after an observed deletion. A Topic therefore gets its finalizer before its first PartitionSet, and
+keeps the finalizer until its deletion policy has been applied.
+
+`ownership` has the rules for a topic that passes to another Topic, and `undelete` selects the deleted topic to bring back.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field, replace
+from uuid import UUID
+
+from strandline_cluster import cluster_settings, internal_topics, tenancy, topic_config, transitions
+from strandline_cluster.config_losses import config_losses
+from strandline_cluster.mirroring import MIRROR_SETTINGS, mirror_rejection, mirror_settings
+from strandline_cluster.model import (
+    ANNOTATION_RESTORED_FROM,
+    CLUSTER,
+    CLUSTER_STATE,
+    MAX_PURGED_IDS,
+    PARTITION_SET,
+    TOPIC,
+    TOPIC_FINALIZER,
+    ClusterState,
+    Topic,
+    derive_topic_id,
+)
+from strandline_cluster.placement import ANNOTATION_REPLICA_ASSIGNMENT, parse_assignment
+from strandline_cluster.reasons import Effect, Reason
+from strandline_cluster.tenancy import Tenant, Usage
+from strandline_cluster.validation.quantity import format_time, parse_duration_ms
+from strandline_operator.controller.actions import Action, Delete, Notice, Patch, Priority
+from strandline_operator.controller.bucket.restore_as_of import retention_problem
+from strandline_operator.controller.rollback import lost_topics
+from strandline_operator.controller.status.conditions import Problem, first_names, plural
+from strandline_operator.controller.status.first_sync import allow_late_cluster
+from strandline_operator.controller.topics import default_replicas, ownership
+from strandline_operator.controller.topics.adoption import (
+    adoption_patch,
+    current_replicas,
+    kept_retention_problems,
+)
+from strandline_operator.controller.topics.pending_retention import RetentionDecision, decide_retention
+from strandline_operator.controller.topics.slices import Placer, patch_slice, place, replication_factor
+from strandline_operator.controller.topics.undelete import (
+    awaits_replacement,
+    delete_replaced,
+    mark_replacement,
+    parse_topic_id,
+    undelete_problems,
+    undelete_target,
+)
+from strandline_operator.controller.users.tenants import admission_problem, remove_superseded
+from strandline_operator.controller.world import (
+    ANNOTATION_GRACE_PERIOD,
+    ANNOTATION_UNDELETE,
+    DEFAULT_GRACE_PERIOD_MS,
+    TopicSets,
+    World,
+    is_paused,
+)
+
+
+@dataclass(slots=True)
+class Outcome:
+    """The decision about one Topic. `factor` is the replication factor to move to; None leaves the replicas alone."""
+
+    actions: list[Action] = field(default_factory=list)
+    problems: list[Problem] = field(default_factory=list)
+    factor: int | None = None
+    wake_at_ms: int | None = None
+    """The wall-clock time at which the decision changes by itself."""
+    retention: RetentionDecision | None = None
+    """None if the settings of an existing topic were not evaluated."""
+
+
+def decide_topic(world: World, topic: Topic, placer: Placer) -> Outcome:
+    """Decide about an existing Topic object, including one that is being deleted."""
+    outcome = Outcome()
+    if topic.topic_name in internal_topics.INTERNAL_TOPICS:
+        _reject_internal(topic, outcome)
+        return outcome
+    if (problem := admission_problem(world, topic)) is not None:
+        # A rejected Topic manages no records, so its finalizer must not block the deletion of its namespace.
+        return Outcome([*release_only(topic)] or [*remove_superseded(topic)], [problem])
+    owner = world.owner(topic.topic_name)
+    if topic.deleting:
+        return _decide_deletion(world, topic, is_owner=owner is topic)
+    if owner is not None and owner is not topic:
+        return _decide_conflict(world, topic, owner)
+    if world.cluster is None:
+        message = f"there is no Cluster {topic.cluster} in this namespace; create it, or delete this Topic"
+        outcome.problems.append(allow_late_cluster(Problem(Reason.CLUSTER_NOT_FOUND, message), topic))
+        return outcome
+    if (lost := lost_topics.topic_problem(world, topic)) is not None:
+        return Outcome(problems=[lost])
+    sets = world.live_sets(topic.topic_name)
+    if sets is not None and (postponed := _postpone_adoption(world, topic, sets)) is not None:
+        return postponed
+    if (preparation := prepare(world, topic, sets)) is not None:
+        outcome.actions.append(preparation)
+        outcome.problems.append(_creating())
+        return outcome
+    if sets is not None and (replacement := [*delete_replaced(world, topic, sets)]):
+        return Outcome(replacement, [_creating()])
+    outcome.actions += ownership.remove_client_label(topic)
+    if sets is not None and not topic.declares_replicas:
+        topic = replace(topic, replicas=current_replicas(sets))
+    config = desired_config(world, topic, sets, outcome.problems)
+    if sets is not None and config is not None:
+        outcome.retention = decide_retention(world, topic, sets, config, placer.volume_fillers)
+        outcome.problems += outcome.retention.problems
+        config = outcome.retention.config
+    if sets is None:
+        _create_or_undelete(world, topic, config, outcome, placer)
+    else:
+        _update(world, topic, sets, config, outcome, placer)
+        outcome.actions += mark_replacement(world, topic, sets)
+        outcome.problems += undelete_problems(world, topic, sets)
+        outcome.problems += kept_retention_problems(topic, sets, world.topic_defaults)
+        outcome.problems += default_replicas.minimum_problems(topic, sets)
+        outcome.actions += default_replicas.forget_target(topic, sets)
+        if not topic.declares_replicas:
+            outcome.factor = None
+    return outcome
+
+
+def _postpone_adoption(world: World, topic: Topic, served: TopicSets) -> Outcome | None:
+    """Return the decision about a new Topic that must not adopt the topic `served` yet, or None.
+
+    If an undelete replaced an adopted topic, the adopted values would stay in the spec and apply to the undeleted records.
+    """
+    if TOPIC_FINALIZER in topic.meta.finalizers:
+        return None
+    if marks := [*mark_replacement(world, topic, served)]:
+        return Outcome(marks, [_creating()])
+    if awaits_replacement(world, topic, served):
+        return Outcome([*delete_replaced(world, topic, served)], undelete_problems(world, topic, served))
+    return None
+
+
+def _decide_conflict(world: World, topic: Topic, owner: Topic) -> Outcome:
+    """Decide about a Topic whose topic is managed by another one."""
+    conflict = Problem(Reason.RESOURCE_CONFLICT, _conflict_message(topic, owner))
+    outcome = Outcome(problems=[ownership.pending_rename(topic, owner) or conflict])
+    if topic.is_placeholder and not owner.is_foreign:
+        outcome.actions += remove_superseded(topic)
+    outcome.actions += ownership.remove_taken_over(world, topic, owner)
+    return outcome
+
+
+def _conflict_message(topic: Topic, owner: Topic) -> str:
+    if topic.meta.namespace != owner.meta.namespace:
+        place = f"namespace {owner.meta.namespace}" if owner.is_foreign else "the Cluster's namespace"
+        return (
+            f"the topic {topic.topic_name} is managed by a Topic in {place}; this Topic adopts it when that one is "
+            "deleted with deletionPolicy Retain"
+        )
+    if topic.is_from_client and owner.is_declared:
+        return f"the topic {topic.topic_name} is declared by the Topic {owner.name}, which replaces this one"
+    if ANNOTATION_RESTORED_FROM in owner.meta.annotations:
+        return (
+            f"the topic {topic.topic_name} belongs to the Topic {owner.name}, which a restore created; delete that Topic "
+            "with deletionPolicy Retain, and this Topic adopts the records"
+        )
+    return (
+        f"the topic {topic.topic_name} belongs to the older Topic {owner.name}; delete this Topic, which leaves "
+        f"the records alone, and make changes in {owner.name}. For a rename, delete {owner.name} instead, and this Topic "
+        "adopts the records"
+    )
+
+
+def _tenant_of(world: World, topic: Topic) -> Tenant | None:
+    """Return the tenant whose limits apply to an admitted Topic."""
+    tenants, name = world.tenancy.tenants, topic.topic_name
+    if topic.is_foreign:
+        return tenants[topic.meta.namespace]
+    return tenancy.tenant_of_topic(tenants, name, world.recorded_owner(name))
+
+
+def prepare(world: World, topic: Topic, served: TopicSets | None) -> Patch | None:
+    """Return the write that must precede all others: the finalizer, and the values of an adopted or undeleted topic.
+
+    Both are one write, so a Topic with the finalizer has adopted its topic, and a setting that it omits later is unset.
+    """
+    is_new = TOPIC_FINALIZER not in topic.meta.finalizers
+    patch = add_finalizer(topic) if is_new else Patch(TOPIC, topic.name, topic.uid, (), ())
+    existing = undelete_target(world, topic) if served is None else served if is_new else None
+    if existing is not None:
+        tiering = cluster_settings.has_tiering(world)
+        if operations := adoption_patch(topic, existing, world.topic_defaults, tiering=tiering):
+            message = f"topic {topic.topic_name} keeps the settings that the Topic omits; they were added to its spec"
+            return replace(
+                patch,
+                tests=(("/metadata/resourceVersion", topic.resource_version),),
+                operations=(*patch.operations, *operations),
+                notices=(Notice(TOPIC, topic.name, "Adopted", message),),
+            )
+    return patch if is_new else None
+
+
+def _reject_internal(topic: Topic, outcome: Outcome) -> None:
+    """Reject a Topic with an internal name, which only a store without a schema accepts. The real topic is not touched."""
+    if topic.deleting:
+        outcome.actions += release_only(topic)
+        outcome.problems.append(Problem(Reason.DELETING, "being deleted"))
+        return
+    message = f"{topic.topic_name} is internal and created with the Cluster; delete this Topic, which changes nothing"
+    outcome.problems.append(Problem(Reason.RESOURCE_CONFLICT, message))
+
+
+def _update(
+    world: World,
+    topic: Topic,
+    sets: TopicSets,
+    config: dict[str, str] | None,
+    outcome: Outcome,
+    placer: Placer,
+) -> None:
+    """Update the config, the partition count and the replication factor of an existing topic."""
+    wanted = topic.partitions
+    if wanted < sets.partition_count:
+        outcome.problems.append(
+            Problem(
+                Reason.NOT_SUPPORTED,
+                f"the topic has {sets.partition_count} partitions, which cannot become {wanted} without losing records; "
+                f"set spec.partitions to {sets.partition_count}",
+            )
+        )
+    complete = [slice_.slice_index for slice_ in sets.slices] == list(range(len(sets.slices)))
+    grow = wanted > sets.partition_count or not complete
+    if grow and not world.settled:
+        outcome.problems.append(_waiting_for_brokers(world))
+        grow = False
+    has_target = default_replicas.target_of_topic(world, sets) is not None
+    if not has_target and _needs_brokers(sets, topic.replicas):
+        if not world.settled:
+            outcome.problems.append(_waiting_for_brokers(world))
+        elif _enough_brokers(world, topic.replicas, outcome.problems) and _has_room_for_replicas(
+            placer, sets, topic.replicas, outcome.problems
+        ):
+            outcome.factor = topic.replicas
+    elif not has_target:
+        outcome.factor = topic.replicas
+    factor = outcome.factor if outcome.factor is not None else replication_factor(sets.head)
+    where = _chosen_replicas(topic, outcome.problems) if grow else None
+    sizing = default_replicas.size_new_partitions(world, topic, sets, factor, where or {})
+    if grow:
+        # Growth that has started is finished regardless of the cluster's limit.
+        more = Usage(0, wanted - sets.partition_count)
+        counted = sizing.counted_replicas if complete else None
+        grow = _has_room(placer, _tenant_of(world, topic), more, counted, outcome.problems)
+    if grow and _can_place(world, sizing, outcome.problems):
+        present = {slice_.slice_index: slice_ for slice_ in sets.slices}
+        chosen = config if config is not None else dict(sets.head.config)
+        if where is not None:
+            outcome.actions += place(world, topic, sets.topic_id, present, chosen, sizing, placer, where)
+            outcome.problems.append(_creating())
+    elif config is not None:
+        outcome.actions += _reconfigure(topic, sets, config)
+
+
+def _needs_brokers(sets: TopicSets, factor: int) -> bool:
+    """Return whether a partition has fewer replicas than `factor` and is not gaining any."""
+    return any(
+        len(state.replicas) - len(state.removing) < factor
+        and len(transitions.target_of(state)) < factor
+        and state.overrides_factor != factor
+        for slice_ in sets.slices
+        for state, _ in slice_.groups
+    )
+
+
+def was_deleted(world: World, topic: Topic) -> bool:
+    """Return whether the topic that a Topic's status names is hidden or purged."""
+    topic_id = _recorded_id(topic)
+    return topic_id in world.purged or topic_id in world.inventory.deleted
+
+
+def _recorded_id(topic: Topic) -> UUID | None:
+    return parse_topic_id(topic.status.get("topicId") or "")
+
+
+def _creation_problem(world: World, topic: Topic, topic_id: UUID) -> Problem | None:
+    """Return why a Topic must not create an empty topic with this id."""
+    if topic_id in world.purged or topic_id in world.inventory.deleted:
+        message = (
+            f"the topic {topic.topic_name} was deleted; delete this Topic, and apply it again for an empty topic. "
+            f"{ANNOTATION_UNDELETE} brings the records back until they are purged"
+        )
+        return Problem(Reason.NOT_UNDELETED, message, Effect.BLOCKED)
+    return None
+
+
+def _reconfigure(topic: Topic, sets: TopicSets, config: dict[str, str]) -> Iterator[Action]:
+    for slice_ in sets.slices:
+        if slice_.config != config:
+            losses = "; ".join(config_losses(slice_.config, config)) if slice_ is sets.head else ""
+            notice = Notice(
+                TOPIC, topic.name, "ProtectionReduced", f"topic {sets.topic_name}: {losses}", warning=True
+            )
+            yield patch_slice(
+                slice_, transitions.change_config(slice_, config), notices=(notice,) if losses else ()
+            )
+
+
+def _create_or_undelete(
+    world: World, topic: Topic, config: dict[str, str] | None, outcome: Outcome, placer: Placer
+) -> None:
+    waiting = undelete_target(world, topic)
+    if waiting is not None:
+        more = Usage(1, waiting.partition_count)
+        if not _has_room(placer, _tenant_of(world, topic), more, None, outcome.problems, is_undelete=True):
+            return
+        notice = Notice(
+            TOPIC, topic.name, "Undeleted", f"topic {topic.topic_name} is back with its id and records"
+        )
+        for slice_ in waiting.slices:
+            if not slice_.deleting:
+                continue
+            notices = (notice,) if slice_ is waiting.head else ()
+            outcome.actions.append(patch_slice(slice_, transitions.unmark_deleting(slice_), notices=notices))
+        outcome.problems.append(_creating())
+        return
+    rejection = undelete_problems(world, topic, None)
+    if rejection:
+        # A new topic would take the name of the requested one.
+        outcome.problems += rejection
+        return
+    if config is None:
+        return
+    if not world.settled:
+        outcome.problems.append(_waiting_for_brokers(world))
+        return
+    where = _chosen_replicas(topic, outcome.problems)
+    sizing = default_replicas.size_new_topic(world, topic, config, where or {})
+    if not _can_place(world, sizing, outcome.problems):
+        return
+    topic_id = derive_topic_id(topic.uid, topic.topic_name)
+    if (problem := _creation_problem(world, topic, topic_id)) is not None:
+        outcome.problems.append(problem)
+        return
+    more = Usage(1, topic.partitions)
+    if where is None or not _has_room(
+        placer, _tenant_of(world, topic), more, sizing.counted_replicas, outcome.problems
+    ):
+        return
+    outcome.actions += place(world, topic, topic_id, {}, config, sizing, placer, where)
+    outcome.problems.append(_creating())
+
+
+def desired_config(
+    world: World, topic: Topic, sets: TopicSets | None, problems: list[Problem]
+) -> dict[str, str] | None:
+    """Return the config that a Topic's slices should have. If it cannot apply, add to `problems` and return None."""
+    config = _effective_config(world, topic, sets, problems)
+    if config is not None and sets is not None and (held := retention_problem(world, topic, sets, config)):
+        problems.append(held)
+        return None
+    return _with_mirror_settings(world, config, sets, problems) if config is not None else None
+
+
+def _effective_config(
+    world: World, topic: Topic, sets: TopicSets | None, problems: list[Problem]
+) -> dict[str, str] | None:
+    """Return the Topic's config over the defaults. If it is invalid, add the reason to `problems` and return None.
+
+    Dynamic broker defaults override the Cluster's. An invalid default is reported on the Cluster: a new topic ignores it,
+    and an existing topic keeps its value.
+    """
+    assert world.cluster is not None
+    defaults = dict(world.topic_defaults)
+    if sets is not None:
+        unusable = world.cluster.config.keys() - defaults.keys()
+        defaults |= {name: text for name, text in sets.head.config.items() if name in unusable}
+    try:
+        own = topic_config.validate(
+            topic.config,
+            defaults=topic_config.effective(defaults),
+            tiering=cluster_settings.has_tiering(world),
+        )
+    except topic_config.InvalidTopicConfig as error:
+        problems.append(Problem(Reason.INVALID_CONFIG, f"spec.config: {error}"))
+        return None
+    # A cluster-wide default above the factor is allowed, because the effective value never exceeds the replica count.
+    needed = int(own.get("min.insync.replicas", "1"))
+    if needed > (replicas := default_replicas.nominal_replicas(world, topic, sets)):
+        advice = f"spec.replicas {replicas}; lower it to that"
+        if not topic.declares_replicas:
+            advice = f"the replication factor {replicas}; lower it to that, or set spec.replicas"
+        message = f"spec.config: min.insync.replicas is {needed}, and {advice}"
+        problems.append(Problem(Reason.INVALID_CONFIG, message))
+        return None
+    if (tenant := _tenant_of(world, topic)) is None:
+        return {**defaults, **own}
+    rejection = tenancy.retention_rejection(tenant, own, allow_unlimited=topic.is_generated)
+    if rejection := rejection or tenancy.policy_rejection(tenant, {**defaults, **own}):
+        problems.append(Problem(Reason.TENANT_LIMIT_EXCEEDED, f"spec.config: {rejection}"))
+        return None
+    return tenancy.cap_retention(tenant, {**defaults, **own})
+
+
+def _with_mirror_settings(
+    world: World, config: dict[str, str], sets: TopicSets | None, problems: list[Problem]
+) -> dict[str, str] | None:
+    """Return the config with the mirror settings that any slice has, because these are never removed or reverted.
+
+    If the config contradicts them, add the reason to `problems` and return None.
+    """
+    stored: dict[str, str] = {}
+    for slice_ in sets.slices if sets is not None else ():
+        stored |= mirror_settings(slice_.config)
+    if sets is None and not world.settled:
+        return config  # nothing is created before the brokers have announced their format versions
+    if rejection := mirror_rejection(config, stored if sets is not None else None, world.format_version):
+        problems.append(Problem(Reason.INVALID_CONFIG, f"spec.config: {rejection}"))
+        return None
+    others = {name: text for name, text in config.items() if name not in MIRROR_SETTINGS}
+    return others | mirror_settings(config) | stored
+
+
+def _chosen_replicas(topic: Topic, problems: list[Problem]) -> dict[int, tuple[int, ...]] | None:
+    """Return the user's replica assignment. If it is invalid, add the reason to `problems` and return None."""
+    try:
+        return parse_assignment(topic.meta.annotations.get(ANNOTATION_REPLICA_ASSIGNMENT, "{}"))
+    except ValueError as error:
+        problems.append(Problem(Reason.INVALID_CONFIG, str(error)))
+        return None
+
+
+def _can_place(world: World, sizing: default_replicas.Sizing, problems: list[Problem]) -> bool:
+    """Return whether enough brokers accept the replicas of new partitions. If not, add the reason to `problems`."""
+    if sizing.default is None or not world.usable or sizing.factor <= len(world.usable):
+        return _enough_brokers(world, sizing.factor, problems)
+    problems.append(default_replicas.missing_brokers(world, "new partitions", sizing.factor))
+    return False
+
+
+def _enough_brokers(world: World, factor: int, problems: list[Problem]) -> bool:
+    usable = world.usable
+    if len(usable) >= factor:
+        return True
+    configured = world.cluster.replicas if world.cluster else 0
+    if factor > configured:
+        message = (
+            f"{factor} replicas are requested, but the Cluster has {plural(configured, 'broker')}; lower spec.replicas "
+            "or add brokers"
+        )
+        problems.append(Problem(Reason.NOT_ENOUGH_BROKERS, message))
+    else:
+        message = f"new partitions need {plural(factor, 'broker')}, and {len(usable)} of {configured} run"
+        problems.append(Problem(Reason.NOT_ENOUGH_BROKERS, message, Effect.WAITING))
+    return False
+
+
+def _has_room(
+    placer: Placer,
+    tenant: Tenant | None,
+    more: Usage,
+    factor: int | None,
+    problems: list[Problem],
+    *,
+    is_undelete: bool = False,
+) -> bool:
+    """Reserve capacity within the tenant's limits and, if `factor` is given, within the cluster's."""
+    if tenant is not None and (rejection := placer.tenant_rejection(tenant, more, is_undelete=is_undelete)):
+        problems.append(Problem(Reason.TENANT_LIMIT_EXCEEDED, rejection))
+        return False
+    if factor is not None and (rejection := placer.room.take(more.partitions, factor)):
+        problems.append(Problem(Reason.TOO_MANY_PARTITIONS, rejection))
+        return False
+    if tenant is not None:
+        placer.count_for(tenant, more)
+    return True
+
+
+def _has_room_for_replicas(placer: Placer, sets: TopicSets, factor: int, problems: list[Problem]) -> bool:
+    """Reserve capacity for the replicas that the existing partitions lack. Return whether it is available."""
+    missing = sum(
+        len(slice_.partitions) * max(0, factor - replication_factor(slice_)) for slice_ in sets.slices
+    )
+    rejection = placer.room.reserve_replicas(missing)
+    if rejection:
+        problems.append(Problem(Reason.TOO_MANY_PARTITIONS, rejection))
+    return not rejection
+
+
+def _creating() -> Problem:
+    return Problem(Reason.CREATING, "partitions are being created")
+
+
+def _waiting_for_brokers(world: World) -> Problem:
+    expected = world.cluster.replicas if world.cluster else 0
+    return Problem(
+        Reason.WAITING_FOR_BROKERS,
+        f"{len(world.live)} of {expected} brokers run; new partitions are placed when all do, or shortly after",
+    )
+
+
+def _decide_deletion(world: World, topic: Topic, *, is_owner: bool) -> Outcome:
+    """Apply the deletion policy, then remove the finalizer. Each step follows from the stored state."""
+    outcome = Outcome(problems=[Problem(Reason.DELETING, "being deleted")])
+    if TOPIC_FINALIZER not in topic.meta.finalizers:
+        return outcome
+    sets = world.live_sets(topic.topic_name)
+    if world.cluster is None or world.cluster.meta.deletion_timestamp is not None:
+        # The Cluster's own deletionPolicy decides about the records, even if the controller runs for a last flush.
+        message = (
+            f"its Cluster {topic.cluster} is gone; nothing was done to the records of {topic.topic_name}"
+        )
+        outcome.actions.append(_release(topic, Notice(TOPIC, topic.name, "Released", message)))
+    elif is_owner and lost_topics.is_deleted_by(world, topic, lost_topics.find_loss(world, topic.topic_name)):
+        pass  # The ClusterState must first list the topic as abandoned.
+    elif not is_owner or sets is None:
+        outcome.actions.append(_release(topic, None))
+    elif topic.deletion_policy != "Delete":
+        message = (
+            f"topic {topic.topic_name} stays, with its records (deletionPolicy Retain); re-apply the Topic to manage it "
+            "again, or re-apply it with deletionPolicy Delete and delete it to purge it"
+        )
+        outcome.actions.append(_release(topic, Notice(TOPIC, topic.name, "Retained", message)))
+    elif (heir := ownership.heir_of(world, topic)) is not None:
+        message = f"topic {topic.topic_name} stays despite deletionPolicy Delete, because the Topic {heir.name} declares it"
+        outcome.actions.append(_release(topic, Notice(TOPIC, topic.name, "HandedOver", message)))
+    elif topic.is_foreign and topic.foreign_namespace not in world.listed_tenants:
+        pass  # The heir may be among the Topics that are not listed yet.
+    elif (deadline_ms := ownership.heir_deadline_ms(topic)) is None:
+        # An heir precedes the deletion here, and a watch delivers the changes of one namespace in order.
+        outcome.actions += _mark_deleted(world, topic, sets)
+    elif world.now_ms < deadline_ms:
+        return Outcome(problems=[ownership.waiting_for_heir(topic, deadline_ms)], wake_at_ms=deadline_ms)
+    else:
+        outcome.actions += (
+            replace(patch, unless_heir_of=topic) for patch in _mark_deleted(world, topic, sets)
+        )
+    return outcome
+
+
+def release_only(topic: Topic) -> Iterator[Action]:
+    """Remove the finalizer without applying the deletion policy."""
+    if TOPIC_FINALIZER in topic.meta.finalizers:
+        yield _release(topic, None)
+
+
+def _mark_deleted(world: World, topic: Topic, sets: TopicSets) -> Iterator[Patch]:
+    try:
+        grace_ms = parse_duration_ms(topic.deletion_grace_period)
+    except ValueError:  # A store without a schema accepted the value.
+        grace_ms = DEFAULT_GRACE_PERIOD_MS
+    annotation = {
+        "op": "add",
+        "path": "/metadata/annotations",
+        "value": {**sets.head.target_annotation, ANNOTATION_GRACE_PERIOD: topic.deletion_grace_period},
+    }
+    until = format_time(world.now_ms + grace_ms)
+    message = (
+        f"topic {topic.topic_name} is hidden now and purged after {until}; until then, re-apply the Topic with the "
+        f"annotation {ANNOTATION_UNDELETE} to bring it back"
+    )
+    for slice_ in sets.slices:
+        if slice_.deleting:
+            continue
+        new = transitions.mark_deleting(slice_, format_time(world.now_ms))
+        notices = (Notice(TOPIC, topic.name, "Deleted", message),) if slice_ is sets.head else ()
+        yield patch_slice(slice_, new, more=(annotation,), notices=notices)
+
+
+def add_finalizer(topic: Topic) -> Patch:
+    """Return the write of the finalizer, which ensures that the controller observes the Topic's deletion."""
+    current = list(topic.meta.finalizers)
+    return Patch(
+        TOPIC,
+        topic.name,
+        topic.uid,
+        (("/metadata/resourceVersion", topic.resource_version),),
+        ({"op": "add", "path": "/metadata/finalizers", "value": [*current, TOPIC_FINALIZER]},),
+    )
+
+
+def _release(topic: Topic, notice: Notice | None) -> Patch:
+    current = list(topic.meta.finalizers)
+    remaining = [name for name in current if name != TOPIC_FINALIZER]
+    return Patch(
+        TOPIC,
+        topic.name,
+        topic.uid,
+        (("/metadata/finalizers", current),),
+        ({"op": "replace", "path": "/metadata/finalizers", "value": remaining},),
+        priority=Priority.REMOVE,
+        notices=(notice,) if notice else (),
+    )
+
+
+def decide_purges(world: World, examined: Iterable[TopicSets], placer: Placer) -> tuple[list[Action], bool]:
+    """Record the ids of topics whose grace period has ended, and delete the slices of recorded topics.
+
+    `examined` must include every recorded topic. The second result is whether a full disk causes an early purge.
+    """
+    actions: list[Action] = []
+    for sets in examined:
+        if sets.topic_id in world.purged:
+            for slice_ in sets.slices:
+                message = f"topic {sets.topic_name} ({sets.topic_id}) is purged"
+                notices = (
+                    (Notice(PARTITION_SET, slice_.name, "Purged", message),) if slice_ is sets.head else ()
+                )
+                actions.append(Delete(PARTITION_SET, slice_.name, slice_.uid, notices=notices))
+    if world.recovery.is_held:
+        return actions, False
+    due = sorted(
+        (sets.topic_name, sets.topic_id)
+        for sets in world.inventory.deleted.values()
+        if sets.topic_id not in world.purged
+        and sets.purge_at_ms <= world.now_ms
+        and not world.may_be_undeleted(sets)
+        and not _is_being_undeleted(world, sets)
+    )
+    early = _longest_deleted(world) if world.full_brokers and not due and world.state is not None else None
+    reasons: tuple[Notice, ...] = ()
+    if early is not None:
+        due = [(early.topic_name, early.topic_id)]
+        message = (
+            f"disks of brokers {sorted(world.full_brokers)} are full: topic {early.topic_name} ({early.topic_id}), deleted "
+            f"{format_time(early.deleted_at_ms)}, is purged now instead of after {format_time(early.purge_at_ms)}"
+        )
+        reasons = (Notice(CLUSTER, world.cluster_name, "ErasedToMakeRoom", message, warning=True),)
+    if displaced := _displaced(world, placer, {topic_id for _, topic_id in due}):
+        due += [(sets.topic_name, sets.topic_id) for sets in displaced]
+        names = first_names([sets.topic_name for sets in displaced])
+        message = f"deleted topics exceed the limit on hidden partitions; these are purged early: {names}"
+        reasons += (Notice(CLUSTER, world.cluster_name, "ErasedToMakeRoom", message, warning=True),)
+    if due and world.state is not None:
+        actions.append(_record_purged(world.state, [topic_id for _, topic_id in due], reasons))
+    return actions, early is not None
+
+
+def _displaced(world: World, placer: Placer, due: set[UUID]) -> list[TopicSets]:
+    """Return the deleted topics that must make room for this pass's new partitions (design section 6.3)."""
+    if not placer.new_partitions:
+        return []
+    deleted = world.inventory.deleted
+    hidden = [deleted[topic_id] for topic_id in deleted.keys() - due - world.purged]
+    held: Counter[str] = Counter()
+    for sets in hidden:
+        held[sets.namespace] += sets.partition_count
+    partitions, replicas = held.total(), sum(sets.replica_count for sets in hidden)
+    if placer.room.fits_hidden(partitions, replicas):
+        return []
+    # Two partitions are purged for each new one, so an excess shrinks gradually instead of all at once.
+    floor = partitions - 2 * placer.new_partitions
+    displaced = []
+    for sets in sorted(hidden, key=lambda one: (-held[one.namespace], one.deleted_at_ms, one.topic_id)):
+        if partitions <= floor or placer.room.fits_hidden(partitions, replicas):
+            break
+        if not world.may_be_undeleted(sets) and not _is_being_undeleted(world, sets):
+            displaced.append(sets)
+            partitions, replicas = partitions - sets.partition_count, replicas - sets.replica_count
+    return displaced
+
+
+def _is_being_undeleted(world: World, sets: TopicSets) -> bool:
+    """Return whether a Topic is about to undelete this topic. It may have been applied while no controller ran."""
+    topic = world.owner(sets.topic_name)
+    if topic is None or topic.deleting or is_paused(topic.meta) or world.cluster is None:
+        return False
+    if (tenant := _tenant_of(world, topic)) is not None:
+        # A tenant must not keep a deleted topic forever with a request that cannot be fulfilled.
+        used = world.inventory.usage.get(tenant.namespace, Usage())
+        if admission_problem(world, topic) or tenancy.size_rejection(
+            tenant, used, Usage(1, sets.partition_count), hidden=Usage()
+        ):
+            return False
+    return world.live_sets(sets.topic_name) is None and undelete_target(world, topic) is sets
+
+
+def _longest_deleted(world: World) -> TopicSets | None:
+    """Return the earliest deleted topic that has a replica on a full broker."""
+    waiting = [
+        sets
+        for sets in world.inventory.deleted.values()
+        if sets.topic_id not in world.purged
+        and not _is_being_undeleted(world, sets)
+        and any(
+            not world.full_brokers.isdisjoint(state.replicas)
+            for slice_ in sets.slices
+            for state in slice_.partitions
+        )
+    ]
+    return min(waiting, key=lambda sets: (sets.deleted_at_ms, sets.topic_id), default=None)
+
+
+def _record_purged(state: ClusterState, due: list[UUID], notices: tuple[Notice, ...]) -> Patch:
+    before = [str(topic_id) for topic_id in state.purged_topic_ids]
+    after = [*before, *map(str, due)][-MAX_PURGED_IDS:]
+    path = "/spec/purgedTopicIds"
+    return Patch(
+        CLUSTER_STATE,
+        state.name,
+        state.uid,
+        ((path, before),),
+        ({"op": "replace", "path": path, "value": after},),
+        priority=Priority.RECORD_PURGE,
+        notices=notices,
+    )

@@ -1,0 +1,152 @@
+"""The Cluster's part of `spec.retentionGracePeriod`: the period in effect, its conditions and its approvals. Pure.
+
+One commit could remove the period and shorten a retention. So the ClusterState records the period, and a shorter one waits
+for the recorded one (design 4.5). `pending_retention` applies the period to each topic.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from dataclasses import dataclass, field
+from typing import Final
+
+from strandline_cluster.formats import FORMAT_8
+from strandline_cluster.json_patch import pointer
+from strandline_cluster.model import (
+    ANNOTATION_APPROVED_DEFAULTS,
+    ANNOTATION_RETENTION_PERIOD,
+    CLUSTER,
+    CLUSTER_STATE,
+    Cluster,
+    ClusterState,
+)
+from strandline_cluster.patches import patch_annotation
+from strandline_cluster.reasons import Reason
+from strandline_cluster.retention_grace import (
+    ANNOTATION_APPROVE_RETENTION,
+    PERIOD_FIELD,
+    RecordedPeriod,
+    Setting,
+    grace_period_ms,
+    parse_approval,
+)
+from strandline_cluster.validation.quantity import duration_in_words, format_time
+from strandline_operator.controller.actions import Action, Notice, Patch
+from strandline_operator.controller.bucket import restore
+from strandline_operator.controller.status.conditions import Problem, first_names, name_brokers
+from strandline_operator.controller.users import tenants
+from strandline_operator.controller.world import World
+
+_NO_PERIOD: Final = "0s"
+
+
+@dataclass(slots=True)
+class PeriodOutcome:
+    """The Cluster's writes and problems. `wake_at_ms` is when a shorter period takes effect."""
+
+    actions: list[Action] = field(default_factory=list)
+    problems: list[Problem] = field(default_factory=list)
+    wake_at_ms: int | None = None
+
+
+def effective_period_ms(world: World) -> int:
+    """Return how long a change that is first seen now must wait."""
+    period_ms = grace_period_ms(world)
+    return 0 if period_ms and older_brokers(world) else period_ms
+
+
+def older_brokers(world: World) -> list[int]:
+    """Return the brokers that cannot approve the changes of Kafka clients.
+
+    `World.format_version` is low while no broker has registered, which would skip the period in a restored cluster.
+    """
+    return sorted(broker_id for broker_id, lease in world.leases.items() if lease.format_version < FORMAT_8)
+
+
+def decide_period(world: World, delayed_topics: Collection[str], *, uses_approval: bool) -> PeriodOutcome:
+    """Record the period and remove used approvals. `uses_approval` means that a topic still needs an approval."""
+    cluster, state = world.cluster, world.state
+    if cluster is None or state is None:
+        return PeriodOutcome()
+    stored = RecordedPeriod.parse(state.retention_period)
+    record = _next_record(world, cluster, stored)
+    outcome = PeriodOutcome(wake_at_ms=record.until_ms)
+    if record.until_ms is not None:
+        outcome.problems.append(_shorter_period(cluster, record, delayed_topics))
+    elif delayed_topics:
+        outcome.problems.append(Problem(Reason.RETENTION_PENDING, _describe_topics(delayed_topics)))
+    if record != stored:
+        notices: tuple[Notice, ...] = ()
+        if record.until_ms is not None:
+            message = _shorter_period(cluster, record, ()).message
+            notices = (Notice(CLUSTER, cluster.name, Reason.RETENTION_PENDING, message, warning=True),)
+        change = _annotate(
+            state, ANNOTATION_RETENTION_PERIOD, state.retention_period, record.to_annotation(), notices
+        )
+        outcome.actions.append(change)
+    elif not uses_approval and _has_seen_all_topics(world):
+        outcome.actions += _remove_approvals(cluster, state)
+    if cluster.retention_grace_period_ms and (older := older_brokers(world)):
+        message = (
+            f"{name_brokers(older)}: an older version does not support spec.{PERIOD_FIELD}, so a shorter retention "
+            "applies at once; set spec.image to a newer one"
+        )
+        outcome.problems.append(Problem(Reason.GRACE_PERIOD_IGNORED, message))
+    return outcome
+
+
+def _next_record(world: World, cluster: Cluster, stored: RecordedPeriod) -> RecordedPeriod:
+    declared_ms = cluster.retention_grace_period_ms
+    if world.recovery.is_held:
+        # The Cluster may come from an old backup. A shorter period starts to wait when the hold has ended.
+        return RecordedPeriod(stored.period_ms)
+    approvals = parse_approval(cluster.meta.annotations.get(ANNOTATION_APPROVE_RETENTION, ""))
+    if declared_ms >= stored.period_ms or Setting(PERIOD_FIELD, str(declared_ms)) in approvals:
+        return RecordedPeriod(declared_ms)
+    if stored.until_ms is None or stored.next_ms != declared_ms:
+        return RecordedPeriod(stored.period_ms, declared_ms, world.now_ms + stored.period_ms)
+    return RecordedPeriod(declared_ms) if stored.until_ms <= world.now_ms else stored
+
+
+def _shorter_period(cluster: Cluster, record: RecordedPeriod, delayed_topics: Collection[str]) -> Problem:
+    assert record.until_ms is not None
+    declared = cluster.spec.get(PERIOD_FIELD, _NO_PERIOD)
+    message = (
+        f"{describe_period(record)} at {format_time(record.until_ms)}. To apply that now, annotate the Cluster with "
+        f"{ANNOTATION_APPROVE_RETENTION}={PERIOD_FIELD}={declared}"
+    )
+    if delayed_topics:
+        message += f". Also, {_describe_topics(delayed_topics)}"
+    return Problem(Reason.RETENTION_PENDING, message)
+
+
+def describe_period(record: RecordedPeriod) -> str:
+    """Return the old and the new period in words."""
+    old, new = duration_in_words(record.period_ms), duration_in_words(record.next_ms)
+    return f"spec.{PERIOD_FIELD} changes from {old} to {new}"
+
+
+def _describe_topics(names: Collection[str]) -> str:
+    return f"a shorter retention is pending for {first_names(sorted(names))}; each Topic shows the change and its time"
+
+
+def _has_seen_all_topics(world: World) -> bool:
+    """Return whether every topic had its chance to use an approval."""
+    return not (world.recovery.is_held or restore.is_restoring(world) or tenants.unlisted(world))
+
+
+def _remove_approvals(cluster: Cluster, state: ClusterState) -> Iterator[Action]:
+    if ANNOTATION_APPROVE_RETENTION in cluster.meta.annotations:
+        path = pointer("metadata", "annotations", ANNOTATION_APPROVE_RETENTION)
+        approval = cluster.meta.annotations[ANNOTATION_APPROVE_RETENTION]
+        tests = ((path, approval), ("/metadata/generation", cluster.meta.generation))
+        yield Patch(CLUSTER, cluster.name, cluster.uid, tests, ({"op": "remove", "path": path},))
+    if state.approved_defaults:
+        path = pointer("metadata", "annotations", ANNOTATION_APPROVED_DEFAULTS)
+        tests = ((path, state.approved_defaults), ("/metadata/generation", state.generation))
+        yield Patch(CLUSTER_STATE, state.name, state.uid, tests, ({"op": "remove", "path": path},))
+
+
+def _annotate(state: ClusterState, annotation: str, old: str, new: str, notices: tuple[Notice, ...]) -> Patch:
+    tests, operations = patch_annotation(annotation, old, new, has_annotations=state.has_annotations)
+    return Patch(CLUSTER_STATE, state.name, state.uid, tuple(tests), tuple(operations), notices=notices)

@@ -1,0 +1,211 @@
+"""Creates and changes the slices (PartitionSets) of a topic, and places their partitions. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from functools import cached_property
+from typing import Any
+from uuid import UUID
+
+from strandline_cluster import placement, tenancy, transitions
+from strandline_cluster.cluster_settings import PartitionCapacity
+from strandline_cluster.model import (
+    PARTITION_SET,
+    SLICE_SIZE,
+    DefaultFactor,
+    PartitionSet,
+    PartitionState,
+    Topic,
+    TopicOwner,
+    new_partition_set,
+)
+from strandline_cluster.patches import patch_topic_epoch
+from strandline_cluster.tenancy import Tenant, Usage
+from strandline_operator.controller.actions import Action, Create, Notice, Patch
+from strandline_operator.controller.topics.default_replicas import Sizing
+from strandline_operator.controller.topics.full_volumes import find_volume_fillers
+from strandline_operator.controller.world import World
+
+
+class Placer:
+    """Places replicas on the least loaded brokers, and counts all placements of one pass."""
+
+    def __init__(self, world: World) -> None:
+        self._world = world
+        self._load: placement.Load | None = None
+        self._room: PartitionCapacity | None = None
+        self.tenant_usage: dict[str, Usage] = {}
+        """The usage, including this pass's grants, of the tenants that got more in this pass."""
+        self.new_partitions = 0
+        """The number of partitions that this pass creates for Topics."""
+
+    @property
+    def load(self) -> placement.Load:
+        """The load of each broker, including this pass's placements."""
+        if self._load is None:
+            self._load = self._world.inventory.load.copy()
+        return self._load
+
+    @property
+    def room(self) -> PartitionCapacity:
+        """The remaining partition capacity, after this pass's grants."""
+        if self._room is None:
+            inventory = self._world.inventory
+            self._room = PartitionCapacity(self._world.cluster, self._world.known_brokers)
+            self._room.add(inventory.partitions, inventory.replicas)
+        return self._room
+
+    @cached_property
+    def volume_fillers(self) -> frozenset[UUID]:
+        """The ids of the topics that fill a full volume and cannot be offloaded."""
+        return find_volume_fillers(self._world)
+
+    def tenant_rejection(self, tenant: Tenant, more: Usage, *, is_undelete: bool) -> str:
+        """Return why a tenant may not have more topics or partitions, or an empty string."""
+        hidden = Usage() if is_undelete else self._world.inventory.hidden_usage.get(tenant.namespace, Usage())
+        return tenancy.size_rejection(tenant, self._usage_of(tenant), more, hidden)
+
+    def count_for(self, tenant: Tenant, more: Usage) -> None:
+        """Count topics and partitions that a tenant gets in this pass."""
+        self.tenant_usage[tenant.namespace] = self._usage_of(tenant).plus(*more)
+
+    def _usage_of(self, tenant: Tenant) -> Usage:
+        stored = self._world.inventory.usage.get(tenant.namespace, Usage())
+        return self.tenant_usage.get(tenant.namespace, stored)
+
+    def place(self, partition_count: int, factor: int, near: Collection[int] = ()) -> list[PartitionState]:
+        """Return the initial states of new partitions for a slice on the brokers `near`. Raises NotEnoughBrokers."""
+        states = placement.assign(partition_count, factor, self._world.usable, load=self.load, near=near)
+        for state in states:
+            self.load.count(state.replicas)
+        return states
+
+    def place_chosen(
+        self, numbers: range, factor: int, chosen: Mapping[int, tuple[int, ...]], near: Collection[int] = ()
+    ) -> list[PartitionState]:
+        """Return the initial states of new partitions, using the user's assignment. Raises NotEnoughBrokers.
+
+        An assignment is ignored if it has the wrong length, includes an unknown or closed broker, or has no live broker.
+        """
+        self.new_partitions += len(numbers)
+        live = self._world.live_by_id
+        cluster = self._world.cluster
+        known = live.keys() | set(range(cluster.replicas if cluster is not None else 0))
+        fixed = {
+            number: placement.new_partition(chosen[number], dict(live))
+            for number in numbers
+            if len(chosen.get(number, ())) == factor
+            and known.issuperset(chosen[number])
+            and not live.keys().isdisjoint(chosen[number])
+            and self._world.closed.isdisjoint(chosen[number])
+        }
+        for state in fixed.values():
+            self.load.count(state.replicas)
+        others = iter(self.place(len(numbers) - len(fixed), factor, near))
+        return [fixed[number] if number in fixed else next(others) for number in numbers]
+
+    def add_replicas(self, replicas: tuple[int, ...], factor: int) -> tuple[int, ...]:
+        """Return `replicas`, extended to `factor` with the least loaded brokers. Raises NotEnoughBrokers."""
+        after = placement.with_factor(replicas, factor, self._world.usable, in_sync=replicas, load=self.load)
+        self.load.count(after)
+        return after
+
+    def change_factor(self, state: PartitionState, factor: int) -> tuple[int, ...]:
+        """Return the replicas of a partition with another factor. Raises NotEnoughBrokers."""
+        before = transitions.target_of(state)
+        live = self._world.live_by_id
+        in_sync = {ref.broker_id for ref in state.isr if transitions.RULES.generation_matches(ref, live)}
+        after = placement.with_factor(before, factor, self._world.usable, in_sync=in_sync, load=self.load)
+        self.load.count(before, -1)
+        self.load.count(after)
+        return after
+
+
+def replication_factor(slice_: PartitionSet) -> int:
+    """Return a topic's replication factor after its running reassignments."""
+    return len(transitions.target_of(slice_.partitions[0]))
+
+
+def place(
+    world: World,
+    topic: Topic,
+    topic_id: UUID,
+    present: Mapping[int, PartitionSet],
+    config: dict[str, str],
+    sizing: Sizing,
+    placer: Placer,
+    chosen: Mapping[int, tuple[int, ...]],
+) -> Iterator[Action]:
+    """Create and fill slices up to the Topic's partition count. `chosen` is the user's replica assignment.
+
+    Slice 0 is created last, because it makes the topic visible to clients. A config change waits for the next decision, so
+    that each write changes one thing.
+    """
+    stored_count = max(
+        (slice_.first_partition + len(slice_.partitions) for slice_ in present.values()), default=0
+    )
+    wanted = max(topic.partitions, stored_count)
+    # Every slice starts with the owner, so that the topic counts for its tenant before slice 0 exists.
+    recorded = world.recorded_owner(topic.topic_name)
+    owner = tenancy.next_owner(world.tenancy, topic.topic_name, recorded, topic, world.listed_tenants)
+    actions: list[Action] = []
+    for slice_index in reversed(range(-(-wanted // SLICE_SIZE))):
+        size = min(SLICE_SIZE, wanted - slice_index * SLICE_SIZE)
+        existing = present.get(slice_index)
+        if existing is not None and len(existing.partitions) >= size:
+            continue
+        if slice_index == 0 and existing is None and actions:
+            break
+        first = slice_index * SLICE_SIZE + (len(existing.partitions) if existing is not None else 0)
+        numbers = range(first, slice_index * SLICE_SIZE + size)
+        near = {b for state in existing.partitions for b in state.replicas} if existing is not None else ()
+        states = placer.place_chosen(numbers, sizing.factor, chosen, near)
+        if existing is None:
+            actions.append(
+                create_slice(
+                    world, topic.topic_name, topic_id, slice_index, config, states, owner, sizing.default
+                )
+            )
+        else:
+            actions.append(patch_slice(existing, transitions.add_partitions(existing, states)))
+    yield from actions
+
+
+def create_slice(
+    world: World,
+    topic_name: str,
+    topic_id: UUID,
+    slice_index: int,
+    config: dict[str, str],
+    states: Sequence[PartitionState],
+    owner: TopicOwner | None = None,
+    default_factor: DefaultFactor | None = None,
+) -> Create:
+    """Return the creation of one slice.
+
+    The slice has the Cluster's label but no ownerReference. Kubernetes would otherwise delete it with the Cluster
+    regardless of `deletionPolicy`, and also after a backup restores it beside a Cluster with a new UID.
+    """
+    new = new_partition_set(
+        cluster=world.cluster_name,
+        topic_id=topic_id,
+        topic_name=topic_name,
+        slice_index=slice_index,
+        config=config,
+        partitions=tuple(states),
+        owner=owner,
+        default_factor=default_factor,
+    )
+    return Create(PARTITION_SET, new.to_object(), needs_fresh_list=slice_index == 0)
+
+
+def patch_slice(
+    old: PartitionSet,
+    new: PartitionSet,
+    *,
+    more: tuple[dict[str, Any], ...] = (),
+    notices: tuple[Notice, ...] = (),
+) -> Patch:
+    """Return the change of one slice. `more` adds operations to the same patch."""
+    tests, operations = patch_topic_epoch(old, new)
+    return Patch(PARTITION_SET, old.name, old.uid, tuple(tests), (*operations, *more), notices=notices)

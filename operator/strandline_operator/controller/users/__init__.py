@@ -1,0 +1,1 @@
+"""Users and tenants: their passwords, ACLs, quotas and group configs. Start with `controller`."""

@@ -1,0 +1,136 @@
+"""Reports the users of Kafka clients that were lost with the credentials Secret (design section 11.9). Pure.
+
+Those users are stored nowhere else, and never return by themselves, because their deletion may be a revocation. An
+annotation of the ClusterState lists them, so that a later operator notices the loss too. The Cluster reports `AccessLost`
+until the users exist again, or until an administrator accepts the loss.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass, replace
+from typing import Final
+
+from strandline_cluster.model import ANNOTATION_ACCEPT, MALFORMED, Cluster, ClusterState
+from strandline_cluster.reasons import Reason
+from strandline_cluster.recovery import is_accepted
+from strandline_cluster.user_credentials import (
+    CLIENT_KEY_PREFIX,
+    SALT_SECRET,
+    credentials_secret_name,
+    entries_of,
+)
+from strandline_operator.controller.status.conditions import Problem
+
+MAX_NAMES: Final = 50
+"""Further users are only counted, because every broker watches the ClusterState."""
+_NAMES_IN_MESSAGE: Final = 10
+
+
+@dataclass(frozen=True, slots=True)
+class UserList:
+    """Users that one Secret has or had."""
+
+    secret: str = ""
+    """A digest of the salt secret, which identifies a Secret and the backups of that Secret."""
+    names: tuple[str, ...] = ()
+    unnamed: int = 0
+    """The number of users beyond `MAX_NAMES`."""
+    incident: str = ""
+    """For lost users, the name under which an administrator accepts the loss."""
+
+    @classmethod
+    def of(cls, secret: str, names: set[str], unnamed: int = 0) -> UserList:
+        """Return a list with the first `MAX_NAMES` of these names."""
+        listed = tuple(sorted(names)[:MAX_NAMES])
+        return cls(secret, listed, unnamed + len(names) - len(listed))
+
+    @property
+    def count(self) -> int:
+        """The number of users."""
+        return len(self.names) + self.unnamed
+
+
+@dataclass(frozen=True, slots=True)
+class ClientUsers:
+    """The value of the annotation."""
+
+    seen: UserList = UserList()
+    """The users in the Secret at the last pass."""
+    lost: UserList = UserList()
+
+    @classmethod
+    def parse(cls, text: str) -> ClientUsers:
+        """Read the annotation. An empty or malformed one lists no users."""
+        try:
+            parts = json.loads(text)
+            seen, lost = (
+                UserList(
+                    str(part["secret"]),
+                    tuple(map(str, part["names"])),
+                    int(part["unnamed"]),
+                    str(part["incident"]),
+                )
+                for part in (parts["seen"], parts["lost"])
+            )
+        except MALFORMED:
+            return cls()
+        return cls(seen, lost)
+
+    def to_annotation(self) -> str:
+        """Return the annotation, which is empty for a cluster without such users."""
+        return json.dumps(asdict(self), separators=(",", ":")) if self.seen.count or self.lost.count else ""
+
+
+def next_client_users(state: ClusterState, cluster: Cluster, secret_data: Mapping[str, str]) -> ClientUsers:
+    """Compare the recorded users with the Secret's `data`, which is empty if the Secret is missing."""
+    recorded = ClientUsers.parse(state.client_users)
+    entries = entries_of(secret_data)
+    secret = _digest(secret_data.get(SALT_SECRET, ""))
+    logins = {entry.name for entry in entries.values()}
+    seen = UserList.of(
+        secret, {entry.name for key, entry in entries.items() if key.startswith(CLIENT_KEY_PREFIX)}
+    )
+    lost = UserList() if is_accepted(cluster, recorded.lost.incident) else recorded.lost
+    # Within one Secret, a user disappears only because a client has removed it.
+    is_replaced = recorded.seen.secret != secret
+    missing = set(recorded.seen.names) - logins
+    if is_replaced and (missing or recorded.seen.unnamed):
+        both = UserList.of(
+            recorded.seen.secret, missing.union(lost.names), recorded.seen.unnamed + lost.unnamed
+        )
+        # The version makes the name unique, so that an earlier acceptance cannot hide this loss.
+        lost = replace(both, incident=f"lost-users-{_digest(state.uid + state.resource_version)}")
+    lost = replace(
+        lost,
+        names=tuple(name for name in lost.names if name not in logins),
+        unnamed=0 if lost.secret == secret else lost.unnamed,
+    )
+    return ClientUsers(seen, lost if lost.count else UserList())
+
+
+def describe_loss(cluster_name: str, lost: UserList) -> str:
+    """Return the message of the Event and of the condition."""
+    shown = lost.names[:_NAMES_IN_MESSAGE]
+    names = ", ".join(shown)
+    if others := lost.count - len(shown):
+        names += f" and up to {others} more" if shown else f"up to {others} users"
+    return (
+        f"the Secret {credentials_secret_name(cluster_name)} was deleted, so these users of Kafka clients cannot log in: "
+        f"{names}. Restore the Secret from a backup, or create the users again. If that was a revocation, annotate the "
+        f"Cluster with {ANNOTATION_ACCEPT}={lost.incident}"
+    )
+
+
+def lost_user_problems(state: ClusterState | None) -> list[Problem]:
+    """Return the Cluster's problem with lost users, if it has one."""
+    if state is None or not state.client_users:
+        return []
+    lost = ClientUsers.parse(state.client_users).lost
+    return [Problem(Reason.ACCESS_LOST, describe_loss(state.cluster, lost))] if lost.count else []
+
+
+def _digest(text: str) -> str:
+    return hashlib.sha256(text.encode()).hexdigest()[:12]

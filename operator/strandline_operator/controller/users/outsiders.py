@@ -1,0 +1,106 @@
+"""Rejects the Topics and Users that refer to a Cluster which does not accept their namespace.
+
+No controller of that Cluster watches such a namespace. A rejected Topic loses its finalizer at once, without any change to
+its records, so that it never blocks the deletion of its namespace.
+"""
+
+from __future__ import annotations
+
+import contextlib
+
+from strandline_cluster.model import MALFORMED, TOPIC, USER, Cluster, ClusterState, Topic, User
+from strandline_cluster.reasons import Effect, Listing, Reason
+from strandline_cluster.store import ClusterStore, Conflict, NotFound
+from strandline_cluster.tenancy import Labels, is_requested, obstacle_of, recorded_tenants
+from strandline_operator.controller.runtime.writer import write
+from strandline_operator.controller.status.conditions import Problem
+from strandline_operator.controller.status.first_sync import allow_late_cluster
+from strandline_operator.controller.status.summaries import recorded_partitions, status_patch, topic_status
+from strandline_operator.controller.topics.lifecycle import release_only
+from strandline_operator.controller.users.controller import write_status
+from strandline_operator.controller.world import World
+
+_USER_FIELDS = "spec.tenants (spec.allowedNamespaces would let this namespace grant itself every permission)"
+
+
+async def reject_outsiders(
+    store: ClusterStore,
+    namespace: str,
+    reference: tuple[str, str],
+    cluster: Cluster | None,
+    state: ClusterState | None,
+    now_ms: int,
+    labels: Labels | None = None,
+) -> bool:
+    """Reject the objects in `store` that the Cluster `reference` (namespace and name) does not accept.
+
+    `labels` are those of the namespace, if known. Return False if an object changed concurrently. Raises StoreError.
+    """
+    is_running = cluster is not None and cluster.meta.deletion_timestamp is None
+    tenant = recorded_tenants(state).get(namespace) if is_running else None
+
+    def problem(kind: str, fields: str) -> Problem:
+        if is_running and cluster is not None and tenant is None and is_requested(cluster, namespace, labels):
+            if obstacle := obstacle_of(cluster):
+                return Problem(Reason.TENANCY_SUSPENDED, obstacle)
+            if state is None or state.spread_over is None:
+                message = f"Cluster {'/'.join(reference)} accepts its tenants when its brokers have started"
+                return Problem(Reason.WAITING_FOR_BROKERS, message, listing=Listing.OWN_CONDITION)
+            message = (
+                f"the Cluster has not granted {namespace} its prefix; if this lasts, its conditions say why"
+            )
+            return Problem(Reason.NAMESPACE_NOT_ALLOWED, message, Effect.WAITING)
+        # The message does not reveal whether the Cluster exists.
+        message = (
+            f"no Cluster {'/'.join(reference)} accepts {kind}s from this namespace; check spec.clusterRef. If the Cluster "
+            f"or its namespace was deleted, keep this {kind} until the Cluster is applied again. If the Cluster exists, "
+            f"add {namespace} to the Cluster's {fields}"
+        )
+        return Problem(Reason.NAMESPACE_NOT_ALLOWED, message)
+
+    if not (tenant and tenant.prefix) and (cluster is None or namespace not in cluster.allowed_namespaces):
+        await report_to_users(store, namespace, reference, problem(USER, _USER_FIELDS), now_ms)
+    if tenant is not None:
+        return True
+    has_brokers = (
+        is_running and cluster is not None and bool(cluster.status.get("replicas") or cluster.suspended)
+    )
+    return await _reject_topics(
+        store, "/".join(reference), problem(TOPIC, "spec.tenants"), now_ms, has_brokers=has_brokers
+    )
+
+
+async def _reject_topics(
+    store: ClusterStore, address: str, problem: Problem, now_ms: int, *, has_brokers: bool
+) -> bool:
+    is_done = True
+    for obj in (await store.list(TOPIC))[0]:
+        with contextlib.suppress(NotFound, *MALFORMED):
+            topic = Topic.from_object(obj)
+            if topic.cluster != address:
+                continue
+            status = topic_status(
+                World(address, now_ms), topic, None, [allow_late_cluster(problem, topic)], None
+            )
+            if has_brokers:
+                status |= recorded_partitions(topic)
+            try:
+                if status != topic.status and not topic.deleting:
+                    await write(store, status_patch(TOPIC, topic.meta, status))
+                for action in release_only(topic):
+                    await write(store, action)
+            except Conflict:
+                is_done = False
+    return is_done
+
+
+async def report_to_users(
+    store: ClusterStore, namespace: str, cluster: tuple[str, str], problem: Problem, now_ms: int
+) -> None:
+    """Write a problem into the status of the Users in `namespace` that refer to a Cluster. Raises StoreError."""
+    for obj in (await store.list(USER))[0]:
+        with contextlib.suppress(*MALFORMED):
+            user = User.from_object(obj)
+            belongs = (user.cluster_namespace or namespace, user.cluster) == cluster
+            if belongs and user.meta.deletion_timestamp is None:
+                await write_status(store, user, allow_late_cluster(problem, user), now_ms=now_ms)

@@ -1,0 +1,549 @@
+"""Writes the plans of `user_plans` to the cluster store, revocations first.
+
+    1. remove revoked credentials, in a write that adds nothing, and announce the change to the brokers
+    2. write each User's AccessRules, as far as `next_rules` allows; a second round writes the rules that had to wait
+    3. remove the restored group configs that Users have replaced
+    4. add credentials (`store_credentials`), after the caller has read the passwords
+
+No function here raises because of the store. A failed request becomes a problem of the Users that it concerns.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Mapping
+from dataclasses import replace
+from typing import Any, Final, TypeVar
+
+from strandline_cluster.acl import AclRule, Permission
+from strandline_cluster.model import (
+    ACCESS_RULES,
+    CLUSTER,
+    CLUSTER_STATE,
+    LABEL_CLUSTER,
+    AccessRules,
+    Cluster,
+    ClusterState,
+    GroupDeclaration,
+    Object,
+    Recovery,
+    cluster_state_name,
+)
+from strandline_cluster.model.cluster_state import ANNOTATION_CLIENT_USERS
+from strandline_cluster.patches import swap_annotation
+from strandline_cluster.reasons import Effect, Listing, Reason
+from strandline_cluster.store import ClusterStore, NotFound, Operation, StoreError, Unavailable
+from strandline_cluster.user_credentials import (
+    TooManyUsersError,
+    UserEntry,
+    announce_credentials,
+    change_credentials,
+    entries_of,
+    free_bytes,
+    read_credentials,
+)
+from strandline_operator.controller.actions import Notice
+from strandline_operator.controller.rollback.lost_access import AccessMemory
+from strandline_operator.controller.rollback.user_hold import UserHold
+from strandline_operator.controller.status.conditions import Problem, first_names
+from strandline_operator.controller.users import group_plans
+from strandline_operator.controller.users.client_users import ClientUsers, describe_loss, next_client_users
+from strandline_operator.controller.users.user_passwords import SCRAM_SHA_256
+from strandline_operator.controller.users.user_plans import (
+    ANNOTATION_RESTRICTIONS_ONLY,
+    ANNOTATION_USER_UID,
+    ANNOTATION_USERNAME,
+    MANAGED_BY,
+    Declared,
+    Pending,
+    Plan,
+    Stored,
+    StoredRules,
+    key_of,
+    may_issue_credential,
+    missing_rules,
+    next_rules,
+    plan_users,
+    revoked_credentials,
+    store_problem,
+)
+
+logger = logging.getLogger(__name__)
+
+_CONCURRENT_USERS: Final = 8
+# After this time, a new change cancels writes of ACLs that are still in flight.
+_WRITE_GRACE_S: Final = 0.5
+_CREDENTIALS: Final = "the credentials of users"
+_WAITING: Final = Problem(
+    Reason.APPLYING,
+    "waiting until the ACLs of other Users are stored and revoked credentials are removed; see the operator's log",
+    listing=Listing.OWN_CONDITION,
+)
+_NO_ROOM_FOR_SHA_256: Final = Problem(
+    Reason.REQUEST_REFUSED,
+    "the cluster has reached its limit of users, so SCRAM-SHA-256 fails for this User; use another mechanism, or delete "
+    "unused users",
+    Effect.NEEDS_ACTION,
+)
+_GROUPS_DROPPED: Final = Problem(
+    Reason.NOT_SUPPORTED,
+    "the configs in spec.groups are not in effect, because the CRD of AccessRules lacks the field spec.groups; apply "
+    "the CRDs of this operator's version",
+)
+_Result = TypeVar("_Result")
+
+
+async def for_each(keys: Iterable[str], work: Callable[[str], Awaitable[_Result]]) -> dict[str, _Result]:
+    """Run `work` for several Users at once, so that one slow request does not delay the other Users."""
+    queue = list(keys)[::-1]
+    results: dict[str, _Result] = {}
+
+    async def worker() -> None:
+        while queue:
+            key = queue.pop()
+            results[key] = await work(key)
+
+    async with asyncio.TaskGroup() as group:
+        for _ in range(min(len(queue), _CONCURRENT_USERS)):
+            group.create_task(worker())
+    return results
+
+
+@contextlib.asynccontextmanager
+async def in_background(work: Coroutine[Any, Any, _Result]) -> AsyncIterator[asyncio.Task[_Result]]:
+    """Run `work` as a task that is cancelled at the end of the block."""
+    task = asyncio.create_task(work)
+    try:
+        yield task
+    finally:
+        task.cancel()
+        await asyncio.wait((task,))
+
+
+async def is_done_before(task: asyncio.Task[Any], event: asyncio.Event) -> bool:
+    """Wait until a task is done or an event is set. Return whether the task is done."""
+    async with in_background(event.wait()) as waiting:
+        await asyncio.wait((task, waiting), return_when=asyncio.FIRST_COMPLETED)
+    return task.done()
+
+
+class Enforcement:
+    """One attempt to bring the store in line with the declared Users. `plans` and `problems` are by key."""
+
+    def __init__(
+        self,
+        store: ClusterStore,
+        cluster: str,
+        changed: asyncio.Event | None = None,
+        recovery: Recovery | None = None,
+        memory: AccessMemory | None = None,
+    ) -> None:
+        """Prepare an attempt. The caller sets `changed` when a User changes during the attempt.
+
+        `recovery` is the last known one. It applies if the ClusterState cannot be read, so that revocations continue.
+        `memory` has what earlier attempts found.
+        """
+        self.recovery = recovery
+        # During a hold, what its end would change. None if the Users were not compared.
+        self.differences: tuple[str, ...] | None = None
+        self._changed = changed or asyncio.Event()
+        self._store = store
+        self._cluster = cluster
+        self._memory = memory or AccessMemory(cluster)
+        # The ClusterState, as it was read.
+        self._state: Object | None = None
+        # The data of the credentials Secret, as it was read.
+        self._secret: Mapping[str, str] | None = None
+        self._credentials: dict[str, UserEntry] | None = None
+        self._rules: dict[str, StoredRules] | None = None
+        self._revoked_logins: frozenset[str] | None = None
+        self._credentials_denied = False
+        self._privileged: set[str] = set()
+        # The AccessRules that belong to no User: those of Kafka clients, and restored group configs.
+        self._other_rules: list[StoredRules] = []
+        # The keys of the Users whose groups the API server has dropped from a write of this attempt.
+        self._groups_dropped: set[str] = set()
+        self.notices: list[Notice] = []
+        self.plans: dict[str, Plan] = {}
+        self.problems: dict[str, Problem] = {}
+        self.needs_retry = False
+
+    @property
+    def stored(self) -> Stored:
+        """The stored state, including the writes so far."""
+        return Stored(self._credentials, self._rules, self._privileged, self._memory.seen_rules)
+
+    async def run(
+        self, declared: Declared, *, revoke_only: bool = False, hold: UserHold | None = None
+    ) -> None:
+        """Remove revoked credentials and write ACLs. With `revoke_only`, change nothing of Users that exist."""
+        unreadable, unlisted = await asyncio.gather(self._read_credentials(), self._list_rules())
+        # This read follows the list, so rules that a broker has written back are never planned without their hold.
+        await self._read_recovery()
+        # If the recovery is unknown, a User may be missing only because a backup was restored.
+        if self.recovery is None or self.recovery.is_frozen:
+            return
+        plans = plan_users(declared, self.stored, revoke_only=revoke_only)
+        group_plans.assign_groups(plans, self.stored, declared.confinements)
+        if declared.authorization is not None and self._rules is not None:
+            rules = (rule for other in self._other_rules for rule in other.enforced.rules)
+            group_plans.report_missing_permissions(plans, self.stored, rules, declared.authorization)
+        if self.recovery.is_held:
+            if hold is None or hold.era != self.recovery.era or self._rules is None:
+                return
+            self.differences = tuple(hold.restrict(plans, self._rules, declared.listed))
+        self.plans = plans
+        unsettled = unreadable or await self._revoke_credentials()
+        if unsettled is not None:
+            self.problems |= {
+                key: unsettled for key, plan in self.plans.items() if plan.user and plan.user.has_password
+            }
+        if unlisted is not None:
+            self.problems |= dict.fromkeys(self.plans, unlisted)
+            return
+        async with in_background(self._write_all_rules(declared)) as writing:
+            await asyncio.wait((writing,), timeout=_WRITE_GRACE_S)
+            if await is_done_before(writing, self._changed):
+                self.problems |= writing.result()
+            else:
+                self.needs_retry = True
+        for key, plan in self.plans.items():
+            waits_for_login = (
+                plan.user is not None
+                and plan.login is not None
+                and not may_issue_credential(plan, key, self.stored)
+            )
+            if waits_for_login or (plan.rules is not None and not self._is_stored(key, plan.rules)):
+                self.problems.setdefault(key, _WAITING)
+
+    async def report_losses(self, cluster: Cluster) -> None:
+        """After `run`, report lost ACLs and users of Kafka clients, and record the AccessRules that Users have now."""
+        self._memory.note_plans(self.plans, self.stored)
+        if self._state is None:
+            return
+        state = ClusterState.from_object(self._state)
+        if state.restoring or state.recovery.is_frozen:
+            return  # Objects are being replaced.
+        if self._rules is not None:
+            names = frozenset(other.enforced.name for other in self._other_rules)
+            self.notices += self._memory.take_notices(names)
+        if self._secret is None:
+            return
+        users = next_client_users(state, cluster, self._secret)
+        if users.to_annotation() == state.client_users:
+            return
+        try:
+            await swap_annotation(
+                self._store, CLUSTER_STATE, self._state, ANNOTATION_CLIENT_USERS, users.to_annotation()
+            )
+        except StoreError as error:
+            self._failed("the ClusterState", error)
+            return
+        if users.lost.incident not in ("", ClientUsers.parse(state.client_users).lost.incident):
+            message = describe_loss(self._cluster, users.lost)
+            self.notices.append(
+                Notice(CLUSTER, self._cluster, Reason.ACCESS_LOST.value, message, warning=True)
+            )
+
+    async def _read_recovery(self) -> None:
+        try:
+            state = await self._store.get(CLUSTER_STATE, cluster_state_name(self._cluster))
+        except NotFound:
+            self.recovery = Recovery()
+        except StoreError as error:
+            self._failed("the ClusterState", error)
+        else:
+            self._state, self.recovery = state, ClusterState.from_object(state).recovery
+
+    def _failed(self, what: str, error: StoreError) -> Problem:
+        logger.warning(
+            "Cluster %s: a request for %s failed and will be retried: %s", self._cluster, what, error
+        )
+        self.needs_retry = True
+        return store_problem(what, error)
+
+    # -- credentials --
+
+    async def _read_credentials(self) -> Problem | None:
+        try:
+            self._secret = await read_credentials(self._store, self._cluster)
+            self._credentials = entries_of(self._secret)
+        except StoreError as error:
+            # An installation may deny the operator all Secrets, so this is no reason to retry or to log.
+            self._credentials_denied = isinstance(error, Unavailable) and error.denied
+            return (
+                store_problem(_CREDENTIALS, error)
+                if self._credentials_denied
+                else self._failed(_CREDENTIALS, error)
+            )
+        return None
+
+    async def _revoke_credentials(self) -> Problem | None:
+        """Remove revoked credentials. Return a problem if the operator cannot tell which credentials brokers accept."""
+        revoked = revoked_credentials(self.plans, self.stored)
+        if revoked:
+            self.problems |= await self._remove(revoked)
+        try:
+            await announce_credentials(self._store, self._cluster)
+        except StoreError as error:
+            return self._failed("the ClusterState", error)
+        self._revoked_logins = frozenset(
+            entry.name for key, entry in revoked.items() if key in (self._credentials or {})
+        )
+        return None
+
+    async def _remove(self, revoked: Mapping[str, UserEntry]) -> dict[str, Problem]:
+        assert self._credentials is not None, "they were read"
+        try:
+            await change_credentials(
+                self._store,
+                self._cluster,
+                lambda entries: {key: None for key, entry in revoked.items() if entries.get(key) == entry},
+            )
+        except StoreError as error:
+            return dict.fromkeys(revoked, self._failed(_CREDENTIALS, error))
+        for key in revoked:
+            del self._credentials[key]
+        return {}
+
+    async def store_credentials(self, wanted: Mapping[str, UserEntry | None]) -> None:
+        """Remove (None), replace and add the credentials of Users for which `may_issue_credential` holds."""
+        current = self._credentials or {}
+        revoked = {key: current[key] for key, entry in wanted.items() if entry is None and key in current}
+        changed = {
+            key: entry for key, entry in wanted.items() if entry is not None and entry != current.get(key)
+        }
+        if revoked:
+            self.problems |= await self._remove(revoked)
+        # A new password revokes the old one, so replacements do not share a write with new Users.
+        await self._put({key: entry for key, entry in changed.items() if key in current})
+        await self._put({key: entry for key, entry in changed.items() if key not in current})
+        if revoked or changed:
+            try:
+                await announce_credentials(self._store, self._cluster)
+            except StoreError as error:
+                self._failed("the ClusterState", error)
+
+    async def _put(self, batch: Mapping[str, UserEntry]) -> None:
+        """Write credentials in one request. If the store rejects it, split the batch to isolate the cause."""
+        if not batch:
+            return
+        taken: list[str] = []
+        reduced: list[str] = []
+
+        def decide(entries: Mapping[str, UserEntry]) -> dict[str, UserEntry]:
+            # A Kafka client may have created a user of the same name since the plan was made.
+            holders = {entry.name: key for key, entry in entries.items()}
+            taken[:] = (key for key, entry in batch.items() if holders.get(entry.name, key) != key)
+            fitting = _fit({key: entry for key, entry in batch.items() if key not in taken}, entries)
+            reduced[:] = (key for key, entry in fitting.items() if entry != batch[key])
+            return fitting
+
+        try:
+            await change_credentials(self._store, self._cluster, decide)
+        except TooManyUsersError as error:
+            problem = Problem(Reason.REQUEST_REFUSED, str(error))
+        except StoreError as error:
+            problem = self._failed(_CREDENTIALS, error)
+        else:
+            self.problems |= dict.fromkeys(taken, _WAITING) | dict.fromkeys(reduced, _NO_ROOM_FOR_SHA_256)
+            self.needs_retry |= bool(taken)
+            return
+        if len(batch) == 1 or not problem.effect.is_stalled:
+            self.problems |= dict.fromkeys(batch, problem)
+            return
+        items = list(batch.items())
+        await self._put(dict(items[: len(items) // 2]))
+        await self._put(dict(items[len(items) // 2 :]))
+
+    # -- ACLs and quotas --
+
+    async def _list_rules(self) -> Problem | None:
+        try:
+            objects, _ = await self._store.list(ACCESS_RULES)
+        except StoreError as error:
+            return self._failed("the list of AccessRules", error)
+        self._rules = {}
+        for obj in objects:
+            enforced = AccessRules.fail_closed(obj)
+            if enforced.cluster == self._cluster and enforced.managed_by.startswith(MANAGED_BY):
+                self._rules[key_of(enforced.managed_by.removeprefix(MANAGED_BY))] = StoredRules(obj, enforced)
+            elif enforced.cluster == self._cluster:
+                self._other_rules.append(StoredRules(obj, enforced))
+                self._privileged.update(
+                    one.principal for one in enforced.rules if one.permission is Permission.ALLOW
+                )
+        return None
+
+    async def _write_all_rules(self, declared: Declared) -> dict[str, Problem]:
+        failed = await self._write_rules(skip=())
+        failed |= await self._write_rules(skip=failed)
+        await self._release_restored_groups(declared)
+        return dict.fromkeys(self._groups_dropped, _GROUPS_DROPPED) | failed
+
+    async def _release_restored_groups(self, declared: Declared) -> None:
+        """Remove the restored group configs that Users have replaced, and those that a tenant may no longer have."""
+        restored = [other for other in self._other_rules if other.enforced.is_restored]
+        if not restored or self.recovery is None or self.recovery.is_held:
+            return
+        applied = {
+            key
+            for key, plan in self.plans.items()
+            if plan.user and not plan.problem and plan.rules is not None and self._is_stored(key, plan.rules)
+        }
+        for old in restored:
+            groups = group_plans.remaining_restored_groups(old.enforced, applied, self._rules or {}, declared)
+            try:
+                if not groups:
+                    await self._delete(old)
+                elif groups != old.enforced.groups:
+                    new = replace(old.enforced, groups=groups).to_object()
+                    new["metadata"]["annotations"] = {}
+                    await self._replace(old, new)
+            except StoreError as error:
+                self._failed(f"AccessRules {old.enforced.name}", error)
+
+    async def _write_rules(self, skip: Iterable[str]) -> dict[str, Problem]:
+        """Write the next rules of each User, deleted Users first and new Users last. Return the problems by key."""
+        stored = self._rules
+        assert stored is not None, "they were listed"
+        missing = missing_rules(self.plans, stored)
+        changes = {}
+        for key in self.plans.keys() - set(skip):
+            plan = self.plans[key]
+            if plan.rules is None:
+                continue
+            # Without access to Secrets the operator manages no passwords, and other Users must not wait for it forever.
+            is_exempt = self._credentials_denied and plan.user is not None and not plan.user.has_password
+            pending = Pending(frozenset() if is_exempt else self._revoked_logins, missing)
+            rules = next_rules(plan, key, stored.get(key), pending)
+            if not self._is_stored(key, rules):
+                changes[key] = rules
+        order = sorted(changes, key=lambda key: (self.plans[key].user is not None, key not in stored, key))
+        results = await for_each(order, lambda key: self._write(key, changes[key]))
+        return {key: problem for key, problem in results.items() if problem is not None}
+
+    def _groups(self, key: str) -> tuple[GroupDeclaration, ...]:
+        """Return the group configs to store now for a User."""
+        if key in self._groups_dropped:
+            return ()  # The next attempt finds out whether the CRD has been upgraded.
+        return group_plans.next_groups(key, self.plans, self._rules or {})
+
+    def _needs_object(self, key: str, rules: tuple[AclRule, ...]) -> bool:
+        plan = self.plans[key]
+        return bool(rules or plan.quotas or plan.groups or self._groups(key))
+
+    def _object(self, key: str, rules: tuple[AclRule, ...]) -> Object:
+        plan = self.plans[key]
+        obj = AccessRules(
+            self._cluster, f"{MANAGED_BY}{plan.owner}", rules, quotas=plan.quotas, groups=self._groups(key)
+        ).to_object()
+        if plan.narrows is not None:
+            obj["metadata"]["annotations"] = dict(plan.narrows.annotations)
+            return obj
+        # Rules that remain of a deleted User belong to no UID, so a later User of that name does not inherit them.
+        user = plan.user if plan.problem is None else None
+        obj["metadata"]["annotations"] = {
+            ANNOTATION_USER_UID: user.uid if user is not None else "",
+            ANNOTATION_USERNAME: user.username if user is not None else "",
+        }
+        old = (self._rules or {}).get(key)
+        if old is not None and old.has_only_restrictions:
+            obj["metadata"]["annotations"][ANNOTATION_RESTRICTIONS_ONLY] = "false"
+        return obj
+
+    def _is_stored(self, key: str, rules: tuple[AclRule, ...]) -> bool:
+        old = (self._rules or {}).get(key)
+        if not self._needs_object(key, rules):
+            return old is None or (_is_empty(old) and "deletionTimestamp" in old.obj["metadata"])
+        new = self._object(key, rules)
+        return (
+            old is not None
+            and old.obj["spec"] == new["spec"]
+            and old.annotations.items() >= new["metadata"]["annotations"].items()
+        )
+
+    async def _write(self, key: str, rules: tuple[AclRule, ...]) -> Problem | None:
+        assert self._rules is not None, "they were listed"
+        old, new = self._rules.get(key), self._object(key, rules)
+        is_empty = not self._needs_object(key, rules)
+        try:
+            if old is None:
+                written = await self._store.create(ACCESS_RULES, new)
+            elif is_empty and (_is_empty(old) or not old.obj["metadata"].get("finalizers")):
+                await self._delete(old)
+                del self._rules[key]
+                self._note_ended_groups(old)
+                return None
+            else:  # also before a deletion that a finalizer would delay, because brokers enforce the object until then
+                written = await self._replace(old, new)
+        except StoreError as error:
+            return self._failed(f"AccessRules {new['metadata']['name']}", error)
+        self._rules[key] = StoredRules(written, AccessRules.fail_closed(written))
+        if "groups" in new["spec"] and "groups" not in written["spec"]:
+            self._groups_dropped.add(key)
+        if old is not None:
+            self._note_ended_groups(old)
+        return None
+
+    def _note_ended_groups(self, old: StoredRules) -> None:
+        """Add a notice if a write has ended declarations of the object `old`, and no other User has those groups."""
+        if not old.enforced.groups:
+            return
+        declared = {group.name for rules in (self._rules or {}).values() for group in rules.enforced.groups}
+        if ended := [group.name for group in old.enforced.groups if group.name not in declared]:
+            message = (
+                f"User {old.enforced.owner} no longer declares the configs of {first_names(ended)}; unless clients have "
+                "stored configs for these groups, their workers may get aborted records, and failed records are dropped"
+            )
+            self.notices.append(Notice(CLUSTER, self._cluster, "GroupConfigsRemoved", message, warning=True))
+
+    async def _delete(self, old: StoredRules) -> None:
+        tests = [("/metadata/resourceVersion", old.enforced.resource_version)]
+        with contextlib.suppress(NotFound):
+            await self._store.delete_if(
+                ACCESS_RULES, old.obj["metadata"]["name"], uid=old.enforced.uid, tests=tests
+            )
+
+    async def _replace(self, old: StoredRules, new: Object) -> Object:
+        metadata = old.obj["metadata"]
+        values = {
+            "/spec": new["spec"],
+            "/metadata/annotations": old.annotations | new["metadata"]["annotations"],
+            "/metadata/labels": (metadata.get("labels") or {}) | {LABEL_CLUSTER: self._cluster},
+        }
+        operations: list[Operation] = [
+            {"op": "add", "path": path, "value": value} for path, value in values.items()
+        ]
+        # The test stops a delayed request from restoring rules that were revoked in the meantime.
+        tests = [("/metadata/resourceVersion", old.enforced.resource_version)]
+        return await self._store.patch_if(
+            ACCESS_RULES, metadata["name"], uid=old.enforced.uid, tests=tests, operations=operations
+        )
+
+
+def _fit(batch: Mapping[str, UserEntry], stored: Mapping[str, UserEntry]) -> dict[str, UserEntry]:
+    """Return the batch without the first SCRAM-SHA-256 keys of Users for which the Secret has no room.
+
+    Those keys must neither block a new password nor use the reserve for password changes.
+    """
+    holders = {key for key, entry in stored.items() if SCRAM_SHA_256 in entry.credentials}
+    gaining = sorted(key for key in batch.keys() - holders if SCRAM_SHA_256 in batch[key].credentials)
+    fitting = dict(batch)
+    room_bytes = free_bytes({**stored, **batch}) if gaining else 0
+    while gaining and room_bytes < 0:
+        key = gaining.pop()
+        required = {
+            mechanism: keys
+            for mechanism, keys in batch[key].credentials.items()
+            if mechanism != SCRAM_SHA_256
+        }
+        fitting[key] = replace(batch[key], credentials=required)
+        room_bytes += len(batch[key].encode()) - len(fitting[key].encode())
+    return fitting
+
+
+def _is_empty(rules: StoredRules) -> bool:
+    return not (rules.enforced.rules or rules.enforced.quotas or rules.enforced.groups)

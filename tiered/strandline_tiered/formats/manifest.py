@@ -1,0 +1,521 @@
+"""The manifest: an immutable description of one partition's data in the bucket. This module does no I/O.
+
+An *entry* describes the records [start, end) of one segment object. Old entries spill into *pages*, which are separate
+objects. For each page the manifest keeps a reference with totals. Entries and page references are the manifest's
+*parts*. Parts ascend and are contiguous, except for gaps below the log start. The next upload begins at the manifest's
+end offset or at the log start, whichever is higher (`upload_from`).
+
+A segment that straddles the manifest's end offset is uploaded whole, and its entry is clipped. Its `start_offset` is
+then above `base_offset`, and `start_position` locates its records in the object.
+
+A manifest changes only through `apply(manifest, event)`. `Uploaded`, `Replaced`, `Mended`, `Spilled` and `Unspilled`
+record completed bucket operations. The other events define what readers will see in the next manifest. Parts below the
+log start are invisible to readers, but remain until `EntriesRemoved`.
+
+`remote_retention` expires entries oldest first and stops at the first part that must be kept. It counts the manifest's
+parts and the local bytes after its end offset. Pending, failed and unpublished uploads are not counted (KAFKA-17062).
+Clients set the timestamps, so a future or missing timestamp delays deletion.
+
+Timestamps are Unix milliseconds, or -1 if no record has one.
+
+Source: Kafka `RemoteLogManager.RLMExpirationTask`, KIP-405.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+from itertools import pairwise
+from typing import NamedTuple, TypeAlias, TypeVar
+from uuid import UUID
+
+from strandline_tiered.formats.epochs import History, check_history, extended, without_before
+from strandline_tiered.formats.keys import ManifestName, PageName, PartitionKeys, SegmentName
+
+PAGE_ENTRIES = 512
+"""Number of entries in a page."""
+TAIL_ENTRIES = 1024
+"""A leader spills a page when more than this many entries follow the last page."""
+NO_TIMESTAMP = -1
+
+UNLIMITED = -1
+
+
+@dataclass(frozen=True, slots=True)
+class Entry:
+    """Records [start_offset, end_offset) in one segment object.
+
+    The first `log_bytes` of the object are the log, and the indexes and footer follow. `start_position` is a batch
+    boundary at or shortly before the entry's first record. The timestamps cover the whole segment.
+    `has_aborted_transactions` is true if the segment's transaction index is not empty. `origin` is the prefix of another
+    partition that owns the object (restored clusters, clones), or empty. Such objects are never deleted.
+    """
+
+    start_offset: int
+    end_offset: int
+    name: SegmentName
+    object_bytes: int
+    log_bytes: int
+    start_position: int
+    base_timestamp: int
+    max_timestamp: int
+    has_aborted_transactions: bool = False
+    origin: str = ""
+
+    def __post_init__(self) -> None:
+        if not 0 <= self.name.base_offset <= self.start_offset < self.end_offset:
+            raise ValueError(f"invalid entry [{self.start_offset}, {self.end_offset}) for {self.name}")
+        if not 0 <= self.start_position < self.log_bytes <= self.object_bytes:
+            raise ValueError(f"{self.name}: position {self.start_position} of {self.log_bytes} bytes")
+
+    @property
+    def size(self) -> int:
+        """The number of log bytes that the entry covers."""
+        return self.log_bytes - self.start_position
+
+    def clipped(self, start_offset: int) -> Entry:
+        """Return the entry without the records below `start_offset`. `start_position` is a lower bound and stays valid."""
+        return replace(self, start_offset=max(start_offset, self.start_offset))
+
+    def key(self, keys: PartitionKeys) -> str:
+        """Return the object's key in the bucket."""
+        return f"{self.origin}{self.name}" if self.origin else keys.key(self.name)
+
+
+@dataclass(frozen=True, slots=True)
+class PageRef:
+    """A reference to a page of `count` entries that cover [start_offset, end_offset).
+
+    `size` and `object_bytes` are totals over the entries. `page_bytes` and `checksum` (CRC-32C) describe the page
+    object.
+    """
+
+    start_offset: int
+    end_offset: int
+    name: PageName
+    count: int
+    size: int
+    object_bytes: int
+    max_timestamp: int
+    page_bytes: int
+    checksum: int
+    origin: str = ""
+
+    def __post_init__(self) -> None:
+        if not 0 <= self.start_offset < self.end_offset or self.name.start_offset != self.start_offset:
+            raise ValueError(f"invalid range [{self.start_offset}, {self.end_offset}) for {self.name}")
+        if min(self.count, self.size, self.object_bytes, self.page_bytes) <= 0:
+            raise ValueError(f"{self.name}: the page is empty")
+
+    def holds(self, entries: Sequence[Entry]) -> bool:
+        """Whether the entries match this page's range and totals."""
+        return bool(entries) and _sums(entries) == (
+            self.start_offset,
+            self.end_offset,
+            self.count,
+            self.size,
+            self.object_bytes,
+            self.max_timestamp,
+        )
+
+    def key(self, keys: PartitionKeys) -> str:
+        """Return the page's key in the bucket."""
+        return f"{self.origin}{self.name}" if self.origin else keys.key(self.name)
+
+
+Part: TypeAlias = Entry | PageRef
+
+
+@dataclass(frozen=True, slots=True)
+class Manifest:
+    """One partition's data in the bucket. `name` is the epoch and sequence under which the manifest is written.
+
+    `high_watermark` and `written_at_ms` are recorded at write time. `epochs` covers the records below `end_offset`.
+    `compacted` means that the replicas keep the whole log and the bucket holds a copy of it (design 7.5). `copied_at_ms`
+    is the time at which a leader last uploaded that copy in full, or 0.
+    """
+
+    topic_id: UUID
+    partition: int
+    name: ManifestName
+    log_start: int
+    end_offset: int
+    high_watermark: int
+    written_at_ms: int
+    epochs: History = ()
+    parts: tuple[Part, ...] = ()
+    compacted: bool = False
+    copied_at_ms: int = 0
+
+    @property
+    def upload_from(self) -> int:
+        """The offset at which the next entry must start."""
+        return max(self.end_offset, self.log_start)
+
+    @property
+    def entries(self) -> tuple[Entry, ...]:
+        """The entries that are not in pages."""
+        return tuple(part for part in self.parts if isinstance(part, Entry))
+
+    @property
+    def size(self) -> int:
+        """The log bytes of all parts, including those below the log start."""
+        return sum(part.size for part in self.parts)
+
+    @property
+    def object_bytes(self) -> int:
+        """The size of all referenced objects, which determines the storage cost."""
+        return sum(part.object_bytes for part in self.parts) + sum(
+            part.page_bytes for part in self.parts if isinstance(part, PageRef)
+        )
+
+    @property
+    def entry_count(self) -> int:
+        """The number of entries, including those in pages."""
+        return sum(part.count if isinstance(part, PageRef) else 1 for part in self.parts)
+
+    def find(self, offset: int) -> Part | None:
+        """Return the entry that contains `offset`, or the page to load and search with `find_in`.
+
+        Return None below the log start, at or above the end offset, and in a gap.
+        """
+        return find_in(self.parts, offset) if offset >= self.log_start else None
+
+    def find_timestamp(self, timestamp: int, from_offset: int = 0) -> Part | None:
+        """Return the first part that ends above `from_offset` and may hold a record at or after `timestamp` (ms).
+
+        The part may have no such record, because `max_timestamp` also covers clipped records. The caller then retries
+        with the part's end offset as `from_offset`.
+        """
+        floor = max(from_offset, self.log_start)
+        for part in self.parts:
+            if part.end_offset > floor and part.max_timestamp >= timestamp:
+                return part
+        return None
+
+    def first_from(self, offset: int) -> Part | None:
+        """Return the first part that ends above both `offset` and the log start. A scan continues there."""
+        floor = max(offset, self.log_start)
+        after = bisect_right(self.parts, floor, key=lambda part: part.end_offset)
+        return self.parts[after] if after < len(self.parts) else None
+
+
+PartT = TypeVar("PartT", Entry, Part)
+
+
+def find_in(parts: tuple[PartT, ...], offset: int) -> PartT | None:
+    """Return the manifest part or page entry that contains `offset`."""
+    after = bisect_right(parts, offset, key=lambda part: part.start_offset)
+    found = parts[after - 1] if after else None
+    return found if found is not None and offset < found.end_offset else None
+
+
+def empty_manifest(topic_id: UUID, partition: int, log_start: int) -> Manifest:
+    """Return the unwritten manifest of a partition that has nothing in the bucket."""
+    return Manifest(
+        topic_id,
+        partition,
+        ManifestName(0, 0),
+        log_start=log_start,
+        end_offset=log_start,
+        high_watermark=log_start,
+        written_at_ms=0,
+    )
+
+
+def page_ref(entries: Sequence[Entry], name: PageName, page_bytes: int, checksum: int) -> PageRef:
+    """Return the reference to a page of these entries. Raises ValueError if there are none."""
+    if not entries:
+        raise ValueError("the page has no entries")
+    start, end, count, size, object_bytes, max_timestamp = _sums(entries)
+    return PageRef(start, end, name, count, size, object_bytes, max_timestamp, page_bytes, checksum)
+
+
+def _sums(entries: Sequence[Entry]) -> tuple[int, int, int, int, int, int]:
+    return (
+        entries[0].start_offset,
+        entries[-1].end_offset,
+        len(entries),
+        sum(entry.size for entry in entries),
+        sum(entry.object_bytes for entry in entries),
+        max(entry.max_timestamp for entry in entries),
+    )
+
+
+def check(manifest: Manifest) -> None:
+    """Raise ValueError if the manifest is inconsistent."""
+    if min(manifest.log_start, manifest.end_offset, manifest.partition) < 0:
+        raise ValueError("an offset or the partition is negative")
+    check_history(manifest.epochs)
+    if manifest.epochs and manifest.epochs[-1].start_offset >= manifest.end_offset:
+        raise ValueError(f"epochs reach beyond the end, {manifest.end_offset}")
+    check_sequence(manifest.parts, manifest.log_start)
+    if manifest.parts and manifest.parts[-1].end_offset != manifest.end_offset:
+        raise ValueError(
+            f"parts end at {manifest.parts[-1].end_offset}, the manifest at {manifest.end_offset}"
+        )
+    if manifest.high_watermark < manifest.end_offset:
+        raise ValueError(
+            f"the high watermark {manifest.high_watermark} lies below the end {manifest.end_offset}"
+        )
+
+
+def check_sequence(parts: Sequence[Part], log_start: int) -> None:
+    """Raise ValueError if the parts overlap, are out of order, or leave a gap above the log start."""
+    for before, part in pairwise(parts):
+        if before.end_offset != part.start_offset and not before.end_offset < part.start_offset <= log_start:
+            raise ValueError(f"{part.name} begins at {part.start_offset}, after {before.end_offset}")
+
+
+@dataclass(frozen=True, slots=True)
+class Uploaded:
+    """A segment was uploaded. The manifest adopts the leader's `epochs` up to the segment's end offset."""
+
+    entry: Entry
+    epochs: History = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Replaced:
+    """The `entries` replace all parts that end above their start offset. `epochs` are the leader's.
+
+    `whole_at_ms` is the current time if the entries are the leader's whole log, and None otherwise.
+    """
+
+    entries: tuple[Entry, ...]
+    epochs: History = ()
+    whole_at_ms: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Mended:
+    """`parts` replace the part `old`, whose object is unusable. They hold the same records above the log start."""
+
+    old: Part
+    parts: tuple[Part, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class PolicyChanged:
+    """The topic's cleanup policy has gained or lost `compact`."""
+
+    compacted: bool
+
+
+@dataclass(frozen=True, slots=True)
+class LogStartRaised:
+    """Hides the records below `log_start` from readers. The log start never decreases, so a lower value is ignored."""
+
+    log_start: int
+
+
+@dataclass(frozen=True, slots=True)
+class EntriesRemoved:
+    """Removes the entries that end at or below the log start, up to the first page."""
+
+
+@dataclass(frozen=True, slots=True)
+class Spilled:
+    """A page was stored. Its reference replaces the `page.count` entries that it contains."""
+
+    page: PageRef
+
+
+@dataclass(frozen=True, slots=True)
+class Unspilled:
+    """Retention reached the first part, which is a page. The page's entries replace its reference."""
+
+    entries: tuple[Entry, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Stamped:
+    """Sets the name, high watermark and time of a manifest that is about to be written. The time is informational."""
+
+    name: ManifestName
+    high_watermark: int
+    now_ms: int
+
+
+Event: TypeAlias = (
+    Uploaded
+    | Replaced
+    | Mended
+    | PolicyChanged
+    | LogStartRaised
+    | EntriesRemoved
+    | Spilled
+    | Unspilled
+    | Stamped
+)
+
+
+def apply(manifest: Manifest, event: Event) -> Manifest:
+    """Return the manifest after an event.
+
+    Raises ValueError if an entry leaves a gap or overlaps, if a page does not match its entries, or if the new name is
+    not greater than the old one.
+    """
+    match event:
+        case Uploaded():
+            return _uploaded(manifest, event)
+        case Replaced():
+            return _replaced(manifest, event)
+        case Mended():
+            return _mended(manifest, event)
+        case PolicyChanged(compacted):
+            return replace(manifest, compacted=compacted, copied_at_ms=0)
+        case LogStartRaised(log_start):
+            return replace(manifest, log_start=max(manifest.log_start, log_start))
+        case EntriesRemoved():
+            rest = manifest.parts[len(removable(manifest)) :]
+            return replace(manifest, parts=rest, epochs=without_before(manifest.epochs, manifest.log_start))
+        case Spilled(page):
+            first = _position_of(manifest, page.start_offset)
+            after = first + page.count
+            if not page.holds(_entries(manifest.parts[first:after])):
+                raise ValueError(f"{page.name} does not hold the {page.count} entries that it replaces")
+            return replace(manifest, parts=(*manifest.parts[:first], page, *manifest.parts[after:]))
+        case Unspilled(entries):
+            if not manifest.parts or not _is_page_of(manifest.parts[0], entries):
+                raise ValueError("these are not the entries of the first page")
+            return replace(manifest, parts=(*entries, *manifest.parts[1:]))
+        case Stamped(name, high_watermark, now_ms):
+            if name <= manifest.name:
+                raise ValueError(f"{name} is not greater than {manifest.name}")
+            high_watermark = max(high_watermark, manifest.end_offset)
+            return replace(manifest, name=name, high_watermark=high_watermark, written_at_ms=now_ms)
+
+
+def _uploaded(manifest: Manifest, event: Uploaded) -> Manifest:
+    entry = event.entry
+    if entry.start_offset != manifest.upload_from:
+        raise ValueError(f"{entry.name} begins at {entry.start_offset}, not at {manifest.upload_from}")
+    return replace(
+        manifest,
+        parts=(*manifest.parts, entry),
+        end_offset=entry.end_offset,
+        epochs=extended(manifest.epochs, event.epochs, entry.end_offset),
+    )
+
+
+def _replaced(manifest: Manifest, event: Replaced) -> Manifest:
+    start, end = event.entries[0].start_offset, event.entries[-1].end_offset
+    kept = manifest.parts[: len(manifest.parts) - len(parts_above(manifest, start))]
+    if end < manifest.end_offset or (not kept and start > manifest.log_start):
+        raise ValueError(f"[{start}, {end}) omits records of {manifest.name}")
+    check_sequence((*kept[-1:], *event.entries), manifest.log_start)
+    copied_at_ms = event.whole_at_ms if manifest.compacted else None
+    return replace(
+        manifest,
+        parts=(*kept, *event.entries),
+        end_offset=end,
+        epochs=extended(manifest.epochs, event.epochs, end),
+        copied_at_ms=manifest.copied_at_ms if copied_at_ms is None else copied_at_ms,
+    )
+
+
+def _mended(manifest: Manifest, event: Mended) -> Manifest:
+    old, new, at = event.old, event.parts, manifest.parts.index(event.old)
+    if not old.start_offset <= new[0].start_offset <= max(old.start_offset, manifest.log_start):
+        raise ValueError(f"{new[0].name} does not begin where {old.name} does")
+    if new[-1].end_offset != old.end_offset:
+        raise ValueError(f"{new[-1].name} does not end where {old.name} does")
+    check_sequence(new, manifest.log_start)
+    return replace(manifest, parts=(*manifest.parts[:at], *new, *manifest.parts[at + 1 :]))
+
+
+def parts_above(manifest: Manifest, offset: int) -> tuple[Part, ...]:
+    """Return the parts that end above `offset`, which a replacement from that offset removes."""
+    return manifest.parts[bisect_right(manifest.parts, offset, key=lambda part: part.end_offset) :]
+
+
+def removable(manifest: Manifest) -> tuple[Entry, ...]:
+    """Return the entries that `EntriesRemoved` would remove."""
+    removed: list[Entry] = []
+    for part in manifest.parts:
+        if isinstance(part, PageRef) or part.end_offset > manifest.log_start:
+            break
+        removed.append(part)
+    return tuple(removed)
+
+
+def spillable(manifest: Manifest, tail: int = TAIL_ENTRIES, count: int = PAGE_ENTRIES) -> tuple[Entry, ...]:
+    """Return the entries for the next page, or none if the manifest is still small.
+
+    These are the oldest `count` entries after the last page, once there are more than `tail`. If there is no page yet,
+    the first `count` entries stay inline, because retention reaches them next and would have to load them again.
+    """
+    after = _entries(manifest.parts)
+    if not any(isinstance(part, PageRef) for part in manifest.parts):
+        after = after[count:]
+    return after[:count] if len(after) > tail else ()
+
+
+def _entries(parts: tuple[Part, ...]) -> tuple[Entry, ...]:
+    """Return the entries after the last page."""
+    entries: list[Entry] = []
+    for part in reversed(parts):
+        if isinstance(part, PageRef):
+            break
+        entries.append(part)
+    return tuple(reversed(entries))
+
+
+def _position_of(manifest: Manifest, start_offset: int) -> int:
+    return bisect_left(manifest.parts, start_offset, key=lambda part: part.start_offset)
+
+
+def _is_page_of(part: Part, entries: tuple[Entry, ...]) -> bool:
+    return isinstance(part, PageRef) and part.holds(entries)
+
+
+@dataclass(frozen=True, slots=True)
+class Policy:
+    """A topic's total retention across both tiers."""
+
+    retention_ms: int = UNLIMITED
+    retention_bytes: int = UNLIMITED
+
+
+class RemotePlan(NamedTuple):
+    """The log start to request, and the page that must be loaded before retention can proceed, if any."""
+
+    log_start: int
+    needs_page: PageRef | None = None
+
+
+def remote_retention(
+    manifest: Manifest,
+    local_only_bytes: int,
+    now_ms: int,
+    policy: Policy,
+    newest_ms: Callable[[Part], int] = lambda part: part.max_timestamp,
+) -> RemotePlan:
+    """Decide which parts of a manifest have expired.
+
+    `local_only_bytes` is the size of the local log after the manifest's end offset. It counts toward the size limit, but
+    this function never expires it. `newest_ms` returns the time from which a part ages, or -1 if it is unknown.
+    """
+    log_start = manifest.log_start
+    parts = [part for part in manifest.parts if part.end_offset > log_start]
+    excess = 0
+    if policy.retention_bytes >= 0:
+        excess = sum(part.size for part in parts) + local_only_bytes - policy.retention_bytes
+    for part in parts:
+        too_much = policy.retention_bytes >= 0 and excess >= part.size
+        if not too_much and not _is_old(newest_ms(part), now_ms, policy.retention_ms):
+            is_first = part is manifest.parts[0]
+            if isinstance(part, PageRef) and is_first and (excess > 0 or policy.retention_ms >= 0):
+                return RemotePlan(log_start, part)
+            break
+        excess -= part.size
+        log_start = part.end_offset
+    return RemotePlan(log_start)
+
+
+def _is_old(newest_ms: int, now_ms: int, retention_ms: int) -> bool:
+    if retention_ms < 0 or newest_ms == NO_TIMESTAMP:
+        return False
+    return now_ms - newest_ms > retention_ms

@@ -1,0 +1,186 @@
+"""Snapshots of committed group offsets, which let a restore recover consumer positions from the bucket (invariant 6).
+
+The records of `__consumer_offsets` are not uploaded. Instead, the coordinator of each partition periodically
+writes a snapshot under its leader epoch and the next sequence. A snapshot is taken at the last stable offset, so it
+excludes open transactions. Each snapshot is complete, and the greatest (epoch, sequence) is authoritative.
+
+The partitions of `__share_group_state` have the same snapshots, with start offsets, and with topic ids in place of names.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from typing import NamedTuple, TypeAlias
+from uuid import UUID
+
+import orjson
+
+from strandline_tiered.formats import envelope
+from strandline_tiered.formats.envelope import FormatError, header_of
+from strandline_tiered.formats.keys import MAX_EPOCH, MAX_PARTITION, MAX_SEQUENCE, OffsetsName
+
+MAGIC = b"SLGO"
+VERSION = 1
+HEAD_BYTES = 64
+"""This many bytes at the start of a snapshot include its end offset."""
+
+_NONE = -1
+_PART_BYTES = 256 << 10
+_END_OFFSET = re.compile(rb'\{"endOffset":([0-9]{1,19}),')
+_PARTITION = re.compile("0|[1-9][0-9]{0,9}")
+
+
+class CommittedOffset(NamedTuple):
+    """A group's committed offset in one partition.
+
+    `leader_epoch` is the epoch of the last consumed record, or -1. Times are Unix milliseconds. `expires_at_ms` is -1
+    unless the client set an expiry time. `topic_id` is None if it is unknown.
+    """
+
+    offset: int
+    leader_epoch: int
+    metadata: str
+    committed_at_ms: int
+    expires_at_ms: int = _NONE
+    topic_id: UUID | None = None
+
+
+class TopicPartition(NamedTuple):
+    """A partition identified by topic name, as in an offset commit."""
+
+    topic: str
+    partition: int
+
+
+Groups: TypeAlias = Mapping[str, Mapping[TopicPartition, CommittedOffset]]
+
+
+@dataclass(frozen=True, slots=True)
+class OffsetsSnapshot:
+    """Offsets of the groups of one partition of an internal topic.
+
+    `end_offset` is the offset in that partition at which the snapshot was taken. `written_at_ms` is informational.
+    """
+
+    partition: int
+    name: OffsetsName
+    end_offset: int
+    groups: Groups
+    written_at_ms: int = 0
+
+
+def encode_offsets(snapshot: OffsetsSnapshot) -> bytes:
+    """Return the object's bytes."""
+    encoder = OffsetsEncoder(
+        snapshot.partition, snapshot.name, snapshot.end_offset, written_at_ms=snapshot.written_at_ms
+    )
+    for group, offsets in sorted(snapshot.groups.items()):
+        topics: dict[str, dict[int, CommittedOffset]] = {}
+        for where, committed in offsets.items():
+            topics.setdefault(where.topic, {})[where.partition] = committed
+        encoder.add_group(group, [encode_topic(topic, topics[topic]) for topic in sorted(topics)])
+    return b"".join(encoder.finish())
+
+
+def encode_topic(topic: str, offsets: Mapping[int, CommittedOffset]) -> bytes:
+    """Encode a group's offsets in one topic, for `OffsetsEncoder.add_group`."""
+    partitions = {
+        str(partition): [*committed[:-1], None if committed.topic_id is None else str(committed.topic_id)]
+        for partition, committed in offsets.items()
+    }
+    return orjson.dumps(topic) + b":" + orjson.dumps(partitions, option=orjson.OPT_SORT_KEYS)
+
+
+class OffsetsEncoder:
+    """Encodes a snapshot incrementally, so that the caller can yield to the event loop between groups.
+
+    The output equals that of `encode_offsets`, and is held in memory until `finish`.
+    """
+
+    def __init__(self, partition: int, name: OffsetsName, end_offset: int, *, written_at_ms: int) -> None:
+        """See `OffsetsSnapshot`."""
+        self._open = bytearray(b'{"endOffset":%d,"groups":{' % end_offset)
+        self._end = b'},"leaderEpoch":%d,"partition":%d,"sequence":%d,"writtenAtMs":%d}' % (
+            name.leader_epoch,
+            partition,
+            name.sequence,
+            written_at_ms,
+        )
+        self._parts: list[bytes] = []
+        self._is_first = True
+
+    def add_group(self, group: str, topics: Iterable[bytes]) -> None:
+        """Add a group with the results of `encode_topic`. Groups and topics must be added in ascending order."""
+        head = b"%s%s:{" % (b"" if self._is_first else b",", orjson.dumps(group))
+        self._is_first = False
+        self._open += head + b",".join(topics) + b"}"
+        if len(self._open) >= _PART_BYTES:
+            self._close_part()
+
+    def finish(self) -> tuple[bytes, ...]:
+        """Return the object in parts."""
+        self._open += self._end
+        self._close_part()
+        return header_of(MAGIC, VERSION, self._parts), *self._parts
+
+    def _close_part(self) -> None:
+        self._parts.append(bytes(self._open))
+        self._open.clear()
+
+
+def decode_offsets(data: bytes) -> OffsetsSnapshot:
+    """Decode a snapshot. Raises FormatError or its subclass UnsupportedVersion."""
+    fields = envelope.decode(MAGIC, VERSION, data)
+    snapshot = OffsetsSnapshot(
+        partition=fields.number("partition"),
+        name=OffsetsName(fields.number("leaderEpoch"), fields.number("sequence")),
+        end_offset=fields.number("endOffset"),
+        groups={group: _offsets(group, topics) for group, topics in fields.mapping("groups").items()},
+        written_at_ms=fields.number("writtenAtMs"),
+    )
+    fields.end()
+    in_range = (
+        snapshot.partition <= MAX_PARTITION
+        and snapshot.name.leader_epoch <= MAX_EPOCH
+        and snapshot.name.sequence <= MAX_SEQUENCE
+    )
+    if not in_range:
+        raise FormatError(f"SLGO: {snapshot.name} of partition {snapshot.partition} is out of range")
+    return snapshot
+
+
+def peek_end_offset(head: bytes) -> int | None:
+    """Return the end offset from the first `HEAD_BYTES` of a snapshot, or None. The checksum is not verified."""
+    found = _END_OFFSET.match(head, envelope.HEADER_SIZE)
+    return None if found is None else int(found[1])
+
+
+def _offsets(group: str, topics: object) -> dict[TopicPartition, CommittedOffset]:
+    offsets: dict[TopicPartition, CommittedOffset] = {}
+    for topic, partitions in _object(topics, group).items():
+        for text, committed in _object(partitions, f"{group}.{topic}").items():
+            where = f"{group}.{topic}.{text}"
+            if not _PARTITION.fullmatch(text) or int(text) > MAX_PARTITION:
+                raise FormatError(f"SLGO.{where}: invalid partition number")
+            if not isinstance(committed, list) or len(committed) != len(CommittedOffset._fields):
+                raise FormatError(f"SLGO.{where}: {committed!r} is not a committed offset")
+            offset, leader_epoch, metadata, committed_at_ms, expires_at_ms, topic_id = committed
+            if not isinstance(metadata, str):
+                raise FormatError(f"SLGO.{where}: metadata {metadata!r}")
+            offsets[TopicPartition(topic, int(text))] = CommittedOffset(
+                envelope.number(offset, where),
+                envelope.number(leader_epoch, where, least=_NONE),
+                metadata,
+                envelope.number(committed_at_ms, where, least=_NONE),
+                envelope.number(expires_at_ms, where, least=_NONE),
+                None if topic_id is None else envelope.uuid(topic_id, where),
+            )
+    return offsets
+
+
+def _object(value: object, where: str) -> dict[str, object]:
+    if not isinstance(value, dict) or not value:
+        raise FormatError(f"SLGO.{where}: {value!r} is not a non-empty object")
+    return value

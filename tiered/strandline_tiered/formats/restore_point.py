@@ -1,0 +1,252 @@
+"""The objects of a restore point, and how they are loaded and collected (design 7.8, docs/formats.md).
+
+Each broker stores a *part* with the cuts of its partitions and the offsets of its groups. The *point* lists the parts and
+the partitions that they do not cover. It is stored last, so parts without a point are leftovers of an abandoned attempt.
+A part also names the previous point, which reveals the loss of a point if only parts remain.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple, TypeAlias
+from uuid import UUID
+
+import orjson
+
+from strandline_tiered.formats import envelope
+from strandline_tiered.formats.envelope import FormatError
+from strandline_tiered.formats.keys import ManifestName, PointName, parse_point_key, points_prefix
+from strandline_tiered.formats.offsets_snapshot import OffsetsSnapshot, decode_offsets
+from strandline_tiered.formats.point_cut import Cut, OpenTransaction
+from strandline_tiered.protocol.newest_objects import delete_all, load_newest
+from strandline_tiered.stores.object_store import NoSuchObject, ObjectStore
+
+POINT_MAGIC = b"SLRP"
+PART_MAGIC = b"SLRA"
+VERSION = 1
+OPTED_OUT = "not uploaded"
+"""The reason for the partitions of a topic that keeps its records out of the bucket."""
+POINTS_FAILED = "no newer point could be taken"
+"""The beginning of the reason for a withdrawal that the user has not chosen."""
+
+_LENGTH = struct.Struct(">I")
+_MAX_PRODUCER_EPOCH = (1 << 15) - 1
+_MALFORMED = (ValueError, TypeError, KeyError, AttributeError, struct.error)
+
+PartitionId: TypeAlias = tuple[UUID, int]
+"""A topic id and a partition index."""
+
+
+class PointTopic(NamedTuple):
+    """A topic that existed at a point: its name and its number of partitions."""
+
+    name: str
+    partitions: int
+
+
+@dataclass(frozen=True, slots=True)
+class Point:
+    """A restore point. Times are Unix milliseconds.
+
+    - `taken_at_ms`: every transaction that was committed before this time is in the point.
+    - `expires_at_ms`: by this time, a running cluster has replaced or withdrawn the point.
+    - `brokers`: the brokers that stored a part.
+    - `topics`: the topics that existed and were not deleted.
+    - `uncovered`: the reason for each partition that the point does not cover, even if a part has its cut.
+    - `withdrawn`: why the cluster stopped keeping points. A withdrawn point covers nothing.
+    """
+
+    name: PointName
+    taken_at_ms: int
+    expires_at_ms: int = 0
+    brokers: tuple[int, ...] = ()
+    topics: Mapping[UUID, PointTopic] = field(default_factory=dict)
+    uncovered: Mapping[PartitionId, str] = field(default_factory=dict)
+    withdrawn: str = ""
+
+
+class Part(NamedTuple):
+    """One broker's cuts, and its snapshots of the partitions of `__consumer_offsets` and `__share_group_state`."""
+
+    cuts: Mapping[PartitionId, Cut]
+    offsets: Mapping[PartitionId, OffsetsSnapshot]
+
+
+def group_by_reason(reasons: Mapping[PartitionId, str]) -> dict[str, dict[str, list[int]]]:
+    """Return the JSON form of uncovered partitions: their indexes by reason and topic id."""
+    grouped: dict[str, dict[str, list[int]]] = {}
+    for (topic_id, index), reason in sorted(reasons.items()):
+        grouped.setdefault(reason, {}).setdefault(str(topic_id), []).append(index)
+    return grouped
+
+
+def reasons_of(grouped: Mapping[str, Mapping[str, Sequence[int]]]) -> dict[PartitionId, str]:
+    """Return the inverse of `group_by_reason`."""
+    return {
+        (envelope.uuid(topic_id, "topic id"), envelope.number(index, "partition")): reason
+        for reason, topics in grouped.items()
+        for topic_id, indexes in topics.items()
+        for index in indexes
+    }
+
+
+def encode_point(point: Point) -> bytes:
+    """Return the object's bytes."""
+    body = {
+        "epoch": point.name.epoch,
+        "sequence": point.name.sequence,
+        "takenAtMs": point.taken_at_ms,
+        "expiresAtMs": point.expires_at_ms,
+        "brokers": point.brokers,
+        "topics": {str(topic_id): list(topic) for topic_id, topic in point.topics.items()},
+        "uncovered": group_by_reason(point.uncovered),
+        "withdrawn": point.withdrawn,
+    }
+    return envelope.encode(POINT_MAGIC, VERSION, body)
+
+
+def decode_point(data: bytes) -> Point:
+    """Decode a point. Raises FormatError or its subclass UnsupportedVersion."""
+    body = envelope.unseal(POINT_MAGIC, VERSION, data)
+    try:
+        fields = orjson.loads(body)
+        return Point(
+            PointName(*_numbers(fields["epoch"], fields["sequence"])),
+            envelope.number(fields["takenAtMs"], "takenAtMs"),
+            envelope.number(fields["expiresAtMs"], "expiresAtMs"),
+            _numbers(*fields["brokers"]),
+            {
+                envelope.uuid(topic_id, "topic id"): PointTopic(str(name), *_numbers(count))
+                for topic_id, (name, count) in fields["topics"].items()
+            },
+            reasons_of(fields["uncovered"]),
+            str(fields["withdrawn"]),
+        )
+    except _MALFORMED as error:
+        raise FormatError(f"SLRP: {error!r}") from error
+
+
+def encode_part(
+    name: PointName,
+    previous: PointName,
+    cuts: Mapping[PartitionId, Cut],
+    offsets: Mapping[PartitionId, Sequence[bytes]],
+) -> tuple[bytes, ...]:
+    """Return the object in pieces.
+
+    `previous` is the highest stored point, or (0, 0). `offsets` has the pieces of each encoded snapshot.
+    """
+    topics: dict[str, list[Any]] = {}
+    for (topic_id, index), cut in cuts.items():
+        row = [index, cut.end_offset, list(cut.manifest or ()), list(map(list, cut.open_transactions))]
+        topics.setdefault(str(topic_id), []).append(row)
+    sizes = [[str(topic_id), sum(map(len, pieces))] for (topic_id, _), pieces in offsets.items()]
+    head = orjson.dumps({"cuts": topics, "offsets": sizes, "previous": list(previous), **name._asdict()})
+    body = (_LENGTH.pack(len(head)), head, *(piece for pieces in offsets.values() for piece in pieces))
+    return envelope.header_of(PART_MAGIC, VERSION, body), *body
+
+
+def decode_part(name: PointName, data: bytes) -> Part:
+    """Decode a part of the point `name`. Raises FormatError or its subclass UnsupportedVersion."""
+    body = envelope.unseal(PART_MAGIC, VERSION, data)
+    try:
+        fields, position = _head_of(body)
+        cuts = {
+            (envelope.uuid(topic_id, "topic id"), envelope.number(index, "partition")): _cut_of(*row)
+            for topic_id, rows in fields["cuts"].items()
+            for index, *row in rows
+        }
+        offsets = {}
+        for topic_id, size in fields["offsets"]:
+            snapshot = decode_offsets(bytes(body[position : position + size]))
+            offsets[envelope.uuid(topic_id, "topic id"), snapshot.partition] = snapshot
+            position += size
+        if (fields["epoch"], fields["sequence"]) != name or position != len(body):
+            raise FormatError("it belongs to another point, or has extra bytes")
+    except _MALFORMED as error:
+        raise FormatError(f"SLRA: {error!r}") from error
+    return Part(cuts, offsets)
+
+
+def _head_of(body: bytes | memoryview) -> tuple[dict[str, Any], int]:
+    """Return the JSON fields of a part, and the position after them."""
+    position = _LENGTH.size + _LENGTH.unpack_from(body)[0]
+    return orjson.loads(body[_LENGTH.size : position]), position
+
+
+def _cut_of(end_offset: int, manifest: Sequence[int], transactions: Sequence[Sequence[int]]) -> Cut:
+    cut = Cut(
+        envelope.number(end_offset, "end offset"),
+        ManifestName(*_numbers(*manifest)) if manifest else None,
+        tuple(OpenTransaction(*_numbers(*transaction)) for transaction in transactions),
+    )
+    for transaction in cut.open_transactions:
+        if transaction.first_offset >= cut.end_offset or transaction.producer_epoch > _MAX_PRODUCER_EPOCH:
+            raise FormatError(f"{transaction} cannot be open at offset {cut.end_offset}")
+    return cut
+
+
+def _numbers(*values: object) -> tuple[int, ...]:
+    return tuple(envelope.number(value, "a field") for value in values)
+
+
+async def load_newest_point(store: ObjectStore, cluster_id: UUID) -> Point | None:
+    """Return a cluster's highest point, or None if it has none.
+
+    Raises FormatError if it is unreadable or lost. There is no fallback to a lower point, because its objects may be
+    deleted. Also raises Rejected, Unavailable.
+    """
+    found = await load_newest(
+        store, points_prefix(cluster_id), lambda key: parse_point_key(key) if key.endswith(".point") else None
+    )
+    if found is None:
+        await _check_no_point_is_lost(store, cluster_id)
+        return None
+    name, key, data = found
+    try:
+        point = decode_point(data)
+        if point.name != name:
+            raise FormatError(f"its content identifies it as {point.name}")
+    except FormatError as error:
+        raise type(error)(f"{key}: {error}") from error
+    return point
+
+
+async def _check_no_point_is_lost(store: ObjectStore, cluster_id: UUID) -> None:
+    """Raise FormatError if there is no point although a part names one."""
+    prefix = points_prefix(cluster_id)
+    keys = [info.key async for info in store.list(prefix) if parse_point_key(info.key)]
+    if not keys or any(key.endswith(".point") for key in keys):
+        return
+    # A point's own parts name its predecessor. The first point has none, and is named by a later part.
+    for key in dict.fromkeys((keys[0], keys[-1])):
+        try:
+            fields, _ = _head_of(envelope.unseal(PART_MAGIC, VERSION, await store.get(key)))
+            follows_a_point = any(fields["previous"])
+        except (NoSuchObject, FormatError, *_MALFORMED):
+            continue  # An unreadable leftover proves nothing.
+        if follows_a_point:
+            raise FormatError(f"the .point object is missing from {prefix}, where {key} remains")
+
+
+async def load_parts(store: ObjectStore, cluster_id: UUID, point: Point) -> Part:
+    """Return all parts of a point as one. Raises FormatError with the key, NoSuchObject, Rejected, Unavailable."""
+    cuts: dict[PartitionId, Cut] = {}
+    offsets: dict[PartitionId, OffsetsSnapshot] = {}
+    for broker_id in point.brokers:
+        key = point.name.part_key(cluster_id, broker_id)
+        try:
+            part = decode_part(point.name, await store.get(key))
+        except FormatError as error:
+            raise type(error)(f"{key}: {error}") from error
+        cuts |= {partition: cut for partition, cut in part.cuts.items() if partition not in point.uncovered}
+        offsets |= part.offsets
+    return Part(cuts, offsets)
+
+
+async def collect_points(store: ObjectStore, cluster_id: UUID, stored: PointName) -> None:
+    """Delete the points and parts below `stored`. Raises Rejected, Unavailable."""
+    keys = [info.key async for info in store.list(points_prefix(cluster_id))]
+    await delete_all(store, [key for key in keys if (parse_point_key(key) or stored) < stored])

@@ -1,0 +1,48 @@
+"""The metadata of a share group's start offset in a snapshot: the delivery state of later records, and leader epochs."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from typing import TypeAlias
+
+from strandline_tiered.formats.envelope import FormatError
+
+Range: TypeAlias = tuple[int, int, int, int]
+"""The first offset, the last offset, Kafka's number of the delivery state, and the delivery count."""
+
+_RANGE = re.compile(r"([0-9]{1,18})-([0-9]{1,18}):([0234]):([0-9]{1,5})")
+_EPOCH = re.compile(r"([0-9]{1,10})@([0-9]{1,18})")
+
+
+def encode_ranges(ranges: Iterable[Range], epochs: Iterable[tuple[int, int]] = ()) -> str:
+    """Return the metadata for these ranges, and for these leader epochs with their first offsets."""
+    words = [f"{first}-{last}:{state:d}:{count}" for first, last, state, count in ranges]
+    return " ".join(words + [f"{epoch}@{start}" for epoch, start in epochs])
+
+
+def decode_ranges(metadata: str) -> tuple[list[Range], list[tuple[int, int]]]:
+    """Return the ranges and the leader epochs in an offset's metadata. Raises FormatError."""
+    ranges, epochs = [], []
+    for text in metadata.split():
+        if match := _RANGE.fullmatch(text):
+            ranges.append((int(match[1]), int(match[2]), int(match[3]), int(match[4])))
+        elif match := _EPOCH.fullmatch(text):
+            epochs.append((int(match[1]), int(match[2])))
+        else:
+            raise FormatError(f"SLGO: {text[:60]!r} is neither a range nor an epoch of a share partition")
+    return ranges, epochs
+
+
+def cut_ranges(metadata: str, end_offset: int) -> str:
+    """Return the metadata without the ranges from `end_offset` on. Raises FormatError.
+
+    All epochs stay, because the partition's leader compares them with its log.
+    """
+    ranges, epochs = decode_ranges(metadata)
+    kept = [
+        (first, min(last, end_offset - 1), state, count)
+        for first, last, state, count in ranges
+        if first < end_offset
+    ]
+    return encode_ranges(kept, epochs)

@@ -1,0 +1,116 @@
+"""The safety rules of the tiering protocol (design 7.3, 7.5 and 11.7), as pure functions.
+
+They are separate from `protocol` so that the model checker in `tests/model/` can disable each one and show that it is
+necessary.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+
+from strandline_tiered.formats.keys import ClaimName, ManifestName, Name
+
+
+def is_loadable(name: ManifestName, leader_epoch: int, may_write: bool) -> bool:
+    """Whether a leader may start from this manifest: one of a lower epoch, or of its own epoch if it is read-only."""
+    return name.leader_epoch < leader_epoch or (not may_write and name.leader_epoch == leader_epoch)
+
+
+def next_sequence(sequence: int, stored: int) -> int:
+    """Return a sequence above every attempted one, because an attempt with an unknown outcome may still land."""
+    return max(sequence, stored) + 1
+
+
+def is_own(name: ManifestName, leader_epoch: int) -> bool:
+    """Whether a manifest is of this epoch. Only such a manifest outranks zombie writes and may authorize deletions."""
+    return name.leader_epoch == leader_epoch and name.sequence > 0
+
+
+def shows_successor(names: Iterable[Name], leader_epoch: int) -> bool:
+    """Whether a listing shows a claim or manifest of a higher epoch."""
+    return any(
+        name.leader_epoch > leader_epoch for name in names if isinstance(name, ClaimName | ManifestName)
+    )
+
+
+def unreferenced_from(sequence: int) -> int:
+    """Return the first sequence whose manifest reflects a removal made when `sequence` was the last one used."""
+    return sequence + 1
+
+
+def is_collectable(name_epoch: int, leader_epoch: int) -> bool:
+    """Whether an unreferenced object may be deleted. An object of the current epoch may be about to be published."""
+    return name_epoch < leader_epoch
+
+
+def uploadable_end(high_watermark: int, last_stable_offset: int) -> int:
+    """Return the offset below which records may be uploaded: they are committed and in no open transaction."""
+    return min(high_watermark, last_stable_offset)
+
+
+def must_reset_log(agreed_end: int, manifest_end: int) -> bool:
+    """Whether the log must be reset after an unclean election, because it is shorter than the manifest or diverges."""
+    return agreed_end < manifest_end
+
+
+def is_epoch_used(names: Iterable[Name], leader_epoch: int) -> bool:
+    """Whether a new leader finds a manifest of its own epoch, which a rolled-back store has then issued twice."""
+    return any(isinstance(name, ManifestName) and name.leader_epoch == leader_epoch for name in names)
+
+
+def is_prefix(agreed_end: int, log_end: int) -> bool:
+    """Whether a log may be reset without an unclean election, because the manifest has all of its records."""
+    return agreed_end >= log_end
+
+
+def may_replace_manifest(is_whole_compacted_log: bool, *, is_intact: bool) -> bool:
+    """Whether a leader may upload its log in place of a manifest that it cannot continue. An intact one may be newer."""
+    return is_whole_compacted_log and not is_intact
+
+
+def may_append(recovering: bool, confirmed: bool) -> bool:
+    """Whether a leader may accept records. After an unclean election it must first confirm a manifest of its own."""
+    return confirmed or not recovering
+
+
+def has_needed_tombstones(start_offset: int, removed_below: int, same_version: bool) -> bool:
+    """Whether a compacted range has every tombstone and marker that the records before it in the bucket need.
+
+    `same_version` means that no records precede it, or that the leader has removed none since it read the previous range.
+    """
+    return same_version or removed_below <= start_offset
+
+
+def has_superseding_records(end_offset: int, superseded_below: int) -> bool:
+    """Whether a compacted log that ends at `end_offset` has all records that superseded the removed ones."""
+    return end_offset >= superseded_below
+
+
+def may_hold_removed_records(start_offset: int, end_offset: int, superseded_below: int) -> bool:
+    """Whether the copy of [start_offset, end_offset) may hold records that the leader's cleaner has removed."""
+    return start_offset < min(end_offset, superseded_below)
+
+
+@dataclass(frozen=True, slots=True)
+class Rules:
+    """The set of rules in use. Only the model checker replaces any of them."""
+
+    is_loadable: Callable[[ManifestName, int, bool], bool] = is_loadable
+    next_sequence: Callable[[int, int], int] = next_sequence
+    is_own: Callable[[ManifestName, int], bool] = is_own
+    shows_successor: Callable[[Iterable[Name], int], bool] = shows_successor
+    unreferenced_from: Callable[[int], int] = unreferenced_from
+    is_collectable: Callable[[int, int], bool] = is_collectable
+    uploadable_end: Callable[[int, int], int] = uploadable_end
+    must_reset_log: Callable[[int, int], bool] = must_reset_log
+    is_epoch_used: Callable[[Iterable[Name], int], bool] = is_epoch_used
+    is_prefix: Callable[[int, int], bool] = is_prefix
+    may_replace_manifest: Callable[..., bool] = may_replace_manifest
+    may_append: Callable[[bool, bool], bool] = may_append
+    has_needed_tombstones: Callable[[int, int, bool], bool] = has_needed_tombstones
+    has_superseding_records: Callable[[int, int], bool] = has_superseding_records
+    may_hold_removed_records: Callable[[int, int, int], bool] = may_hold_removed_records
+
+
+RULES = Rules()

@@ -1,0 +1,124 @@
+"""Checks that a new location holds a cluster's bucket, before the cluster uses it (see `bucket_location`). Only reads."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from collections.abc import AsyncIterator, Iterable
+from typing import Any
+from uuid import UUID
+
+from strandline_tiered.formats.keys import (
+    TOPIC_MANIFESTS,
+    ManifestName,
+    OffsetsName,
+    TopicKeys,
+    TopicManifestName,
+    cluster_prefix,
+    parse_key,
+)
+from strandline_tiered.formats.topic_manifest import FINAL
+from strandline_tiered.stores.bucket_location import BucketLocation
+from strandline_tiered.stores.object_store import NoSuchObject, ObjectStore, ObjectStoreError
+from strandline_tiered.stores.open_store import open_bucket
+from strandline_tiered.stores.retrying_store import RetryPolicy
+
+logger = logging.getLogger(__name__)
+
+# Startup waits for this check and the old location is often unreachable, so the deadline is short.
+_RETRIES = RetryPolicy(deadline_s=15.0, attempt_timeout_s=10.0)
+
+
+async def move_problem(
+    old: BucketLocation | None, new: BucketLocation, cluster_id: UUID, **access: Any
+) -> str:
+    """Return why `new` does not hold the cluster's bucket; an empty string if it does.
+
+    `new` must have objects of the cluster, including every object that `old` still has. `old` is None if it is unknown.
+    `access` holds further arguments of `open_bucket`.
+    """
+    async with contextlib.AsyncExitStack() as stack:
+
+        def open_store(location: BucketLocation) -> ObjectStore:
+            store = open_bucket(
+                location.name, endpoint_url=location.endpoint_url, retries=_RETRIES, **access
+            ).store
+            stack.push_async_callback(store.close)
+            return store
+
+        try:
+            target = open_store(new)
+            if not await _has_objects(target, cluster_id):
+                return f"{new} has no objects of cluster {cluster_id}"
+            if old is None or not await _is_readable(source := open_store(old), cluster_id):
+                return ""
+            missing = await first_missing_key(source, target, cluster_id)
+        except (ObjectStoreError, ValueError) as error:
+            return f"{new} cannot be checked: {error}"
+        return f"{new} is an incomplete or outdated copy, which lacks {missing}" if missing else ""
+
+
+async def _has_objects(store: ObjectStore, cluster_id: UUID) -> bool:
+    async for _ in store.list(cluster_prefix(cluster_id)):
+        return True
+    return False
+
+
+async def _is_readable(store: ObjectStore, cluster_id: UUID) -> bool:
+    try:
+        return await _has_objects(store, cluster_id)
+    except ObjectStoreError as error:
+        logger.warning("the former bucket cannot be read, so the new one is not compared with it: %s", error)
+        return False
+
+
+async def first_missing_key(source: ObjectStore, target: ObjectStore, cluster_id: UUID) -> str | None:
+    """Return a key of the cluster that `source` has and `target` lacks. Raises ObjectStoreError.
+
+    Other brokers may already write to `target`, or to both if they are the same bucket. A key is therefore ignored if
+    `target` has a newer manifest or the topic's final tombstone, or if the key has since been deleted from `source`.
+    """
+    async for topic, prefix, keys in _groups(source, cluster_id):
+        present = {info.key async for info in target.list(prefix)}
+        missing = [key for key in keys if key not in present]
+        if not missing or _newest(present) > _newest(keys) or await _exists(target, topic.key(FINAL)):
+            continue
+        for key in missing:
+            if await _exists(source, key):
+                return key
+    return None
+
+
+async def _groups(store: ObjectStore, cluster_id: UUID) -> AsyncIterator[tuple[TopicKeys, str, list[str]]]:
+    """Yield the keys of each partition and of each topic's manifests, with their topic and common prefix."""
+    group: tuple[TopicKeys, str, list[str]] | None = None
+    async for info in store.list(cluster_prefix(cluster_id)):
+        if (parsed := parse_key(info.key)) is None:
+            continue
+        prefix = info.key.removesuffix(str(parsed.name))
+        prefix += TOPIC_MANIFESTS if parsed.partition is None else ""
+        if group is None or group[1] != prefix:
+            if group is not None:
+                yield group
+            group = parsed.topic, prefix, []
+        group[2].append(info.key)
+    if group is not None:
+        yield group
+
+
+def _newest(keys: Iterable[str]) -> tuple[int, int]:
+    """Return the greatest (epoch, sequence) of the manifests and offset snapshots among these keys."""
+    names = (parsed.name for key in keys if (parsed := parse_key(key)) is not None)
+    versioned = (ManifestName, OffsetsName, TopicManifestName)
+    return max(
+        ((name.leader_epoch, name.sequence) for name in names if isinstance(name, versioned)),
+        default=(-1, -1),
+    )
+
+
+async def _exists(store: ObjectStore, key: str) -> bool:
+    try:
+        await store.head(key)
+    except NoSuchObject:
+        return False
+    return True

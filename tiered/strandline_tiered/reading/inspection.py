@@ -1,0 +1,288 @@
+"""Read-only inspection of a bucket, for `strandline tier`.
+
+`scan` yields topics and partitions in one pass over the listing. `read_overview` loads the newest manifest of each and
+summarizes offsets, sizes and timestamps.
+
+`report_leftovers` lists the objects that a scrub would collect, using the leaders' own rule, `protocol.uncollected`. It
+deletes nothing, because only a leader that has written a manifest and checked for a successor may delete (design 7.3).
+From outside, an orphaned object cannot be distinguished from one that a leader is about to publish.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import AsyncGenerator, Callable, Iterable
+from dataclasses import dataclass, field, replace
+from typing import Any, NamedTuple
+from uuid import UUID
+
+from strandline_tiered.formats.envelope import FormatError
+from strandline_tiered.formats.keys import (
+    MANIFESTS,
+    ClaimName,
+    ManifestName,
+    Name,
+    OffsetsName,
+    PageName,
+    PartitionKeys,
+    SegmentName,
+    TopicKeys,
+    TopicManifestName,
+    cluster_prefix,
+    parse_key,
+)
+from strandline_tiered.formats.manifest import NO_TIMESTAMP, Entry, Manifest, PageRef
+from strandline_tiered.formats.manifest_format import decode_manifest, load_page
+from strandline_tiered.formats.offsets_snapshot import OffsetsSnapshot
+from strandline_tiered.formats.topic_manifest import TopicManifest
+from strandline_tiered.protocol.machine import ArchiverPhase, ArchiverState, uncollected
+from strandline_tiered.protocol.newest_objects import offsets_of, topic_manifest_of
+from strandline_tiered.reading.listing import Grouping, Listing, PartitionListing, TopicListing
+from strandline_tiered.stores.object_store import NoSuchObject, ObjectStore
+from strandline_tiered.stores.workers import for_each
+
+AT_ONCE = 16
+
+
+async def scan(
+    store: ObjectStore, *, cluster_id: UUID | None = None, topic: str | None = None
+) -> AsyncGenerator[Listing, None]:
+    """Yield the bucket's content partition by partition, optionally limited to one cluster or topic name.
+
+    Only one partition is held in memory at a time. Raises Rejected, Unavailable.
+    """
+    prefix = "" if cluster_id is None else cluster_prefix(cluster_id)
+    if cluster_id is not None and topic is not None:
+        prefix += f"{topic}-"
+    grouping = Grouping()
+    async for info in store.list(prefix):
+        for listing in grouping.add(info.key, info.size):
+            if topic is None or listing.keys.topic == topic:
+                yield listing
+    for listing in grouping.end():
+        if topic is None or listing.keys.topic == topic:
+            yield listing
+
+
+async def clusters(store: ObjectStore) -> AsyncGenerator[UUID, None]:
+    """Yield the ids of clusters that have objects. Raises Rejected, Unavailable."""
+    after = ""
+    while True:
+        found: UUID | None = None
+        async for info in store.list("", after=after):
+            parsed = parse_key(info.key)
+            if parsed is not None:
+                found = parsed.topic.cluster_id
+                break
+        if found is None:
+            return
+        yield found
+        # Skip the rest of this cluster. "~" sorts after every character that is legal in a topic name.
+        after = f"{cluster_prefix(found)}~"
+
+
+async def read_manifest(store: ObjectStore, keys: PartitionKeys, name: ManifestName) -> Manifest:
+    """Read a manifest. Raises ObjectStoreError, or FormatError if it is corrupt or does not match its key."""
+    manifest = decode_manifest(await store.get(keys.key(name)))
+    if manifest.name != name:
+        raise FormatError(f"its content identifies it as {manifest.name}")
+    if (manifest.topic_id, manifest.partition) != (keys.topic_id, keys.partition):
+        raise FormatError(f"it belongs to topic id {manifest.topic_id}, partition {manifest.partition}")
+    return manifest
+
+
+async def newest_manifest(store: ObjectStore, keys: PartitionKeys) -> ManifestName | None:
+    """Return the name of the newest manifest in the bucket. Raises ObjectStoreError."""
+    found = [keys.parse(info.key) async for info in store.list(f"{keys.prefix}{MANIFESTS}")]
+    return max((name for name in found if isinstance(name, ManifestName)), default=None)
+
+
+async def read_page(store: ObjectStore, keys: PartitionKeys, page: PageRef) -> tuple[Entry, ...]:
+    """Return the entries of a page. Raises FormatError, ObjectStoreError."""
+    return load_page(page, await store.get(page.key(keys)))
+
+
+async def read_topic_manifest(store: ObjectStore, keys: TopicKeys, name: TopicManifestName) -> TopicManifest:
+    """Read a topic manifest. Raises ObjectStoreError, or FormatError if it is corrupt or does not match its key."""
+    return topic_manifest_of(keys, name, await store.get(keys.key(name)))
+
+
+async def read_offsets(store: ObjectStore, keys: PartitionKeys, name: OffsetsName) -> OffsetsSnapshot:
+    """Read an offsets snapshot. Raises ObjectStoreError, or FormatError if it is corrupt or does not match its key."""
+    return offsets_of(keys, name, await store.get(keys.key(name)))
+
+
+@dataclass(frozen=True, slots=True)
+class PartitionOverview:
+    """Summary of one partition, whose offsets [start_offset, end_offset) are readable. Both are -1 without a manifest.
+
+    `size` counts log bytes, `object_bytes` the objects that the manifest references, and `listed_bytes` all `objects`
+    under the prefix. Timestamps are Unix milliseconds, or -1. `problem` explains why the manifest cannot be read.
+    """
+
+    partition: int
+    objects: int
+    listed_bytes: int
+    claims: tuple[int, ...]
+    manifest: str = ""
+    start_offset: int = -1
+    end_offset: int = -1
+    high_watermark: int = -1
+    entries: int = 0
+    size: int = 0
+    object_bytes: int = 0
+    max_timestamp: int = NO_TIMESTAMP
+    written_at_ms: int = NO_TIMESTAMP
+    offsets: str = ""
+    problem: str = ""
+
+
+@dataclass(slots=True)
+class TopicOverview:
+    """Summary of one topic. `manifest` is None if it is missing, or unreadable for the reason in `problem`."""
+
+    keys: TopicKeys
+    manifest: TopicManifest | None = None
+    problem: str = ""
+    partitions: list[PartitionOverview] = field(default_factory=list)
+
+
+async def read_overview(
+    store: ObjectStore, *, cluster_id: UUID | None = None, topic: str | None = None, at_once: int = AT_ONCE
+) -> list[TopicOverview]:
+    """Return the topics of one cluster or of all, in the order of keys. Raises Rejected, Unavailable."""
+    topics: dict[TopicKeys, TopicOverview] = {}
+
+    async def visit(listing: Listing) -> None:
+        keys = TopicKeys(*listing.keys[:3])
+        overview = topics.setdefault(keys, TopicOverview(keys))
+        if isinstance(listing, PartitionListing):
+            overview.partitions.append(await _describe_partition(store, listing))
+        else:
+            await _describe_topic(store, listing, overview)
+
+    async with contextlib.aclosing(scan(store, cluster_id=cluster_id, topic=topic)) as listings:
+        await for_each(listings, visit, at_once=at_once)
+    for overview in topics.values():
+        overview.partitions.sort(key=lambda partition: partition.partition)
+    return [topics[keys] for keys in sorted(topics)]
+
+
+async def _describe_topic(store: ObjectStore, listing: TopicListing, overview: TopicOverview) -> None:
+    if listing.manifest is None:
+        return
+    try:
+        overview.manifest = await read_topic_manifest(store, listing.keys, listing.manifest)
+    except (FormatError, NoSuchObject) as error:
+        overview.problem = f"{listing.manifest}: {error}"
+
+
+async def _describe_partition(store: ObjectStore, listing: PartitionListing) -> PartitionOverview:
+    name = listing.manifest
+    overview = PartitionOverview(
+        partition=listing.keys.partition,
+        objects=len(listing.sizes),
+        listed_bytes=sum(listing.sizes.values()),
+        claims=listing.claims,
+        manifest="" if name is None else str(name),
+        offsets="" if listing.offsets is None else str(listing.offsets),
+    )
+    if name is None:
+        return overview
+    try:
+        manifest = await read_manifest(store, listing.keys, name)
+    except (FormatError, NoSuchObject) as error:
+        return replace(overview, problem=str(error))
+    return replace(
+        overview,
+        start_offset=manifest.log_start,
+        end_offset=manifest.end_offset,
+        high_watermark=manifest.high_watermark,
+        entries=manifest.entry_count,
+        size=manifest.size,
+        object_bytes=manifest.object_bytes,
+        max_timestamp=max((part.max_timestamp for part in manifest.parts), default=NO_TIMESTAMP),
+        written_at_ms=manifest.written_at_ms,
+    )
+
+
+class Leftover(NamedTuple):
+    """An object that the newest manifest does not need. `waits_for` is empty unless something delays its deletion."""
+
+    name: Name
+    size: int
+    waits_for: str = ""
+
+
+def leftovers(listing: PartitionListing, manifest: Manifest, named: Iterable[Name]) -> list[Leftover]:
+    """Return the objects that the newest manifest does not need, in key order.
+
+    `named` holds the manifest's pages and the objects of all its entries, including the entries in pages.
+    """
+    epoch = manifest.name.leader_epoch
+    leader = ArchiverState(
+        listing.keys.topic_id,
+        listing.keys.partition,
+        epoch,
+        may_write=True,
+        recovering=False,
+        phase=ArchiverPhase.READY,
+        draft=manifest,
+        published=manifest,
+    )
+    records = {name for name in listing.sizes if isinstance(name, ManifestName | ClaimName)}
+    # Objects are collected once the manifests of lower epochs are gone.
+    needed = set(named)
+    due = set(uncollected(leader, tuple(listing.sizes), needed))
+    due.update(uncollected(leader, tuple(name for name in listing.sizes if name not in records), needed))
+    found = []
+    for name, size in listing.sizes.items():
+        if name in due and name not in needed:
+            found.append(Leftover(name, size))
+        elif isinstance(name, SegmentName | PageName) and name not in needed:
+            blocker = f"the leader of epoch {name.leader_epoch} to finish its uploads, because it may still publish it"
+            found.append(Leftover(name, size, blocker))
+        elif isinstance(name, ManifestName) and name < manifest.name:
+            found.append(
+                Leftover(name, size, f"the leader of epoch {epoch}, which deletes its own older manifests")
+            )
+    return found
+
+
+async def report_leftovers(
+    store: ObjectStore,
+    report: Callable[[dict[str, Any]], None],
+    *,
+    cluster_id: UUID | None,
+    topic: str | None,
+) -> tuple[int, int]:
+    """Report each object that no manifest needs; return their number and bytes. Raises Rejected, Unavailable."""
+    count = total = 0
+
+    async def visit(listing: Listing) -> None:
+        nonlocal count, total
+        if not isinstance(listing, PartitionListing) or listing.manifest is None:
+            return
+        try:
+            manifest = await read_manifest(store, listing.keys, listing.manifest)
+            named = await _names_in(store, listing.keys, manifest)
+        except (FormatError, NoSuchObject) as error:
+            problem = f"a readable manifest and its pages: {error}"
+            report({"key": listing.keys.key(listing.manifest), "size": 0, "waitsFor": problem})
+            return
+        for name, size, waits_for in leftovers(listing, manifest, named):
+            count, total = count + 1, total + size
+            report({"key": listing.keys.key(name), "size": size, "waitsFor": waits_for})
+
+    async with contextlib.aclosing(scan(store, cluster_id=cluster_id, topic=topic)) as listings:
+        await for_each(listings, visit, at_once=AT_ONCE)
+    return count, total
+
+
+async def _names_in(store: ObjectStore, keys: PartitionKeys, manifest: Manifest) -> set[Name]:
+    named: set[Name] = set()
+    for part in manifest.parts:
+        named.add(part.name)
+        if isinstance(part, PageRef):
+            named.update(entry.name for entry in await read_page(store, keys, part))
+    return named

@@ -1,0 +1,145 @@
+"""Compares a cluster's objects with its inventories, for restores and `tier verify` (design 7.10). Only reads.
+
+The inventories are read before the listing, so a running cluster can only have replaced an object with a higher one, or
+purged its topic. A listing is not atomic and may miss both an object and its replacement. An object therefore counts as
+missing only if two listings lack it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from typing import NamedTuple
+from uuid import UUID
+
+from strandline_tiered.formats.envelope import FormatError
+from strandline_tiered.formats.inventory import Inventory, highest_keys, list_inventories, read_inventory
+from strandline_tiered.formats.keys import (
+    ManifestName,
+    ParsedKey,
+    TopicKeys,
+    TopicManifestName,
+    cluster_prefix,
+    parse_key,
+    parse_record_key,
+    root_prefix,
+    series_of,
+)
+from strandline_tiered.formats.topic_manifest import FINAL
+from strandline_tiered.stores.object_store import NoSuchObject, ObjectStore, Unavailable
+
+_LISTINGS = 2
+_MAX_ATTEMPTS = 5
+
+
+class MissingObject(NamedTuple):
+    """An object that an inventory names, and that neither exists nor was replaced."""
+
+    key: str
+    has_older: bool
+    """Whether the bucket has a lower object of the series, which a reader would use instead."""
+    is_tombstone: bool = False
+
+    @property
+    def parsed(self) -> ParsedKey | None:
+        """The topic and partition of the object, or None for a cluster record or a point."""
+        return parse_key(self.key)
+
+    @property
+    def is_record(self) -> bool:
+        """Whether the object is a cluster record."""
+        return parse_record_key(self.key) is not None
+
+    @property
+    def is_point(self) -> bool:
+        """Whether the object is a restore point."""
+        return self.parsed is None and not self.is_record
+
+    @property
+    def meaning(self) -> str:
+        """What is missing, as a clause for the user."""
+        return f"{self._subject} is missing" + (", and only an older one remains" if self.has_older else "")
+
+    @property
+    def _subject(self) -> str:
+        if (parsed := self.parsed) is None:
+            return "the cluster record with the ACLs" if self.is_record else "the restore point"
+        if isinstance(parsed.name, TopicManifestName):
+            return f"the topic manifest of {parsed.topic.topic}"
+        partition = f"{parsed.topic.topic}-{parsed.partition}"
+        if isinstance(parsed.name, ManifestName):
+            return f"the manifest that lists the records of {partition}"
+        return f"the snapshot of the group offsets in {partition}"
+
+
+class InventoryCheck(NamedTuple):
+    """The result of a comparison. It is empty for a cluster without inventories."""
+
+    missing: Sequence[MissingObject] = ()
+    unreadable: Sequence[tuple[str, str]] = ()
+    """The key and the error of each inventory that could not be used."""
+    has_inventory: bool = False
+
+
+async def check_inventories(store: ObjectStore, cluster_id: UUID, topic: str | None = None) -> InventoryCheck:
+    """Find the missing objects of a cluster, or of its topics with one name. Raises Rejected, Unavailable."""
+    inventories, unreadable = await _read_newest(store, cluster_id)
+    named = highest_keys(key for inventory in inventories for key in inventory.keys).values()
+    tombstones = {key for inventory in inventories for key in inventory.tombstones}
+    prefix = root_prefix(cluster_id)
+    missing = [MissingObject(key, has_older=False, is_tombstone=key in tombstones) for key in sorted(named)]
+    if topic is not None:
+        prefix = f"{cluster_prefix(cluster_id)}{topic}-"
+        missing = [item for item in missing if (parsed := item.parsed) and parsed.topic.topic == topic]
+    for _ in range(_LISTINGS):
+        if missing:
+            missing = await _still_missing(store, prefix, missing)
+    return InventoryCheck(missing, list(unreadable.items()), has_inventory=bool(inventories))
+
+
+async def _read_newest(store: ObjectStore, cluster_id: UUID) -> tuple[list[Inventory], dict[str, str]]:
+    """Return the newest inventory of each broker, and the errors of the unreadable ones by key."""
+    newest = {name.broker_id: name for name in await list_inventories(store, cluster_id)}
+    inventories, unreadable = [], {}
+    for broker_id, listed in newest.items():
+        name = listed
+        for _ in range(_MAX_ATTEMPTS):
+            try:
+                inventories.append(await read_inventory(store, cluster_id, name))
+            except FormatError as error:
+                unreadable[name.key(cluster_id)] = str(error)
+            except NoSuchObject:
+                # The broker has replaced its inventory since the listing.
+                name = max(await list_inventories(store, cluster_id, broker_id), default=name)
+                continue
+            break
+        else:
+            raise Unavailable(
+                f"{name.key(cluster_id)} is listed, but was deleted before each attempt to read it"
+            )
+    return inventories, unreadable
+
+
+async def _still_missing(
+    store: ObjectStore, prefix: str, suspects: Collection[MissingObject]
+) -> list[MissingObject]:
+    """List a prefix, and return the suspects that the listing neither has nor explains."""
+    highest: dict[str | None, str] = {}
+    listed_topics: set[TopicKeys] = set()
+    purged: set[TopicKeys] = set()
+    async for info in store.list(prefix):
+        if (series := series_of(info.key)) is None:
+            continue
+        highest[series] = max(info.key, highest.get(series, ""))
+        if (parsed := parse_key(info.key)) is not None:
+            listed_topics.add(parsed.topic)
+            if isinstance(parsed.name, TopicManifestName) and parsed.name == FINAL:
+                purged.add(parsed.topic)
+    # A deleted topic of which nothing remains is as good as purged.
+    deleted = {parsed.topic for item in suspects if item.is_tombstone and (parsed := item.parsed)}
+    purged |= deleted - listed_topics
+    missing = []
+    for item in suspects:
+        found = highest.get(series_of(item.key), "")
+        if found < item.key and not ((parsed := item.parsed) and parsed.topic in purged):
+            missing.append(item._replace(has_older=bool(found)))
+    return missing

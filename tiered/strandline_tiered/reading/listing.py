@@ -1,0 +1,122 @@
+"""Groups a bucket listing by partition and topic, for the inspection tools.
+
+A listing is sorted by key, so the objects of a partition are adjacent, and a topic's manifests follow its partitions.
+`Grouping` can therefore stream the listing and hold only one partition at a time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from typing import NamedTuple, TypeAlias
+
+from strandline_tiered.formats.keys import (
+    ClaimName,
+    ManifestName,
+    Name,
+    OffsetsName,
+    PartitionKeys,
+    TopicKeys,
+    TopicManifestName,
+    parse_key,
+)
+
+
+@dataclass(frozen=True, slots=True)
+class PartitionListing:
+    """The objects of one partition: `sizes` in bytes, by name."""
+
+    keys: PartitionKeys
+    sizes: Mapping[Name, int]
+
+    @property
+    def manifest(self) -> ManifestName | None:
+        """The newest manifest, or None if none was published."""
+        return max((name for name in self.sizes if isinstance(name, ManifestName)), default=None)
+
+    @property
+    def offsets(self) -> OffsetsName | None:
+        """The newest snapshot of group offsets."""
+        return max((name for name in self.sizes if isinstance(name, OffsetsName)), default=None)
+
+    @property
+    def claims(self) -> tuple[int, ...]:
+        """The leader epochs of claims, ascending."""
+        return tuple(sorted(name.leader_epoch for name in self.sizes if isinstance(name, ClaimName)))
+
+    @property
+    def highest_epoch(self) -> int:
+        """The greatest leader epoch in any name, or 0 if there is none."""
+        return max((name.leader_epoch for name in self.sizes), default=0)
+
+
+@dataclass(frozen=True, slots=True)
+class TopicListing:
+    """A topic: the numbers of the partitions that have objects, and its topic manifests."""
+
+    keys: TopicKeys
+    partitions: tuple[int, ...] = ()
+    names: tuple[TopicManifestName, ...] = ()
+
+    @property
+    def manifest(self) -> TopicManifestName | None:
+        """The newest topic manifest."""
+        return max(self.names, default=None)
+
+    @property
+    def highest_epoch(self) -> int:
+        """The greatest epoch in the name of a topic manifest, or 0 if there is none."""
+        return max((name.leader_epoch for name in self.names), default=0)
+
+
+Listing: TypeAlias = PartitionListing | TopicListing
+
+
+class _OpenPartition(NamedTuple):
+    """The partition that is currently being collected."""
+
+    keys: PartitionKeys
+    sizes: dict[Name, int]
+
+
+@dataclass(slots=True)
+class Grouping:
+    """Groups the objects of a sorted listing. `foreign` counts unrecognized keys."""
+
+    foreign: int = 0
+    _partition: _OpenPartition | None = None
+    _topic: TopicKeys | None = None
+    _partitions: list[int] = field(default_factory=list)
+    _names: list[TopicManifestName] = field(default_factory=list)
+
+    def add(self, key: str, size: int) -> Iterator[Listing]:
+        """Add the next object, and yield any listings that it completes."""
+        parsed = parse_key(key)
+        if parsed is None:
+            self.foreign += 1
+            return
+        if parsed.topic != self._topic:
+            yield from self.end()
+            self._topic = parsed.topic
+        if isinstance(parsed.name, TopicManifestName):
+            yield from self._end_partition()
+            self._names.append(parsed.name)
+            return
+        assert parsed.partition is not None, "only topic manifests belong to no partition"
+        if self._partition is None or self._partition.keys.partition != parsed.partition:
+            yield from self._end_partition()
+            self._partition = _OpenPartition(parsed.topic.partition(parsed.partition), {})
+        self._partition.sizes[parsed.name] = size
+
+    def end(self) -> Iterator[Listing]:
+        """Yield the remaining listings."""
+        yield from self._end_partition()
+        if self._topic is not None:
+            yield TopicListing(self._topic, tuple(self._partitions), tuple(self._names))
+        self._topic, self._partitions, self._names = None, [], []
+
+    def _end_partition(self) -> Iterator[Listing]:
+        if self._partition is not None:
+            self._partitions.append(self._partition.keys.partition)
+            yield PartitionListing(*self._partition)
+            self._partition = None

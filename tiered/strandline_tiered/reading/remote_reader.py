@@ -1,0 +1,494 @@
+"""Reads segments from the bucket in cached chunks, with read-ahead.
+
+A *chunk* is the range of a log that one request fetches. It is a whole number of checksummed blocks, so every byte returned
+has been verified against the data that the archiver read. Callers report what they consume with `advance`, which lets
+the reader follow their *scans* and give each a *window* of the memory (`strandline_tiered.reading.scans`).
+
+- *Single flight*: concurrent readers of a chunk share one request. `RemoteReader` owns the request, so a consumer whose
+  fetch times out first finds the chunk in the cache on its next fetch.
+- *Read-ahead* fills a scan's window, also from the next segment, and uses only idle request slots. A larger window gets
+  larger chunks, which need fewer requests.
+- *Many scans*: a scan whose window is smaller than a block ends its reads at block boundaries. Between two reads it needs
+  only the unread end of a block and the summary of the tail, so hundreds of scans fetch each block once.
+- *Disk*: evicted chunks go to the disk cache, unless they were fetched for a scan. Otherwise a scan would write the whole
+  topic to the broker's disk, although the next scan can simply read ahead again.
+- *Limits*: memory (including fetches in flight), concurrent requests and queued requests are all limited. When the queue
+  is full, callers get `Unavailable` and retry.
+- *Large data*: no limit makes an object unreadable. Reads that are longer than the concurrent requests can fetch run one
+  at a time. A tail counts as at most a quarter of the memory, so at most four larger tails are held.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import io
+import logging
+import re
+from collections.abc import AsyncIterator, Callable, Collection, Coroutine
+from dataclasses import dataclass
+from typing import Any, NamedTuple, TypeVar
+from uuid import UUID
+
+from strandline_tiered.formats.envelope import FormatError
+from strandline_tiered.formats.segment_object import BLOCK_BYTES, Tail, parse_tail
+from strandline_tiered.reading.chunk_cache import MAX_PENDING, ChunkCache, ChunkName, DiskCache
+from strandline_tiered.reading.scans import GROWTH, Scan, Scans
+from strandline_tiered.stores.object_store import ObjectStore, Unavailable
+
+logger = logging.getLogger(__name__)
+
+_UUID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}(?=/)")
+
+T = TypeVar("T")
+
+ATTEMPTS = 3
+"""Number of fetches that must fail the checksum before the object itself is considered corrupt."""
+TAIL_SLOTS = 8
+"""Number of concurrent tail fetches. Tails in flight use at most half of the memory, and chunks the other half."""
+_MIN_SAVED_BYTES = 32 << 10
+"""The unread end of a chunk is copied only if that frees more than this."""
+_CHUNKS_PER_WINDOW = 3
+"""A scan's chunks are so small that its window holds this many, unless they are single blocks."""
+
+
+class SegmentRef(NamedTuple):
+    """A segment object as the manifest describes it. The first `log_bytes` of its `object_bytes` are the log."""
+
+    key: str
+    object_bytes: int
+    log_bytes: int
+
+    @property
+    def tail_name(self) -> ChunkName:
+        """The name of the tail in the cache."""
+        return ChunkName(self.key, self.log_bytes)
+
+    @property
+    def summary_name(self) -> ChunkName:
+        """The name of the tail's summary in the cache."""
+        return ChunkName(self.key, self.object_bytes)
+
+
+class _Chunk(NamedTuple):
+    name: ChunkName
+    size: int
+
+    @property
+    def end(self) -> int:
+        return self.name.start + self.size
+
+
+@dataclass(frozen=True, slots=True)
+class ReaderConfig:
+    """The limits of a `RemoteReader`."""
+
+    memory_bytes: int = 64 << 20
+    chunk_bytes: int = 4 << 20
+    """Size of the largest chunks. No chunk crosses a multiple of it."""
+    max_requests: int = 16
+    """Maximum number of concurrent chunk fetches."""
+    max_waiting: int = 128
+    """Maximum number of running and queued fetches of chunks and tails."""
+
+    def __post_init__(self) -> None:
+        if self.chunk_bytes <= 0 or self.chunk_bytes % BLOCK_BYTES:
+            raise ValueError(f"chunks of {self.chunk_bytes} bytes are not a multiple of {BLOCK_BYTES}")
+        if self.max_requests < 1 or self.max_waiting < self.max_requests:
+            raise ValueError("max_requests must be at least 1, and must not exceed max_waiting")
+
+
+class ReaderCounters:
+    """Cumulative counters for metrics."""
+
+    def __init__(self) -> None:
+        self.requests = 0
+        """GETs of chunks and tails."""
+        self.bytes_fetched = 0
+        self.bytes_read = 0
+        """Bytes of logs handed to callers."""
+        self.hits = 0
+        """Requested chunks that were already in memory or in flight."""
+        self.disk_hits = 0
+        self.read_ahead = 0
+        self.unused = 0
+        """Prefetched chunks that were evicted without being requested."""
+        self.damaged = 0
+        """Responses that failed their checksum."""
+        self.failures = 0
+        """Fetches that failed after all retries."""
+
+
+class _Slots:
+    """Admits requests in order of arrival, within limits on their number and their total size."""
+
+    def __init__(self, count: int, limit_bytes: int) -> None:
+        self._free_count = count
+        self._free_bytes = limit_bytes
+        self._queue = asyncio.Lock()
+        self._released = asyncio.Event()
+
+    @contextlib.asynccontextmanager
+    async def hold(self, size: int) -> AsyncIterator[None]:
+        async with self._queue:
+            while not self._free_count or size > self._free_bytes:
+                self._released.clear()
+                await self._released.wait()
+            self._free_count -= 1
+            self._free_bytes -= size
+        try:
+            yield
+        finally:
+            self._free_count += 1
+            self._free_bytes += size
+            self._released.set()
+
+
+class RemoteReader:
+    """Reads chunks and tails of segment objects. Safe for concurrent use by the tasks of one event loop."""
+
+    def __init__(
+        self, store: ObjectStore, config: ReaderConfig | None = None, *, disk: DiskCache | None = None
+    ) -> None:
+        self._store = store
+        self._config = config = config or ReaderConfig()
+        # Chunks queued for the disk cache also occupy memory.
+        limit = config.memory_bytes - (0 if disk is None else MAX_PENDING * config.chunk_bytes)
+        if limit < 2 * config.chunk_bytes:
+            raise ValueError("memory_bytes must hold two chunks, because tails use half of it")
+        self._max_tail_bytes = limit // 4
+        self._max_flight_bytes = min(limit // 2, config.max_requests * config.chunk_bytes)
+        self._cache: ChunkCache[bytes | Tail] = ChunkCache(limit)
+        self._disk = disk
+        self._slots = _Slots(config.max_requests, self._max_flight_bytes)
+        self._tail_slots = _Slots(TAIL_SLOTS, limit // 2)
+        self._long_read = asyncio.Lock()
+        self._fetches: dict[ChunkName, asyncio.Task[Any]] = {}
+        # Read-ahead fetches that no caller has requested yet.
+        self._ahead: set[ChunkName] = set()
+        # The sizes of the chunks in `_fetches`.
+        self._fetch_sizes: dict[ChunkName, int] = {}
+        # A lone scan's window covers the chunk that it is reading, and all that may be in flight.
+        self._scans = Scans(limit // 2 + config.chunk_bytes)
+        self._max_window_bytes = self._max_flight_bytes + config.chunk_bytes
+        self.counters = ReaderCounters()
+
+    @property
+    def memory_bytes(self) -> int:
+        """Bytes cached or in flight, excluding the chunks queued for the disk cache."""
+        return self._cache.used_bytes
+
+    def preferred_bytes(self, segment: SegmentRef, position: int, max_bytes: int) -> int:
+        """Return how many of `max_bytes` to read, so that little of a block is left if the scan has no room for it."""
+        end = position + max_bytes
+        boundary = _round_down(end, BLOCK_BYTES)
+        has_room = self._scans.at(segment.key, position).window_bytes >= BLOCK_BYTES
+        if has_room or boundary <= position or end >= segment.log_bytes:
+            return max_bytes
+        return boundary - position
+
+    async def read(self, segment: SegmentRef, position: int, max_bytes: int) -> bytes:
+        """Return bytes [position, position + max_bytes) of a segment's log.
+
+        The result is shorter only at the end of the log. Raises NoSuchObject, Rejected, Unavailable (also if the queue is
+        full), and FormatError if the object is corrupt.
+        """
+        end = min(position + max_bytes, segment.log_bytes)
+        if position < 0 or end <= position:
+            return b""
+        scan = self._scans.at(segment.key, position)
+        step_bytes = _round_down(self._max_flight_bytes, BLOCK_BYTES)
+        steps = range(_round_down(position, BLOCK_BYTES), end, step_bytes)
+        if len(steps) == 1:
+            return b"".join(await self._read_chunks(segment, position, end, scan))
+        async with self._long_read if end - position > step_bytes else contextlib.nullcontext():
+            data = io.BytesIO()
+            for start in steps:
+                step_end = min(start + step_bytes, end)
+                data.writelines(await self._read_chunks(segment, max(start, position), step_end, scan))
+                await asyncio.sleep(0)  # reading cached chunks does not yield
+            return data.getvalue()
+
+    async def _read_chunks(
+        self, segment: SegmentRef, position: int, end: int, scan: Scan
+    ) -> list[memoryview]:
+        """Return the parts of [position, end), whose chunks are fetched concurrently."""
+        sources, start = [], position
+        while start < end:
+            chunk = self._find(segment, start, scan) or self._plan(segment, start, end, scan)
+            wanted = slice(start - chunk.name.start, end - chunk.name.start)
+            sources.append((self._chunk(segment, chunk, sequential=not scan.is_new), wanted))
+            start = chunk.end
+        parts = []
+        for source, wanted in sources:
+            data = source if isinstance(source, bytes) else await asyncio.shield(source)
+            parts.append(memoryview(data)[wanted])
+        self.counters.bytes_read += end - position
+        return parts
+
+    def advance(self, segment: SegmentRef, start: int, end: int, then: SegmentRef | None = None) -> None:
+        """Report that a scan has consumed [start, end) and continues there, or in the next segment, `then`."""
+        scan = self._scans.consume(segment.key, start, end)
+        position = start
+        while (chunk := self._find(segment, position, scan)) is not None and chunk.end <= end:
+            self._cache.retire(chunk.name)
+            position = chunk.end
+        # The new bytes count from the next read on, when the other scans have had their turn.
+        window_bytes = scan.window_bytes + GROWTH * (end - start)
+        if end >= segment.log_bytes:
+            self._cache.retire(segment.summary_name)
+            if then is None:
+                return
+            segment, end, then, scan = then, 0, None, Scan(scan.window_bytes)
+        current = self._keep_unread(segment, end, scan)
+        self._scans.expect(segment.key, end, Scan(window_bytes, current))
+        window_end = end + min(scan.window_bytes, self._max_window_bytes)
+        self._read_ahead(segment, end, window_end, Scan(scan.window_bytes, current))
+        if then is not None and window_end > segment.log_bytes:
+            self._read_ahead(then, 0, window_end - segment.log_bytes, Scan(scan.window_bytes))
+
+    async def summary(self, segment: SegmentRef) -> Tail:
+        """Return at least `Tail.summary`, which stays cached longer than a tail. Raises the same errors as `read`."""
+        return self._cached_summary(segment) or await self.tail(segment)
+
+    async def tail(self, segment: SegmentRef) -> Tail:
+        """Return the indexes and footer that follow the log. Raises the same errors as `read`."""
+        found = self._tail(segment)
+        return found if isinstance(found, Tail) else await asyncio.shield(found)
+
+    async def locate(self, segment: SegmentRef, offset: int) -> int:
+        """Return a position at or before the batch that holds `offset`. Raises the same errors as `read`."""
+        return (await self.tail(segment)).position_of(offset)
+
+    def forget(self, *keys: str) -> None:
+        """Drop the cached data of deleted objects, in one pass over the caches."""
+        if keys:
+            self._discard(frozenset(keys).__contains__)
+
+    def forget_topics(self, topic_ids: Collection[UUID]) -> None:
+        """Drop the cached data of purged topics, which would otherwise stay until other reads fill the cache."""
+        texts = frozenset(map(str, topic_ids))
+        self._discard(lambda key: not texts.isdisjoint(_UUID.findall(key)))
+
+    def _discard(self, is_obsolete: Callable[[str], bool]) -> None:
+        self._cache.discard_objects(is_obsolete)
+        self._scans.discard_objects(is_obsolete)
+        if self._disk is not None:
+            self._disk.discard_objects(is_obsolete)
+
+    async def close(self) -> None:
+        """Cancel all fetches. The caller closes the store and the disk cache."""
+        tasks = list(self._fetches.values())
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    def _find(self, segment: SegmentRef, position: int, scan: Scan) -> _Chunk | None:
+        """Return a chunk that holds `position` and is cached or in flight."""
+        if position >= segment.log_bytes:
+            return None
+        starts = range(_round_down(position, self._config.chunk_bytes), position + 1, BLOCK_BYTES)
+        for name in (scan.chunk, *(ChunkName(segment.key, start) for start in starts)):
+            if name is not None:
+                size = self._cache.size_of(name) or self._fetch_sizes.get(name, 0)
+                if name.start <= position < name.start + size:
+                    return _Chunk(name, size)
+        return None
+
+    def _plan(self, segment: SegmentRef, position: int, needed_end: int, scan: Scan) -> _Chunk:
+        """Choose a chunk to fetch for `position`. It ends before the next one that is cached or in flight."""
+        start, largest = _round_down(position, BLOCK_BYTES), self._config.chunk_bytes
+        wanted_end = max(
+            needed_end, start + _round_down(scan.window_bytes // _CHUNKS_PER_WINDOW, BLOCK_BYTES)
+        )
+        wanted_end = min(wanted_end, _round_down(start, largest) + largest)
+        end = start + BLOCK_BYTES
+        while end < wanted_end and self._find(segment, end, scan) is None:
+            end += BLOCK_BYTES
+        return _Chunk(ChunkName(segment.key, start), min(end, segment.log_bytes) - start)
+
+    def _chunk(self, segment: SegmentRef, chunk: _Chunk, *, sequential: bool) -> bytes | asyncio.Task[bytes]:
+        """Return a cached chunk or the task that fetches it. Raises Unavailable if the queue is full."""
+        name = chunk.name
+        cached = self._cache.get(name)
+        if isinstance(cached, bytes):
+            self.counters.hits += 1
+            return cached
+        self.counters.hits += name in self._fetches
+        self._ahead.discard(name)
+        self._check_waiting(name)
+        return self._start_chunk(segment, chunk, sequential=sequential)
+
+    def _start_chunk(self, segment: SegmentRef, chunk: _Chunk, *, sequential: bool) -> asyncio.Task[bytes]:
+        self._fetch_sizes[chunk.name] = chunk.size
+        return self._start(chunk.name, lambda: self._fetch_chunk(segment, chunk, sequential=sequential))
+
+    def _cached_summary(self, segment: SegmentRef) -> Tail | None:
+        summary = self._cache.get(segment.summary_name)
+        return summary if isinstance(summary, Tail) else None
+
+    def _tail(self, segment: SegmentRef, *, for_chunk: bool = False) -> Tail | asyncio.Task[Tail]:
+        """Return the cached tail or the task that fetches it. A chunk fetch has already passed the queue limit."""
+        name = segment.tail_name
+        cached = self._cache.get(name)
+        if isinstance(cached, Tail):
+            return cached
+        if not for_chunk:
+            self._check_waiting(name)
+        return self._start(name, lambda: self._fetch_tail(segment, name))
+
+    def _check_waiting(self, name: ChunkName) -> None:
+        if len(self._fetches) >= self._config.max_waiting and name not in self._fetches:
+            raise Unavailable(
+                f"get {name.key}: {len(self._fetches)} reads from the bucket are already queued"
+            )
+
+    def _start(self, name: ChunkName, fetch: Callable[[], Coroutine[Any, Any, T]]) -> asyncio.Task[T]:
+        """Return the running fetch of `name`, or start one."""
+        running = self._fetches.get(name)
+        if running is None:
+            running = self._fetches[name] = asyncio.get_running_loop().create_task(fetch())
+            running.add_done_callback(lambda task: self._on_fetch_done(name, task))
+        return running
+
+    def _on_fetch_done(self, name: ChunkName, task: asyncio.Task[Any]) -> None:
+        del self._fetches[name]
+        self._fetch_sizes.pop(name, None)
+        self._ahead.discard(name)
+        # Waiting readers receive the error. A failed read-ahead has no reader, so count and log it here.
+        if not task.cancelled() and (error := task.exception()) is not None:
+            self.counters.failures += 1
+            logger.debug("%s from %d on: %s", name.key, name.start, error)
+
+    def _keep_unread(self, segment: SegmentRef, position: int, scan: Scan) -> ChunkName | None:
+        """Keep what a scan needs for its next read at `position`, and return the chunk in which that read begins."""
+        chunk = self._find(segment, position, scan)
+        if chunk is None:
+            return None
+        self._cache.keep(chunk.name)
+        consumed_bytes = position - chunk.name.start
+        # Each copy at least halves the chunk, so small reads do not copy the same bytes again and again.
+        if consumed_bytes <= max(chunk.size // 2, scan.window_bytes, _MIN_SAVED_BYTES):
+            return chunk.name
+        data, unread = self._cache.get(chunk.name), ChunkName(segment.key, position)
+        if not isinstance(data, bytes) or unread in self._fetches:
+            return chunk.name
+        self._cache.retire(chunk.name)
+        self._add(unread, data[consumed_bytes:], chunk.end - position)
+        return unread
+
+    def _read_ahead(self, segment: SegmentRef, position: int, window_end: int, scan: Scan) -> None:
+        """Prefetch the chunks of which at least half lies in [position, window_end)."""
+        self._cache.keep(segment.summary_name)
+        while position < min(window_end, segment.log_bytes):
+            chunk = self._find(segment, position, scan)
+            if chunk is None:
+                chunk = self._plan(segment, position, position + 1, scan)
+                if chunk.end - chunk.size // 2 > window_end or not self._has_idle_slot(chunk.size):
+                    return
+                self.counters.read_ahead += 1
+                self._ahead.add(chunk.name)
+                self._start_chunk(segment, chunk, sequential=True)
+            self._cache.keep(chunk.name)
+            position = chunk.end
+
+    def _has_idle_slot(self, size: int) -> bool:
+        sizes = self._fetch_sizes.values()
+        return len(sizes) < self._config.max_requests and sum(sizes) + size <= self._max_flight_bytes
+
+    async def _fetch_tail(self, segment: SegmentRef, name: ChunkName) -> Tail:
+        size = min(segment.object_bytes - segment.log_bytes, self._max_tail_bytes)
+        async with self._tail_slots.hold(size):
+            self._reserve(size)
+            try:
+                tail = await self._get_tail(segment)
+            except BaseException:
+                self._cache.release(size)
+                raise
+            self._cache.fill(name, tail, size, unused=False)
+            self._cache.retire(name)
+            summary = tail.summary()
+            self._add(segment.summary_name, summary, min(summary.size, self._max_tail_bytes))
+            return tail
+
+    async def _fetch_chunk(self, segment: SegmentRef, chunk: _Chunk, *, sequential: bool) -> bytes:
+        name, size = chunk
+        async with self._slots.hold(size):
+            self._reserve(size)
+            try:
+                data = None if self._disk is None else await self._disk.load(name)
+                if data is None or len(data) < size:
+                    data = await self._get_chunk(segment, name.start, chunk.end)
+                else:
+                    data = data[:size]
+                    self.counters.disk_hits += 1
+            except BaseException:
+                self._cache.release(size)
+                raise
+            # A chunk counts as sequential even if it was requested in flight, because readers often keep pace with the
+            # bucket.
+            self._cache.fill(name, data, size, unused=name in self._ahead, sequential=sequential)
+            return data
+
+    def _add(self, name: ChunkName, value: bytes | Tail, size: int) -> None:
+        """Cache a part of another entry, unless the fetches in flight leave no room."""
+        if self._cache.can_reserve(size):
+            self._reserve(size)
+            self._cache.fill(name, value, size, unused=False, sequential=True)
+
+    def _reserve(self, size: int) -> None:
+        for evicted in self._cache.reserve(size):
+            if evicted.unused:
+                self.counters.unused += 1
+            elif self._disk is not None and not evicted.sequential and isinstance(evicted.value, bytes):
+                self._disk.offer(evicted.name, evicted.value)
+
+    async def _get_tail(self, segment: SegmentRef) -> Tail:
+        def parse(data: bytes) -> Tail:
+            tail = parse_tail(data, segment.object_bytes)
+            if tail.footer.log_bytes != segment.log_bytes:
+                raise FormatError(
+                    f"a log of {tail.footer.log_bytes} bytes, {segment.log_bytes} in the manifest"
+                )
+            return tail
+
+        data = await self._get(segment.key, segment.log_bytes, segment.object_bytes)
+        return await self._validated(segment, segment.log_bytes, segment.object_bytes, data, parse)
+
+    async def _get_chunk(self, segment: SegmentRef, start: int, end: int) -> bytes:
+        """Fetch a chunk concurrently with the tail that holds its checksums."""
+        found = self._cached_summary(segment) or self._tail(segment, for_chunk=True)
+        data = await self._get(segment.key, start, end)
+        tail = found if isinstance(found, Tail) else await asyncio.shield(found)
+
+        def checked(data: bytes) -> bytes:
+            tail.check(start, data)
+            return data
+
+        return await self._validated(segment, start, end, data, checked)
+
+    async def _validated(
+        self, segment: SegmentRef, start: int, end: int, data: bytes, validate: Callable[[bytes], T]
+    ) -> T:
+        """Validate the data, and refetch it on failure in case it was corrupted in transit. Raises FormatError."""
+        for attempt in range(ATTEMPTS):
+            try:
+                return validate(data)
+            except FormatError as error:
+                self.counters.damaged += 1
+                if attempt == ATTEMPTS - 1:
+                    raise FormatError(f"{segment.key}: {error}") from error
+                data = await self._get(segment.key, start, end)
+        raise AssertionError("the last attempt raises")
+
+    async def _get(self, key: str, start: int, end: int) -> bytes:
+        self.counters.requests += 1
+        data = await self._store.get(key, start, end)
+        self.counters.bytes_fetched += len(data)
+        if len(data) != end - start:
+            raise FormatError(f"{key} ends before {end}")
+        return data
+
+
+def _round_down(value: int, unit: int) -> int:
+    return value - value % unit

@@ -1,0 +1,437 @@
+"""Verifies that every object that a manifest or a restore point references exists, is intact and matches its entry.
+
+Verification is read-only and needs no broker, but may run while brokers do. If a leader publishes a newer manifest
+during the check, an apparent problem is checked again against that manifest.
+
+The default check compares each segment's size and footer with its entry, using one small request. A *deep* check reads
+every byte and verifies all sections, block checksums and batches. At most `at_once` partitions and `at_once` objects are
+checked at a time, and a deep check holds `READ_BYTES` of each object in memory.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator, Callable, Collection, Iterator
+from dataclasses import dataclass, field, replace
+from typing import NamedTuple, Protocol
+from uuid import UUID
+
+from strandline_tiered.formats.envelope import FormatError
+from strandline_tiered.formats.keys import (
+    ManifestName,
+    Name,
+    OffsetsName,
+    PageName,
+    PartitionKeys,
+    PointName,
+    SegmentName,
+    TopicKeys,
+    parse_partition_prefix,
+    points_prefix,
+)
+from strandline_tiered.formats.manifest import Entry, Manifest, PageRef
+from strandline_tiered.formats.restore_point import Point, load_newest_point, load_parts
+from strandline_tiered.formats.segment_object import FOOTER_BYTES, Footer, Tail, parse_footer, parse_tail
+from strandline_tiered.protocol.newest_objects import load_newest_topic_manifest
+from strandline_tiered.reading.inspection import (
+    newest_manifest,
+    read_manifest,
+    read_offsets,
+    read_page,
+    read_topic_manifest,
+    scan,
+)
+from strandline_tiered.reading.listing import Listing, PartitionListing, TopicListing
+from strandline_tiered.stores.object_store import NoSuchObject, ObjectStore
+from strandline_tiered.stores.workers import for_each
+
+AT_ONCE = 16
+_ATTEMPTS = 5
+"""Number of manifests tried per partition before findings are reported even though newer manifests keep appearing."""
+
+
+class Finding(NamedTuple):
+    """A finding about one object: either damage or a note. `meaning` is shown to the user."""
+
+    key: str
+    meaning: str
+    is_damage: bool = True
+
+
+@dataclass(slots=True)
+class Totals:
+    """Counts of the checked objects. `bytes_read` counts the data that a deep check read."""
+
+    topics: int = 0
+    partitions: int = 0
+    manifests: int = 0
+    pages: int = 0
+    segments: int = 0
+    offsets: int = 0
+    bytes_read: int = 0
+    unreferenced: int = 0
+    damaged: int = 0
+
+
+@dataclass(slots=True)
+class _CheckResult:
+    """The result of checking one manifest, without the parts in `skip`."""
+
+    skip: Collection[Name] = ()
+    findings: list[Finding] = field(default_factory=list)
+    referenced: set[Name] = field(default_factory=set)
+    pages: int = 0
+    segments: int = 0
+
+    def damage(self, key: str, meaning: str) -> None:
+        self.findings.append(Finding(key, meaning))
+
+
+class Verifier:
+    """One run of a verification. It calls `report` for each finding. With `log_check` it reads and checks all data."""
+
+    def __init__(
+        self,
+        store: ObjectStore,
+        report: Callable[[Finding], None],
+        *,
+        log_check: MakeLogCheck | None = None,
+        at_once: int = AT_ONCE,
+    ) -> None:
+        self._store = store
+        self._report = report
+        self._log_check = log_check
+        self._at_once = at_once
+        self._objects = asyncio.Semaphore(at_once)
+        self._cluster_ids: set[UUID] = set()
+        self.totals = Totals()
+
+    async def run(self, *, cluster_id: UUID | None = None, topic: str | None = None) -> Totals:
+        """Check the given cluster or topic, or the whole bucket. Raises Rejected, Unavailable."""
+        async with contextlib.aclosing(scan(self._store, cluster_id=cluster_id, topic=topic)) as listings:
+            await for_each(listings, self._check, at_once=self._at_once)
+        for found_id in sorted(self._cluster_ids) if topic is None else ():
+            await self.check_point(found_id)
+        return self.totals
+
+    async def _check(self, listing: Listing) -> None:
+        self._cluster_ids.add(listing.keys.cluster_id)
+        if isinstance(listing, TopicListing):
+            await self._check_topic(listing)
+        else:
+            await self._check_partition(listing)
+
+    def record(self, finding: Finding) -> None:
+        """Count and report a finding."""
+        self.totals.damaged += finding.is_damage
+        self._report(finding)
+
+    # -- restore points ------------------------------------------------------------------------------------------------
+
+    async def check_point(self, cluster_id: UUID) -> PointName | None:
+        """Check a cluster's highest point, its parts, and the objects that no newer manifest references.
+
+        Returns its name, or None if there is no readable point. Raises Rejected, Unavailable.
+        """
+        checked: PointName | None = None
+        findings: list[Finding] = []
+        for _ in range(_ATTEMPTS):
+            try:
+                point = await load_newest_point(self._store, cluster_id)
+            except FormatError as error:
+                self.record(Finding(points_prefix(cluster_id), f"damaged restore point: {error}"))
+                return None
+            # The objects of a point are deleted once a higher one is stored, so findings need a second look.
+            if point is None or point.name == checked:
+                break
+            checked, findings = point.name, await self._findings_of_point(cluster_id, point)
+            if not findings:
+                break
+        else:
+            findings = []
+        for finding in sorted(findings):
+            self.record(finding._replace(meaning=f"the restore point is unusable: {finding.meaning}"))
+        return checked
+
+    async def _findings_of_point(self, cluster_id: UUID, point: Point) -> list[Finding]:
+        try:
+            cuts = (await load_parts(self._store, cluster_id, point)).cuts
+        except (FormatError, NoSuchObject) as error:
+            return [Finding(point.name.key(cluster_id), f"a part is missing or damaged: {error}")]
+        findings: list[Finding] = []
+
+        async def manifests() -> AsyncIterator[tuple[PartitionKeys, ManifestName]]:
+            for (topic_id, index), cut in cuts.items():
+                if cut.manifest is not None and topic_id in point.topics:
+                    topic = TopicKeys(cluster_id, point.topics[topic_id].name, topic_id)
+                    yield topic.partition(index), cut.manifest
+
+        async def check(named: tuple[PartitionKeys, ManifestName]) -> None:
+            findings.extend(await self._findings_of_named(*named))
+
+        await for_each(manifests(), check, at_once=self._at_once)
+        return findings
+
+    async def _findings_of_named(self, keys: PartitionKeys, name: ManifestName) -> list[Finding]:
+        """Check a manifest that a point names. The newest manifest and its objects have a check of their own."""
+        newest = await newest_manifest(self._store, keys)
+        if newest == name:
+            return []
+        shared: set[Name] = set()
+        with contextlib.suppress(FormatError, NoSuchObject):
+            if newest is not None:
+                shared = {part.name for part in (await read_manifest(self._store, keys, newest)).parts}
+        findings = (await self._check_manifest(keys, name, skip=shared)).findings
+        with contextlib.suppress(FormatError):
+            topic_keys = TopicKeys(keys.cluster_id, keys.topic, keys.topic_id)
+            topic = await load_newest_topic_manifest(self._store, topic_keys) if findings else None
+            if topic is not None and topic.deleted_at_ms is not None:
+                return []  # A purge does not wait for the next point.
+        return findings
+
+    # -- topics --------------------------------------------------------------------------------------------------------
+
+    async def _check_topic(self, listing: TopicListing) -> None:
+        self.totals.topics += 1
+        name = listing.manifest
+        if name is None:
+            meaning = "no topic manifest yet: a restore would not know the topic's configuration"
+            self.record(Finding(listing.keys.prefix, meaning, is_damage=False))
+            return
+        key = listing.keys.key(name)
+        try:
+            manifest = await read_topic_manifest(self._store, listing.keys, name)
+        except FormatError as error:
+            self.record(Finding(key, f"damaged topic manifest, the topic's configuration is lost: {error}"))
+            return
+        except NoSuchObject:
+            return  # a newer one has replaced it since it was listed
+        if manifest.deleted_at_ms is not None:
+            self.record(Finding(key, "the topic is deleted; its objects will be swept", is_damage=False))
+        elif listing.partitions and max(listing.partitions) >= manifest.partitions:
+            meaning = f"the partition count is {manifest.partitions}, but partition {max(listing.partitions)} has objects"
+            self.record(Finding(key, meaning, is_damage=False))
+
+    # -- partitions ----------------------------------------------------------------------------------------------------
+
+    async def _check_partition(self, listing: PartitionListing) -> None:
+        self.totals.partitions += 1
+        name = listing.manifest
+        result = _CheckResult()
+        for _ in range(_ATTEMPTS):
+            if name is None:
+                break
+            result = await self._check_manifest(listing.keys, name)
+            newer = await newest_manifest(self._store, listing.keys) if result.findings else None
+            if newer is None or newer <= name:
+                break
+            name = newer
+        self.totals.manifests += name is not None
+        self.totals.pages += result.pages
+        self.totals.segments += result.segments
+        for finding in result.findings:
+            self.record(finding)
+        await self._check_offsets(listing)
+        if not any(finding.is_damage for finding in result.findings):
+            self._report_unreferenced(listing, result.referenced)
+
+    async def _check_manifest(
+        self, keys: PartitionKeys, name: ManifestName, *, skip: Collection[Name] = ()
+    ) -> _CheckResult:
+        result = _CheckResult(skip=skip)
+        key = keys.key(name)
+        try:
+            manifest = await read_manifest(self._store, keys, name)
+        except FormatError as error:
+            result.damage(key, f"damaged manifest, the partition's objects cannot be located: {error}")
+        except NoSuchObject:
+            result.damage(key, "the manifest was deleted after it was listed")
+        else:
+            await self._follow(keys, manifest, result)
+        return result
+
+    async def _follow(self, keys: PartitionKeys, manifest: Manifest, result: _CheckResult) -> None:
+        async def check(entry: Entry) -> None:
+            async with self._objects:
+                await self._check_entry(keys, entry, result)
+
+        await for_each(self._entries(keys, manifest, result), check, at_once=self._at_once)
+        result.findings.sort()
+
+    async def _entries(
+        self, keys: PartitionKeys, manifest: Manifest, result: _CheckResult
+    ) -> AsyncIterator[Entry]:
+        for part in manifest.parts:
+            if part.name in result.skip:
+                continue
+            result.referenced.add(part.name)
+            if isinstance(part, Entry):
+                yield part
+                continue
+            for entry in await self._page(keys, part, result):
+                result.referenced.add(entry.name)
+                yield entry
+
+    async def _page(self, keys: PartitionKeys, page: PageRef, result: _CheckResult) -> tuple[Entry, ...]:
+        result.pages += 1
+        lost = f"the segments of offsets {page.start_offset} to {page.end_offset - 1} cannot be located"
+        try:
+            return await read_page(self._store, keys, page)
+        except FormatError as error:
+            result.damage(page.key(keys), f"damaged page, {lost}: {error}")
+        except NoSuchObject:
+            result.damage(page.key(keys), f"missing page, {lost}")
+        return ()
+
+    async def _check_entry(self, keys: PartitionKeys, entry: Entry, result: _CheckResult) -> None:
+        result.segments += 1
+        lost = f"offsets {entry.start_offset} to {entry.end_offset - 1} cannot be read"
+        try:
+            if self._log_check is None:
+                await check_segment(self._store, keys, entry)
+            else:
+                self.totals.bytes_read += await check_deeply(
+                    self._store, keys, entry, self._log_check, with_indexes=True
+                )
+        except WrongIndex as error:
+            result.damage(entry.key(keys), f"damaged index, the records are intact but slow to find: {error}")
+        except FormatError as error:
+            result.damage(entry.key(keys), f"damaged segment, {lost} completely: {error}")
+        except NoSuchObject:
+            result.damage(entry.key(keys), f"missing segment, {lost}")
+
+    async def _check_offsets(self, listing: PartitionListing) -> None:
+        for name in listing.sizes:
+            if not isinstance(name, OffsetsName):
+                continue
+            is_newest = name == listing.offsets
+            try:
+                await read_offsets(self._store, listing.keys, name)
+            except FormatError as error:
+                meaning = f"damaged snapshot of group offsets{'' if is_newest else ', superseded'}: {error}"
+                self.record(Finding(listing.keys.key(name), meaning, is_damage=is_newest))
+            except NoSuchObject:
+                continue  # newer ones replace older ones
+            else:
+                self.totals.offsets += 1
+
+    def _report_unreferenced(self, listing: PartitionListing, referenced: set[Name]) -> None:
+        for name in listing.sizes:
+            if isinstance(name, SegmentName | PageName) and name not in referenced:
+                self.totals.unreferenced += 1
+                meaning = f"unreferenced, of leader epoch {name.leader_epoch}: not published yet, or waiting for deletion"
+                self.record(Finding(listing.keys.key(name), meaning, is_damage=False))
+
+
+READ_BYTES = 4 << 20
+"""Number of log bytes that a deep check reads at a time."""
+
+
+class WrongIndex(FormatError):  # noqa: N818 - names what was found
+    """An object's batches are intact, but its offset index or time index contradicts them."""
+
+
+class LogCheck(Protocol):
+    """Validates the log of one segment incrementally."""
+
+    def expect_indexes(self, tail: Tail) -> None:
+        """Also compare the batches with the object's indexes. Call it before `feed`."""
+        ...
+
+    def feed(self, data: memoryview) -> None:
+        """Consume the next bytes. Raises FormatError for an invalid batch."""
+        ...
+
+    def end(self) -> None:
+        """Finish the check. Raises FormatError if the log ends within a batch, and WrongIndex."""
+        ...
+
+
+MakeLogCheck = Callable[[Entry], LogCheck]
+"""Creates the check for an entry's segment."""
+
+
+def contradictions(entry: Entry, keys: PartitionKeys, footer: Footer) -> Iterator[str]:
+    """Yield the differences between a footer and its entry in the manifest of `keys`."""
+    owner = keys if not entry.origin else parse_partition_prefix(entry.origin)
+    assert owner is not None, "decoded manifests have origins that parse"
+    info = footer.info
+    for what, theirs, ours in (
+        ("topic id", info.topic_id, owner.topic_id),
+        ("partition", info.partition, owner.partition),
+        ("leader epoch", info.leader_epoch, entry.name.leader_epoch),
+        ("base offset", info.base_offset, entry.name.base_offset),
+        # A repair may have replaced only the last records of an object.
+        ("end offset", min(info.end_offset, entry.end_offset), entry.end_offset),
+        ("first timestamp", info.base_timestamp, entry.base_timestamp),
+        ("largest timestamp", info.max_timestamp, entry.max_timestamp),
+        ("bytes of log", footer.log_bytes, entry.log_bytes),
+        ("aborted transactions", footer.has_aborted, entry.has_aborted_transactions),
+    ):
+        if theirs != ours:
+            yield f"its {what}: {theirs} in the footer, {ours} in the manifest"
+
+
+async def check_segment(store: ObjectStore, keys: PartitionKeys, entry: Entry, *, key: str = "") -> None:
+    """Compare an object's size and footer with its entry. `key` overrides the entry's key.
+
+    Raises FormatError, NoSuchObject, Rejected, Unavailable.
+    """
+    key = key or entry.key(keys)
+    start = max(entry.object_bytes - FOOTER_BYTES, 0)
+    # Request one extra byte to detect an object that is too long.
+    data = await store.get(key, start, entry.object_bytes + 1)
+    _expect_size(entry, start + len(data))
+    _expect(entry, keys, parse_footer(data, entry.object_bytes))
+
+
+async def check_deeply(
+    store: ObjectStore,
+    keys: PartitionKeys,
+    entry: Entry,
+    make_check: MakeLogCheck | None,
+    *,
+    key: str = "",
+    with_indexes: bool = False,
+) -> int:
+    """Read a whole object, verify it against its entry and its checksums, and return the number of bytes read.
+
+    Without `make_check`, the batches are not parsed. A wrong index makes reads slower but loses no record, so it counts
+    only `with_indexes`. Raises FormatError, NoSuchObject, Rejected, Unavailable.
+    """
+    key = key or entry.key(keys)
+    data = await store.get(key, entry.log_bytes, entry.object_bytes + 1)
+    _expect_size(entry, entry.log_bytes + len(data))
+    tail = parse_tail(data, entry.object_bytes)
+    _expect(entry, keys, tail.footer)
+    # An entry ends before its object if a repair has replaced the object's last records.
+    whole = replace(entry, end_offset=tail.footer.info.end_offset)
+    check = make_check(whole) if make_check is not None else None
+    if check is not None and with_indexes:
+        check.expect_indexes(tail)
+    step = max(1, READ_BYTES // tail.footer.block_bytes) * tail.footer.block_bytes
+    for start in range(0, entry.log_bytes, step):
+        end = min(start + step, entry.log_bytes)
+        piece = await store.get(key, start, end)
+        if len(piece) != end - start:
+            raise FormatError(f"it ends within its log, at {start + len(piece)}")
+        tail.check(start, piece)
+        if check is not None:
+            check.feed(memoryview(piece))
+    if check is not None:
+        check.end()
+    return entry.object_bytes
+
+
+def _expect_size(entry: Entry, size: int) -> None:
+    if size < entry.object_bytes:
+        raise FormatError(f"it is shorter than the {entry.object_bytes} bytes in the manifest")
+    if size > entry.object_bytes:
+        raise FormatError(f"it is longer than the {entry.object_bytes} bytes in the manifest")
+
+
+def _expect(entry: Entry, keys: PartitionKeys, footer: Footer) -> None:
+    found = list(contradictions(entry, keys, footer))
+    if found:
+        raise FormatError("; ".join(found))

@@ -1,0 +1,641 @@
+"""Plans the restore of a lost cluster's topics and offsets into a new cluster (design 7.3).
+
+The plan depends only on the bucket's content and the target. An interrupted restore can therefore resume, and never
+writes different content under the same key (invariant 4).
+
+- The old prefix is only read. Every referenced segment and page is copied under the same name to the new cluster's
+  prefix. Objects that belonged to another partition (an *origin*) become the partition's own.
+- Each partition gets one new manifest, with an epoch above every epoch in the old prefix. The leaders of the new cluster
+  start above that epoch.
+- A deleted topic stays deleted unless it is requested, and can be undeleted later. A purged topic is never restored.
+- For a topic that opted out and has no uploads, only the definition is restored. A compacted topic is restored like a
+  tiered one, and its leaders download it.
+- A group may have consumed records that were never uploaded. Its offset is clamped to the restored end offset, with the
+  leader epoch of the last restored record, so that it does not skip new records. Offsets are dropped if their topic is
+  not restored, or was an earlier topic of the same name.
+- The state of share groups is cut in the same way. It is dropped if its topic gets a new id.
+- Commit timestamps are advanced to the creation time of the new cluster. Otherwise groups that were inactive for longer
+  than `offsets.retention.minutes` would lose their offsets immediately.
+"""
+
+from __future__ import annotations
+
+import base64
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from enum import Enum
+from typing import NamedTuple
+from uuid import UUID
+
+from strandline_tiered.formats.epochs import NO_EPOCH, History, epoch_at
+from strandline_tiered.formats.keys import (
+    ManifestName,
+    OffsetsName,
+    PageName,
+    PartitionKeys,
+    SegmentName,
+    TopicKeys,
+    TopicManifestName,
+)
+from strandline_tiered.formats.manifest import (
+    EntriesRemoved,
+    Entry,
+    Manifest,
+    PageRef,
+    Part,
+    apply,
+    empty_manifest,
+)
+from strandline_tiered.formats.manifest_format import make_page
+from strandline_tiered.formats.offsets_snapshot import CommittedOffset, OffsetsSnapshot, TopicPartition
+from strandline_tiered.formats.point_cut import Derivation
+from strandline_tiered.formats.share_ranges import cut_ranges
+from strandline_tiered.formats.topic_manifest import FINAL, TopicManifest
+
+CONSUMER_OFFSETS = "__consumer_offsets"
+SHARE_GROUP_STATE = "__share_group_state"
+INTERNAL_TOPICS = frozenset((CONSUMER_OFFSETS, "__transaction_state", SHARE_GROUP_STATE))
+"""Topics that a cluster creates itself."""
+SNAPSHOT_TOPICS = frozenset((CONSUMER_OFFSETS, SHARE_GROUP_STATE))
+"""The internal topics whose offsets are restored."""
+TIERING = "remote.storage.enable"
+DELETED = "it is deleted"
+"""The reason for skipping a topic with a tombstone."""
+
+DEFAULT_PARTITIONS = 50
+"""The default partition count of the internal topics, used if one has no topic manifest."""
+
+
+class Gap(NamedTuple):
+    """The offsets [start_offset, end_offset), which a manifest lists and no usable object has.
+
+    `open_transactions` counts the committed transactions that were open at the start of the gap.
+    """
+
+    start_offset: int
+    end_offset: int
+    open_transactions: int
+
+
+@dataclass(frozen=True, slots=True)
+class FoundPartition:
+    """A partition found in the bucket, with its newest `manifest`, if any, and the entries of that manifest's `pages`.
+
+    `highest_epoch` is the highest leader epoch in any object name. `problem` describes an unreadable object. `derived`
+    has the objects of the manifest that a restore to a point must create from stored ones. `lacks_manifest` means that
+    there are segments but no manifest.
+    """
+
+    keys: PartitionKeys
+    highest_epoch: int
+    manifest: Manifest | None = None
+    pages: Mapping[PageName, tuple[Entry, ...]] = field(default_factory=dict)
+    offsets: OffsetsSnapshot | None = None
+    problem: str = ""
+    derived: Mapping[SegmentName, Derivation] = field(default_factory=dict)
+    lacks_manifest: bool = False
+    unreadable: frozenset[SegmentName] = frozenset()
+    """The objects from which a restore to a point could not derive its own. The partition then has a `problem`."""
+    gaps: tuple[Gap, ...] = ()
+    """What a restore that allows gaps has removed from `manifest`."""
+    fillers: Mapping[SegmentName, bytes] = field(default_factory=dict)
+    """The contents of the new objects that cover these gaps."""
+    has_older_copy: bool = False
+    """Whether such a restore uses objects that a rewrite of the compacted log had replaced."""
+
+    def stored_entry(self, entry: Entry) -> Entry:
+        """Return the entry of the stored object from which an entry of `manifest` is copied or derived."""
+        derivation = self.derived.get(entry.name)
+        return derivation.source if derivation is not None else entry
+
+
+@dataclass(frozen=True, slots=True)
+class FoundTopic:
+    """A topic found in the bucket, with its newest topic manifest and the partitions that have objects, in order."""
+
+    keys: TopicKeys
+    highest_epoch: int
+    manifest: TopicManifest | None = None
+    partitions: tuple[FoundPartition, ...] = ()
+    problem: str = ""
+
+    @property
+    def label(self) -> str:
+        """`NAME-ID`, which identifies the topic if its name is ambiguous."""
+        return f"{self.keys.topic}-{self.keys.topic_id}"
+
+    @property
+    def is_deleted(self) -> bool:
+        """Whether the topic has a tombstone."""
+        return self.manifest is not None and self.manifest.deleted_at_ms is not None
+
+    @property
+    def is_purged(self) -> bool:
+        """Whether the topic has the final tombstone, after which its objects are swept."""
+        return self.manifest is not None and self.manifest.name == FINAL
+
+    @property
+    def damage(self) -> list[str]:
+        """The problems that prevent the topic's restore."""
+        found = [self.problem, *(partition.problem for partition in self.partitions)]
+        if self.manifest is None and not self.problem:
+            found.append(f"{self.label} has no topic manifest: its configuration is unknown")
+        return [problem for problem in found if problem]
+
+    @property
+    def object_bytes(self) -> int:
+        """The size of the objects that the topic's manifests reference."""
+        return sum(
+            partition.manifest.object_bytes for partition in self.partitions if partition.manifest is not None
+        )
+
+
+class Tiers(Enum):
+    """Whether a topic's configuration enables tiering, and if not, why."""
+
+    YES = "yes"
+    SWITCHED_OFF = f"{TIERING} is false"
+
+
+class Choice(NamedTuple):
+    """Selects topics by name or as `NAME-ID`. An empty `topics` selects all, and `left_out` takes precedence.
+
+    A deleted topic is undeleted if it is named, or with `include_deleted`. The topics in `kept` were restored by an earlier
+    run, and are selected in any case.
+    """
+
+    topics: frozenset[str] = frozenset()
+    left_out: frozenset[str] = frozenset()
+    include_deleted: bool = False
+    kept: frozenset[str] = frozenset()
+
+    def includes(self, topic: FoundTopic) -> bool:
+        """Whether the topic is selected."""
+        names = {topic.keys.topic, topic.label}
+        is_named = not self.topics or bool(names & self.topics)
+        return bool(names & self.kept) or (is_named and not names & self.left_out)
+
+    def unknown(self, topics: Iterable[FoundTopic]) -> list[str]:
+        """Return the given names that match no topic."""
+        known = {name for topic in topics for name in (topic.keys.topic, topic.label)}
+        return sorted((self.topics | self.left_out) - known)
+
+
+@dataclass(frozen=True, slots=True)
+class ObjectCopy:
+    """A segment object to copy from the key `source` to the key `target`, or to derive from that source."""
+
+    source: str
+    entry: Entry
+    target: str
+    derivation: Derivation | None = None
+    content: bytes | None = None
+    """The object itself, if it covers a gap and has no source."""
+
+
+@dataclass(frozen=True, slots=True)
+class PartitionPlan:
+    """The plan for one partition: the `manifest` to write, and the content of its `pages` by key.
+
+    `former_high_watermark` comes from the old cluster's last manifest, and is -1 if there was none.
+    """
+
+    keys: PartitionKeys
+    manifest: Manifest
+    copies: tuple[ObjectCopy, ...] = ()
+    pages: Mapping[str, bytes] = field(default_factory=dict)
+    former_high_watermark: int = -1
+
+    @property
+    def leader_epoch(self) -> int:
+        """The epoch in which the partition is created. Its leaders use higher epochs."""
+        return self.manifest.name.leader_epoch
+
+    @property
+    def gap(self) -> int:
+        """A lower bound on the number of committed records that the bucket lacks."""
+        fillers = [copy.entry for copy in self.copies if copy.content is not None]
+        filled = sum(entry.end_offset - entry.start_offset for entry in fillers)
+        return filled + max(0, self.former_high_watermark - self.manifest.end_offset)
+
+    @property
+    def object_bytes(self) -> int:
+        """Bytes to copy."""
+        return sum(copy.entry.object_bytes for copy in self.copies)
+
+
+@dataclass(frozen=True, slots=True)
+class TopicPlan:
+    """One topic of the new cluster. Without `partitions` only its definition is restored, under a new id."""
+
+    keys: TopicKeys
+    manifest: TopicManifest
+    partitions: tuple[PartitionPlan, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class TopicsPlan:
+    """The topics to restore, the `skipped` (topic, reason) pairs, `notes` for the user, and blocking `problems`.
+
+    `deleted` has those of the skipped topics that come back as deleted topics.
+    """
+
+    topics: tuple[TopicPlan, ...] = ()
+    skipped: tuple[tuple[str, str], ...] = ()
+    notes: tuple[str, ...] = ()
+    problems: tuple[str, ...] = ()
+    deleted: tuple[TopicPlan, ...] = ()
+
+
+def plan_topics(
+    found: Sequence[FoundTopic], *, target: UUID, choice: Choice, tiers: Callable[[Mapping[str, str]], Tiers]
+) -> TopicsPlan:
+    """Plan the restore of the found topics, except internal ones.
+
+    `target` is the id of the new cluster. `tiers` returns whether a topic configuration enables tiering. A single problem,
+    such as a damaged topic or two explicitly selected topics with one name, results in a plan without any topics.
+    """
+    problems = [f"there is no topic {name} in the bucket" for name in choice.unknown(found)]
+    skipped: list[tuple[str, str]] = []
+    notes: list[str] = []
+    wanted: list[FoundTopic] = []
+    deleted: list[TopicPlan] = []
+    live_names = {topic.keys.topic for topic in found if not topic.is_deleted and choice.includes(topic)}
+    successors = _successors(found, choice)
+    for topic in found:
+        if topic.keys.topic in INTERNAL_TOPICS:
+            continue
+        if topic.is_deleted and not _is_requested(topic, choice, live_names):
+            skipped.append((topic.label, DELETED))
+            # Damage to a deleted topic must not hold up the restore of the others.
+            if choice.includes(topic) and topic.object_bytes and not topic.is_purged and not topic.damage:
+                deleted.append(_plan_topic(topic, target, tiers, []))
+        elif not choice.includes(topic):
+            skipped.append((topic.label, "it was not selected"))
+        elif topic.label in successors:
+            skipped.append((topic.label, f"{successors[topic.label]} has the same name"))
+            notes.append(
+                f"{topic.keys.topic}: another topic has this name; select {topic.label} to restore that one"
+            )
+        else:
+            wanted.append(topic)
+            problems += topic.damage
+    problems += _selection_problems(found, wanted, choice)
+    for name, count in sorted(Counter(topic.keys.topic for topic in wanted).items()):
+        if count > 1:
+            labels = ", ".join(topic.label for topic in wanted if topic.keys.topic == name)
+            problems.append(f"{count} topics are called {name}; leave out all but one: {labels}")
+    if problems:
+        return TopicsPlan((), tuple(skipped), (), tuple(problems))
+    topics = [_plan_topic(_undeleted(topic, notes), target, tiers, notes) for topic in wanted]
+    return TopicsPlan(tuple(topics), tuple(skipped), tuple(notes), deleted=tuple(deleted))
+
+
+def _successors(found: Sequence[FoundTopic], choice: Choice) -> dict[str, str]:
+    """Map the label of each topic that has lost its name without being deleted to the label of the name's owner.
+
+    A cluster that was rolled back forgets its newer topics, and may create them again. It no longer writes the
+    manifests of the forgotten ones. A topic that is selected by its label takes precedence.
+    """
+    ranked: dict[str, list[tuple[float, str]]] = {}
+    labels = choice.topics | choice.kept
+    for topic in found:
+        if topic.manifest is not None and not topic.is_deleted and choice.includes(topic):
+            rank = float("inf") if topic.label in labels else topic.manifest.written_at_ms
+            ranked.setdefault(topic.keys.topic, []).append((rank, topic.label))
+    successors: dict[str, str] = {}
+    for namesakes in ranked.values():
+        best_rank, owner = max(namesakes)
+        successors |= {label: owner for rank, label in namesakes if rank < best_rank}
+    return successors
+
+
+def _undeleted(topic: FoundTopic, notes: list[str]) -> FoundTopic:
+    if topic.manifest is None or not topic.is_deleted:
+        return topic
+    notes.append(f"{topic.keys.topic}: was deleted in the old cluster, and is restored on request")
+    return replace(topic, manifest=replace(topic.manifest, deleted_at_ms=None))
+
+
+def _is_requested(deleted: FoundTopic, choice: Choice, live_names: set[str]) -> bool:
+    """Whether a deleted topic is to be restored. A name without an id means the live topic, if there is one."""
+    if deleted.is_purged or not choice.includes(deleted):
+        return False
+    name = deleted.keys.topic
+    return deleted.label in choice.topics | choice.kept or (
+        (name in choice.topics or choice.include_deleted) and name not in live_names
+    )
+
+
+def _selection_problems(
+    found: Sequence[FoundTopic], wanted: Sequence[FoundTopic], choice: Choice
+) -> Iterator[str]:
+    """Yield why a named topic would not be restored."""
+    restored = {*SNAPSHOT_TOPICS, *(name for topic in wanted for name in (topic.keys.topic, topic.label))}
+    for name in sorted(choice.topics - restored):
+        matches = [topic for topic in found if name in (topic.keys.topic, topic.label)]
+        if not matches or matches[0].keys.topic in SNAPSHOT_TOPICS:
+            continue
+        if matches[0].keys.topic in INTERNAL_TOPICS:
+            yield f"topic {name} is internal and cannot be restored"
+        elif all(topic.is_purged for topic in matches):
+            yield f"topic {name} was deleted and purged, so its records are no longer in the bucket"
+        else:
+            yield f"topic {name} is both named and left out"
+
+
+def _plan_topic(
+    topic: FoundTopic, target: UUID, tiers: Callable[[Mapping[str, str]], Tiers], notes: list[str]
+) -> TopicPlan:
+    old = topic.manifest
+    assert old is not None, "topics without a manifest are a problem"
+    keys = TopicKeys(target, topic.keys.topic, topic.keys.topic_id)
+    config = dict(old.config)
+    tiered = tiers(config)
+    if tiered is Tiers.SWITCHED_OFF and topic.object_bytes:
+        # The restored replicas start empty, so the records are readable only with tiering enabled.
+        notes.append(f"{topic.keys.topic}: {TIERING}=false is left out, so that its records can be read")
+        del config[TIERING]
+        tiered = Tiers.YES
+    if tiered is not Tiers.YES:
+        notes.append(f"{topic.keys.topic}: restored empty, {tiered.value}")
+        return TopicPlan(keys, replace(old, config=config))
+    if "compact" in config.get("cleanup.policy", "") and all(
+        partition.manifest is None for partition in topic.partitions
+    ):
+        notes.append(f"{topic.keys.topic}: restored empty, the bucket has no records of this compacted topic")
+    found = {partition.keys.partition: partition for partition in topic.partitions}
+    count = max(old.partitions, *(number + 1 for number in found), 1)
+    partitions = tuple(
+        _plan_partition(topic, keys.partition(number), found.get(number)) for number in range(count)
+    )
+    manifest = replace(
+        old,
+        name=TopicManifestName(partitions[0].leader_epoch, 1),
+        topic_epoch=0,
+        partitions=count,
+        config=config,
+    )
+    return TopicPlan(keys, manifest, partitions)
+
+
+def _plan_partition(topic: FoundTopic, keys: PartitionKeys, found: FoundPartition | None) -> PartitionPlan:
+    epochs = [topic.highest_epoch] if keys.partition == 0 else []
+    if found is not None:
+        epochs.append(found.highest_epoch)
+    name = ManifestName(max(epochs, default=0) + 1, 1)
+    if found is None or found.manifest is None:
+        return PartitionPlan(keys, replace(empty_manifest(keys.topic_id, keys.partition, 0), name=name))
+    old = without_expired_parts(found.manifest)
+    parts: list[Part] = []
+    pages: dict[str, bytes] = {}
+    copies: dict[str, ObjectCopy] = {}
+    for part in old.parts:
+        entries = found.pages[part.name] if isinstance(part, PageRef) else (part,)
+        for entry in entries:
+            target = keys.key(entry.name)
+            source = found.stored_entry(entry).key(found.keys)
+            copies[target] = ObjectCopy(
+                source, entry, target, found.derived.get(entry.name), found.fillers.get(entry.name)
+            )
+        if isinstance(part, Entry):
+            parts.append(replace(part, origin=""))
+        else:
+            own = tuple(replace(entry, origin="") for entry in entries)
+            page, data = make_page(own, part.name.leader_epoch, part.name.object_id)
+            parts.append(page)
+            pages[keys.key(page.name)] = data
+    # Keep the old manifest's timestamp, so that the plan is deterministic.
+    manifest = replace(old, name=name, high_watermark=old.end_offset, parts=tuple(parts))
+    return PartitionPlan(keys, manifest, tuple(copies.values()), pages, found.manifest.high_watermark)
+
+
+def without_expired_parts(manifest: Manifest) -> Manifest:
+    """Return the manifest without the entries and pages that end at or below its log start.
+
+    If no part remains, the end offset is raised to the log start, so that offsets are never reused.
+    """
+    while True:
+        manifest = apply(manifest, EntriesRemoved())
+        first = manifest.parts[0] if manifest.parts else None
+        if first is None or first.end_offset > manifest.log_start:
+            break
+        manifest = replace(manifest, parts=manifest.parts[1:])
+    if not manifest.parts and manifest.log_start > manifest.end_offset:
+        high_watermark = max(manifest.high_watermark, manifest.log_start)
+        return replace(manifest, end_offset=manifest.log_start, high_watermark=high_watermark)
+    return manifest
+
+
+class RestoredEnd(NamedTuple):
+    """The end of a restored partition. `topic_id` is None if the topic gets a new id."""
+
+    end_offset: int
+    epochs: History
+    topic_id: UUID | None
+
+
+@dataclass(frozen=True, slots=True)
+class GroupReport:
+    """How many of a group's offsets were restored, how many of those were clamped, and how many were dropped."""
+
+    group: str
+    restored: int
+    clamped: int
+    left_out: int
+
+
+@dataclass(frozen=True, slots=True)
+class OffsetsPlan:
+    """The plan for `__consumer_offsets`. `keys` is None if the bucket has no objects of that topic.
+
+    `snapshots` has one snapshot per partition, in the epoch in which the partitions are created. `share` is the same plan
+    for `__share_group_state`. `problems` covers both topics.
+    """
+
+    keys: TopicKeys | None = None
+    leader_epoch: int = 0
+    snapshots: tuple[OffsetsSnapshot, ...] = ()
+    groups: tuple[GroupReport, ...] = ()
+    problems: tuple[str, ...] = ()
+    share: OffsetsPlan | None = None
+
+    @property
+    def share_groups(self) -> tuple[GroupReport, ...]:
+        """The reports of the share groups."""
+        return self.share.groups if self.share is not None else ()
+
+    def objects(self) -> Iterator[tuple[str, OffsetsSnapshot]]:
+        """Yield the snapshots of both topics, each with its key."""
+        if self.keys is not None:
+            yield from ((self.keys.partition(one.partition).key(one.name), one) for one in self.snapshots)
+        if self.share is not None:
+            yield from self.share.objects()
+
+
+@dataclass(slots=True)
+class _RestoredOffsets:
+    restored: int = 0
+    clamped: int = 0
+    left_out: int = 0
+    offsets: dict[TopicPartition, CommittedOffset] = field(default_factory=dict)
+
+
+def plan_offsets(
+    found: Sequence[FoundTopic],
+    topics: Sequence[TopicPlan],
+    *,
+    target: UUID,
+    choice: Choice,
+    partition_of: Callable[[str, int], int],
+    restored_at_ms: int,
+    sequence: int = 1,
+) -> OffsetsPlan:
+    """Plan the offsets snapshots of the new cluster, for the restored `topics`.
+
+    `partition_of(key, count)` returns the partition of a coordinator key. `restored_at_ms` is the creation time of the new
+    cluster, and must be the same on every run with this `sequence`. If an old internal topic is ambiguous or damaged, the
+    plan contains only problems.
+    """
+    sources = {name: _internal_topics(found, name, choice) for name in sorted(SNAPSHOT_TOPICS)}
+    if problems := tuple(
+        problem for candidates in sources.values() for problem in _offsets_problems(candidates)
+    ):
+        return OffsetsPlan(problems=problems)
+    ends = _restored_ends(topics)
+    plan = OffsetsPlan()
+    for topic in sources[CONSUMER_OFFSETS]:
+        groups = _clamp(topic, ends, restored_at_ms)
+        plan = _place(topic, groups, target, sequence, lambda group, _, count: partition_of(group, count))
+    for topic in sources[SHARE_GROUP_STATE]:
+        # These snapshots name topics by id.
+        by_id = {where._replace(topic=str(end.topic_id)): end for where, end in ends.items() if end.topic_id}
+        groups = _clamp(topic, by_id, restored_at_ms)
+        share = _place(
+            topic,
+            groups,
+            target,
+            sequence,
+            lambda group, where, count: partition_of(_share_key(group, where), count),
+        )
+        # Without start offsets, the new cluster creates the topic on first use.
+        is_needed = any(report.restored for report in share.groups)
+        plan = replace(plan, share=share if is_needed else OffsetsPlan(groups=share.groups))
+    return plan
+
+
+def _internal_topics(found: Sequence[FoundTopic], name: str, choice: Choice) -> list[FoundTopic]:
+    return [
+        topic
+        for topic in found
+        if topic.keys.topic == name and not topic.is_deleted and not {name, topic.label} & choice.left_out
+    ]
+
+
+def _offsets_problems(candidates: Sequence[FoundTopic]) -> Iterator[str]:
+    if len(candidates) > 1:
+        labels = ", ".join(topic.label for topic in candidates)
+        yield f"{len(candidates)} topics are called {candidates[0].keys.topic}; leave out all but one: {labels}"
+    elif candidates:
+        yield from filter(None, (candidates[0].problem, *(one.problem for one in candidates[0].partitions)))
+
+
+def _share_key(group: str, where: TopicPartition) -> str:
+    """Return the coordinator key of a share partition, which has the topic id in Kafka's notation."""
+    topic_id = base64.urlsafe_b64encode(UUID(where.topic).bytes).rstrip(b"=").decode()
+    return f"{group}:{topic_id}:{where.partition}"
+
+
+def _place(
+    topic: FoundTopic,
+    groups: Mapping[str, _RestoredOffsets],
+    target: UUID,
+    sequence: int,
+    partition_of: Callable[[str, TopicPartition, int], int],
+) -> OffsetsPlan:
+    """Distribute the restored offsets over the partitions of an internal topic."""
+    declared = topic.manifest.partitions if topic.manifest is not None else DEFAULT_PARTITIONS
+    count = max(declared, *(partition.keys.partition + 1 for partition in topic.partitions), 1)
+    epoch = 1 + max((topic.highest_epoch, *(partition.highest_epoch for partition in topic.partitions)))
+    written_at_ms = max((one.offsets.written_at_ms for one in topic.partitions if one.offsets), default=0)
+    placed: list[dict[str, dict[TopicPartition, CommittedOffset]]] = [{} for _ in range(count)]
+    for group, counted in groups.items():
+        for where, committed in counted.offsets.items():
+            placed[partition_of(group, where, count)].setdefault(group, {})[where] = committed
+    return OffsetsPlan(
+        topic.keys._replace(cluster_id=target),
+        epoch,
+        tuple(
+            OffsetsSnapshot(number, OffsetsName(epoch, sequence), 0, offsets, written_at_ms)
+            for number, offsets in enumerate(placed)
+        ),
+        tuple(
+            GroupReport(group, counted.restored, counted.clamped, counted.left_out)
+            for group, counted in sorted(groups.items())
+        ),
+    )
+
+
+def _restored_ends(topics: Sequence[TopicPlan]) -> dict[TopicPartition, RestoredEnd]:
+    ends: dict[TopicPartition, RestoredEnd] = {}
+    for topic in topics:
+        for partition in topic.partitions:
+            manifest = partition.manifest
+            ends[TopicPartition(topic.keys.topic, partition.keys.partition)] = RestoredEnd(
+                manifest.end_offset, manifest.epochs, topic.keys.topic_id
+            )
+        if not topic.partitions:
+            for number in range(topic.manifest.partitions):
+                ends[TopicPartition(topic.keys.topic, number)] = RestoredEnd(0, (), None)
+    return ends
+
+
+def _clamp(
+    topic: FoundTopic, ends: Mapping[TopicPartition, RestoredEnd], restored_at_ms: int
+) -> dict[str, _RestoredOffsets]:
+    groups: dict[str, _RestoredOffsets] = {}
+    for snapshot in (partition.offsets for partition in topic.partitions if partition.offsets is not None):
+        for group, offsets in snapshot.groups.items():
+            count = groups.setdefault(group, _RestoredOffsets())
+            for where, committed in offsets.items():
+                end = ends.get(where)
+                if end is None or not _is_same_topic(committed, end):
+                    count.left_out += 1
+                    continue
+                new = clamped(committed, end)
+                if topic.keys.topic == SHARE_GROUP_STATE:
+                    new = new._replace(metadata=cut_ranges(new.metadata, end.end_offset))
+                count.restored += 1
+                count.clamped += new.offset != committed.offset
+                committed_at_ms = max(new.committed_at_ms, restored_at_ms)
+                count.offsets[where] = new._replace(committed_at_ms=committed_at_ms)
+    return groups
+
+
+def _is_same_topic(committed: CommittedOffset, end: RestoredEnd) -> bool:
+    """Whether an offset was committed for the restored topic. An unknown topic id matches any topic."""
+    return None in (committed.topic_id, end.topic_id) or committed.topic_id == end.topic_id
+
+
+def clamped(committed: CommittedOffset, end: RestoredEnd) -> CommittedOffset:
+    """Return the committed offset, clamped to the restored end offset and the last restored leader epoch."""
+    committed = committed._replace(topic_id=end.topic_id if committed.topic_id is not None else None)
+    epoch = epoch_at(end.epochs, end.end_offset - 1) if end.end_offset else NO_EPOCH
+    if committed.offset > end.end_offset:
+        return committed._replace(offset=end.end_offset, leader_epoch=epoch)
+    # A consumer waits for metadata with at least the committed epoch, which the new cluster may never reach.
+    return committed._replace(leader_epoch=min(committed.leader_epoch, epoch))
+
+
+def with_sequence(topic: TopicPlan, sequence: int) -> TopicPlan:
+    """Return the plan with this sequence number in all manifest names, so that it outranks earlier attempts."""
+    partitions = tuple(
+        replace(
+            partition,
+            manifest=replace(partition.manifest, name=ManifestName(partition.leader_epoch, sequence)),
+        )
+        for partition in topic.partitions
+    )
+    name = topic.manifest.name._replace(sequence=sequence)
+    return TopicPlan(topic.keys, replace(topic.manifest, name=name), partitions)

@@ -1,0 +1,229 @@
+"""Counts the requests sent to a bucket and estimates their cost.
+
+`CountingStore` sits between `RetryingStore` and the real store, so that it counts every attempt, as the provider does.
+
+`monthly_cost` is only an estimate. It ignores minimum storage durations, volume discounts, retrieval from cold storage
+classes, taxes and other users of the bucket.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from dataclasses import dataclass, field, fields, replace
+from typing import NamedTuple
+
+from strandline_tiered.stores.object_store import (
+    Content,
+    InvalidKey,
+    NoSuchObject,
+    ObjectExists,
+    ObjectInfo,
+    ObjectStore,
+    ObjectStoreError,
+    Rejected,
+    SourceFailed,
+    as_source,
+)
+
+SECONDS_PER_MONTH = 30 * 24 * 3600
+GIB = 1 << 30
+
+KEYS_PER_LIST = 1000
+"""Keys per page of a listing. Each page is one request."""
+KEYS_PER_DELETE = 1000
+
+
+class FailingOperation(NamedTuple):
+    """The requests of one operation that have failed in a row, and the error of the first."""
+
+    requests: int
+    error: ObjectStoreError
+
+
+@dataclass(slots=True)
+class RequestCounts:
+    """Requests and bytes since startup. `gets` includes HEAD, and a failed request also counts under its own type.
+
+    `responses` counts the requests that prove the bucket usable: successes, `NoSuchObject` and `ObjectExists`.
+    `last_failure` is the message of the most recent other error. `failing` has the operations (put, get, list, delete)
+    whose last request failed, and `on_rejected` is called when a rejection adds one. These fields do not affect the cost.
+    """
+
+    puts: int = 0
+    gets: int = 0
+    lists: int = 0
+    deletes: int = 0
+    bytes_put: int = 0
+    bytes_got: int = 0
+    failures: int = 0
+    responses: int = field(default=0, compare=False)
+    last_failure: str = field(default="", compare=False)
+    failing: dict[str, FailingOperation] = field(default_factory=dict, compare=False)
+    on_rejected: Callable[[], None] | None = field(default=None, compare=False)
+
+    def copy(self) -> RequestCounts:
+        """Return a snapshot of the counts."""
+        return replace(self)
+
+    def since(self, earlier: RequestCounts) -> RequestCounts:
+        """Return the increase since the snapshot `earlier`."""
+        counted = [member.name for member in fields(self) if member.type == "int"]
+        return RequestCounts(**{name: getattr(self, name) - getattr(earlier, name) for name in counted})
+
+
+class CountingStore:
+    """See `ObjectStore`. A put larger than `part_bytes` counts as one request per part plus two, as in `S3Store`."""
+
+    def __init__(self, store: ObjectStore, *, part_bytes: int | None = None) -> None:
+        self._store = store
+        self._part_bytes = part_bytes
+        self.counts = RequestCounts()
+
+    @contextlib.contextmanager
+    def _outcome(self, operation: str) -> Iterator[None]:
+        """Count the outcome of a request."""
+        try:
+            yield
+        except BaseException as error:
+            self._failed(operation, error)
+            raise
+        self._responded(operation)
+
+    def _responded(self, operation: str) -> None:
+        self.counts.responses += 1
+        self.counts.failing.pop(operation, None)
+
+    def _failed(self, operation: str, error: BaseException) -> None:
+        counts = self.counts
+        counts.failures += 1
+        if isinstance(error, NoSuchObject | ObjectExists):
+            self._responded(operation)
+        elif isinstance(error, ObjectStoreError):
+            counts.last_failure = str(error)
+            if not isinstance(error, SourceFailed | InvalidKey):
+                count, first = counts.failing.get(operation, (0, error))
+                counts.failing[operation] = FailingOperation(count + 1, first)
+                if not count and isinstance(error, Rejected) and counts.on_rejected is not None:
+                    counts.on_rejected()
+
+    async def put(self, key: str, content: Content, *, if_absent: bool = False) -> bool:
+        """See `ObjectStore.put`."""
+        source = as_source(content)
+        parts = 1 if self._part_bytes is None else max(1, -(-source.size // self._part_bytes))
+        self.counts.puts += parts if parts == 1 else parts + 2
+        self.counts.bytes_put += source.size
+        with self._outcome("put"):
+            return await self._store.put(key, source, if_absent=if_absent)
+
+    async def get(self, key: str, start: int = 0, end: int | None = None) -> bytes:
+        """See `ObjectStore.get`."""
+        self.counts.gets += 1
+        with self._outcome("get"):
+            data = await self._store.get(key, start, end)
+        self.counts.bytes_got += len(data)
+        return data
+
+    async def head(self, key: str) -> ObjectInfo:
+        """See `ObjectStore.head`. It is billed as a GET."""
+        self.counts.gets += 1
+        with self._outcome("get"):
+            return await self._store.head(key)
+
+    async def list(self, prefix: str, *, after: str = "") -> AsyncIterator[ObjectInfo]:
+        """See `ObjectStore.list`."""
+        found = 0
+        try:
+            async for info in self._store.list(prefix, after=after):
+                self.counts.lists += found % KEYS_PER_LIST == 0
+                found += 1
+                yield info
+        except GeneratorExit:
+            raise
+        except BaseException as error:
+            self._failed("list", error)
+            raise
+        else:
+            self._responded("list")
+        finally:
+            self.counts.lists += found == 0
+
+    async def copy(self, source: ObjectInfo, key: str) -> None:
+        """See `ObjectStore.copy`. It is billed like a put, but causes no traffic."""
+        parts = 1 if self._part_bytes is None else max(1, -(-source.size // self._part_bytes))
+        self.counts.puts += parts if parts == 1 else parts + 2
+        with self._outcome("put"):
+            await self._store.copy(source, key)
+
+    async def delete(self, keys: Sequence[str]) -> None:
+        """See `ObjectStore.delete`."""
+        self.counts.deletes += -(-len(keys) // KEYS_PER_DELETE)
+        with self._outcome("delete"):
+            await self._store.delete(keys)
+
+    async def close(self) -> None:
+        """See `ObjectStore.close`."""
+        await self._store.close()
+
+
+@dataclass(frozen=True, slots=True)
+class Prices:
+    """Prices in any single currency. The defaults are US dollars for S3 Standard within us-east-1 in 2025."""
+
+    per_gib_month: float = 0.023
+    per_1000_puts: float = 0.005
+    per_1000_gets: float = 0.0004
+    per_1000_lists: float = 0.005
+    per_1000_deletes: float = 0.0
+    per_gib_put: float = 0.0
+    per_gib_got: float = 0.0
+    """Price of egress: 0 within a region, about 0.09 to the internet."""
+
+    def __post_init__(self) -> None:
+        for member in fields(self):
+            if not 0 <= getattr(self, member.name) < float("inf"):
+                raise ValueError(f"{member.name} is not a valid price: {getattr(self, member.name)}")
+
+    @classmethod
+    def parse(cls, text: str) -> Prices:
+        """Parse `name=number,...`. Omitted prices keep their defaults. Raises ValueError."""
+        known = {member.name for member in fields(cls)}
+        chosen: dict[str, float] = {}
+        for item in filter(None, (part.strip() for part in text.split(","))):
+            name, equals, number = item.partition("=")
+            if not equals or name.strip() not in known:
+                raise ValueError(f"{item!r}: prices are {', '.join(sorted(known))}")
+            chosen[name.strip()] = float(number)
+        return cls(**chosen)
+
+
+@dataclass(frozen=True, slots=True)
+class MonthlyCost:
+    """The cost of 30 days, in the currency of the prices."""
+
+    storage: float
+    requests: float
+    traffic: float
+
+    @property
+    def total(self) -> float:
+        """The sum of all costs."""
+        return self.storage + self.requests + self.traffic
+
+
+def monthly_cost(stored_bytes: int, counts: RequestCounts, seconds: float, prices: Prices) -> MonthlyCost:
+    """Estimate the monthly cost from the stored bytes and from `counts`, which cover the last `seconds`."""
+    months = seconds / SECONDS_PER_MONTH
+    per_month = 1 / months if months > 0 else 0.0
+    requests = (
+        counts.puts * prices.per_1000_puts
+        + counts.gets * prices.per_1000_gets
+        + counts.lists * prices.per_1000_lists
+        + counts.deletes * prices.per_1000_deletes
+    ) / 1000
+    traffic = (counts.bytes_put * prices.per_gib_put + counts.bytes_got * prices.per_gib_got) / GIB
+    return MonthlyCost(
+        storage=stored_bytes / GIB * prices.per_gib_month,
+        requests=requests * per_month,
+        traffic=traffic * per_month,
+    )

@@ -1,0 +1,255 @@
+"""An object store backed by a directory. It is the default of `strandline dev`.
+
+A key is a path under the root. A key component that is too long for a file name is split across nested directories. An
+object is written to a temporary file, synced and then renamed, so it appears atomically even across a power failure.
+With `if_absent`, `os.link` replaces the rename because it fails if the name exists. File I/O runs in a thread.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import shutil
+import tempfile
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from itertools import takewhile
+from pathlib import Path
+from typing import ParamSpec, TypeVar
+from uuid import uuid4
+
+from strandline_tiered.stores.file_sync import sync_file
+from strandline_tiered.stores.object_store import (
+    Content,
+    NoSuchObject,
+    ObjectExists,
+    ObjectInfo,
+    Source,
+    Unavailable,
+    as_source,
+    check_key,
+    pieces,
+)
+
+_TEMPORARY = ".incoming"
+_NOT_LISTED = (_TEMPORARY, "lost+found")
+"""Subdirectories of the root that hold no objects. Only the superuser can read a volume's `lost+found`."""
+_PIECES_PER_SYNC = 8
+_MAX_NAME_BYTES = 255
+"""Maximum length of a file name in bytes. A key component may be longer."""
+_CONTINUATION = "\\"
+"""Suffix of a directory that holds the first piece of a split component. Keys cannot contain this character."""
+_MAX_SYNCED_DIRECTORIES = 1000
+"""Maximum number of directories remembered as synced."""
+_NAME_ATTEMPTS = 20
+"""How often a write creates its directory, because a concurrent deletion removes directories that are empty."""
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+class DirectoryStore:
+    """See `ObjectStore`. Several processes may use one directory."""
+
+    def __init__(self, root: str | Path) -> None:
+        self._root = Path(root).absolute()
+        self._durable: dict[str, int] = {}
+        """Directories whose own entries are synced. The inode reveals whether another process has recreated one.
+
+        The keys are strings, because a `Path` is several times as large and may outlive its topic here.
+        """
+
+    async def put(self, key: str, content: Content, *, if_absent: bool = False) -> bool:
+        """See `ObjectStore.put`."""
+        check_key(key)
+        await self._in_thread(self._put, key, as_source(content), if_absent)
+        return False
+
+    async def get(self, key: str, start: int = 0, end: int | None = None) -> bytes:
+        """See `ObjectStore.get`."""
+        return await self._in_thread(self._get, key, start, end)
+
+    async def head(self, key: str) -> ObjectInfo:
+        """See `ObjectStore.head`."""
+        return await self._in_thread(self._head, key)
+
+    async def list(self, prefix: str, *, after: str = "") -> AsyncIterator[ObjectInfo]:
+        """See `ObjectStore.list`."""
+        for info in await self._in_thread(self._list, prefix, after):
+            yield info
+
+    async def copy(self, source: ObjectInfo, key: str) -> None:
+        """See `ObjectStore.copy`. Uses a hard link if possible, which is safe because objects are immutable."""
+        await self._in_thread(self._copy, self._path(source.key), self._path(key))
+
+    async def delete(self, keys: Sequence[str]) -> None:
+        """See `ObjectStore.delete`."""
+        await self._in_thread(self._delete, keys)
+
+    async def close(self) -> None:
+        """See `ObjectStore.close`."""
+
+    async def _in_thread(self, work: Callable[P, T], *arguments: P.args, **keywords: P.kwargs) -> T:
+        try:
+            return await asyncio.to_thread(work, *arguments, **keywords)
+        except OSError as error:
+            raise Unavailable(f"{self._root}: {error}") from error
+
+    def _path(self, key: str) -> Path:
+        check_key(key)
+        return self._root / _to_path(key)
+
+    def _key(self, path: Path) -> str:
+        return path.relative_to(self._root).as_posix().replace(f"{_CONTINUATION}/", "")
+
+    def _put(self, key: str, source: Source, if_absent: bool) -> None:
+        path = self._path(key)
+        incoming = self._root / _TEMPORARY
+        incoming.mkdir(parents=True, exist_ok=True)
+        handle, temporary = tempfile.mkstemp(dir=incoming)
+        try:
+            with os.fdopen(handle, "wb") as file:
+                for number, piece in enumerate(pieces(source), 1):
+                    file.write(piece)
+                    # The directory often shares a disk with the logs, whose syncs would wait for one large sync.
+                    if number % _PIECES_PER_SYNC == 0:
+                        file.flush()
+                        sync_file(file.fileno())
+                file.flush()
+                sync_file(file.fileno())
+            try:
+                self._name(Path(temporary), path, os.link if if_absent else os.replace)
+            except FileExistsError:
+                raise ObjectExists(key) from None
+        finally:
+            with contextlib.suppress(FileNotFoundError):
+                Path(temporary).unlink()
+
+    def _copy(self, source: Path, path: Path) -> None:
+        if not source.is_file():
+            raise NoSuchObject(self._key(source))
+        incoming = self._root / _TEMPORARY
+        incoming.mkdir(parents=True, exist_ok=True)
+        temporary = incoming / f"copy-{uuid4()}"
+        try:
+            try:
+                os.link(source, temporary)
+            except FileNotFoundError:
+                raise NoSuchObject(self._key(source)) from None
+            except OSError:  # hard links are unsupported, or this file has too many
+                shutil.copyfile(source, temporary)
+                with temporary.open("rb") as file:
+                    sync_file(file.fileno())
+            self._name(temporary, path, os.replace)
+        finally:
+            # If both names refer to the same file, `replace` does nothing and leaves the temporary name behind.
+            temporary.unlink(missing_ok=True)
+
+    def _name(self, temporary: Path, path: Path, move: Callable[[Path, Path], None]) -> None:
+        """Give a complete file its durable name."""
+        for _ in range(_NAME_ATTEMPTS):
+            try:
+                move(temporary, path)
+            except FileNotFoundError:
+                for folder in takewhile(lambda parent: not parent.exists(), path.parents):
+                    self._durable.pop(str(folder), None)  # a new directory may reuse a removed one's inode
+                with contextlib.suppress(FileNotFoundError, FileExistsError):
+                    path.parent.mkdir(parents=True)
+            else:
+                self._sync_names(path.parent)
+                return
+        raise FileNotFoundError(f"cannot create {path}")
+
+    def _sync_names(self, directory: Path) -> None:
+        """Sync the directory of a new file, and its ancestors, which may also be new."""
+        found: dict[str, int] = {}
+        for folder in (directory, *directory.parents):
+            descriptor = os.open(folder, os.O_RDONLY)
+            try:
+                sync_file(descriptor)
+                found[str(folder)] = os.fstat(descriptor).st_ino
+            finally:
+                os.close(descriptor)
+            if folder == self._root or self._durable.get(str(folder)) == found[str(folder)]:
+                break
+        if len(self._durable) + len(found) > _MAX_SYNCED_DIRECTORIES:
+            self._durable.clear()
+        self._durable.update(found)
+
+    def _get(self, key: str, start: int, end: int | None) -> bytes:
+        try:
+            with self._path(key).open("rb") as file:
+                file.seek(start)
+                return file.read(-1 if end is None else max(0, end - start))
+        except (FileNotFoundError, IsADirectoryError, NotADirectoryError):
+            self._check_root()
+            raise NoSuchObject(key) from None
+
+    def _head(self, key: str) -> ObjectInfo:
+        path = self._path(key)
+        if not path.is_file():
+            self._check_root()
+            raise NoSuchObject(key)
+        stat = path.stat()
+        return ObjectInfo(key, stat.st_size, stat.st_mtime_ns // 1_000_000)
+
+    def _list(self, prefix: str, after: str) -> Sequence[ObjectInfo]:
+        # Only the directory that the prefix names is walked.
+        folder = self._root / _to_path(prefix.rpartition("/")[0])
+        found = [
+            info
+            for info in self._walk(folder)
+            if info.key.startswith(prefix) and info.key.encode() > after.encode()
+        ]
+        self._check_root()
+        return sorted(found, key=lambda info: info.key.encode())
+
+    def _check_root(self) -> None:
+        """Distinguish an unavailable bucket from a missing object. Raises OSError.
+
+        A root that does not exist yet is a new, empty bucket. A dangling link or a file in its place is an error.
+        """
+        if os.path.lexists(self._root) and not self._root.is_dir():
+            raise NotADirectoryError("the path is not a directory")
+
+    def _walk(self, folder: Path) -> Iterator[ObjectInfo]:
+        for directory, folders, names in os.walk(folder, onerror=_raise_unless_missing):
+            if Path(directory) == self._root:
+                folders[:] = [name for name in folders if name not in _NOT_LISTED]
+            for name in names:
+                path = Path(directory) / name
+                # Skip a file that is deleted during the walk.
+                with contextlib.suppress(FileNotFoundError):
+                    yield ObjectInfo(self._key(path), path.stat().st_size)
+
+    def _delete(self, keys: Sequence[str]) -> None:
+        self._check_root()
+        for key in keys:
+            with contextlib.suppress(FileNotFoundError, NotADirectoryError):
+                self._path(key).unlink()
+        for folder in {self._path(key).parent for key in keys}:
+            with contextlib.suppress(OSError):  # the first directory that is not empty ends the loop
+                for empty in takewhile(lambda parent: parent != self._root, (folder, *folder.parents)):
+                    empty.rmdir()
+
+
+def _raise_unless_missing(error: OSError) -> None:
+    """Fail a listing. By default `os.walk` skips an unreadable directory, so the bucket would appear to be empty."""
+    if not isinstance(error, FileNotFoundError | NotADirectoryError):
+        raise error
+
+
+def _to_path(key: str) -> str:
+    """Return the relative path of a key. Components that are too long are split into several directories."""
+    if len(key) <= _MAX_NAME_BYTES // 4:
+        return key
+    return "/".join(_split(part) for part in key.split("/"))
+
+
+def _split(part: str) -> str:
+    found = []
+    while len(part.encode()) > _MAX_NAME_BYTES:
+        beginning = part.encode()[: _MAX_NAME_BYTES - 1].decode(errors="ignore")
+        found.append(f"{beginning}{_CONTINUATION}/")
+        part = part[len(beginning) :]
+    return "".join((*found, part))

@@ -1,0 +1,96 @@
+"""Stores the keys of topics with very long names on servers that limit the length of a path component.
+
+MinIO and other servers that keep objects in files reject a component of more than 255 bytes. A topic's component also
+has its id, so names of 219 to 249 characters exceed that limit. Such a key is stored with its component split in two.
+
+A server either accepts or rejects all long components, so a bucket has only one form. The store tries the ordinary key
+first and needs no state. Other keys cost no additional request.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import re
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from typing import TypeVar
+
+from strandline_tiered.stores.object_store import Content, InvalidKey, NoSuchObject, ObjectInfo, ObjectStore
+
+T = TypeVar("T")
+
+_JOINT = "!/"
+"""Separates the two halves of a component. No topic name contains `!`, which is safe in S3 keys."""
+_LONG_COMPONENT = re.compile(r"(?<![^/])([^/]{200})([^/]{56,})")
+
+
+def _split(key: str) -> str:
+    return _LONG_COMPONENT.sub(rf"\1{_JOINT}\2", key)
+
+
+class LongKeyStore:
+    """See `ObjectStore`. Topics whose names share the first 200 characters may be listed in another order."""
+
+    def __init__(self, store: ObjectStore) -> None:
+        self._store = store
+
+    async def _in_either_form(self, key: str, request: Callable[[str], Awaitable[T]]) -> T:
+        try:
+            return await request(key)
+        except (InvalidKey, NoSuchObject):
+            if _split(key) == key:
+                raise
+        return await request(_split(key))
+
+    async def put(self, key: str, content: Content, *, if_absent: bool = False) -> bool:
+        """See `ObjectStore.put`."""
+        return await self._in_either_form(
+            key, lambda form: self._store.put(form, content, if_absent=if_absent)
+        )
+
+    async def get(self, key: str, start: int = 0, end: int | None = None) -> bytes:
+        """See `ObjectStore.get`."""
+        return await self._in_either_form(key, lambda form: self._store.get(form, start, end))
+
+    async def head(self, key: str) -> ObjectInfo:
+        """See `ObjectStore.head`."""
+        # The response to a HEAD has no body, so it cannot say that the key is invalid. A GET finds the form.
+        form = key
+        if _split(key) != key:
+            try:
+                await self._store.get(key, 0, 1)
+            except (InvalidKey, NoSuchObject):
+                form = _split(key)
+        return (await self._store.head(form))._replace(key=key)
+
+    async def list(self, prefix: str, *, after: str = "") -> AsyncIterator[ObjectInfo]:
+        """See `ObjectStore.list`."""
+        if _split(prefix) != prefix:
+            with contextlib.suppress(InvalidKey):
+                async for info in self._store.list(prefix, after=after):
+                    yield info
+        # With a short prefix, `after` is a key of either form, and its split form sorts before its ordinary one.
+        async for info in self._store.list(_split(prefix), after=_split(after)):
+            if _JOINT in info.key:
+                yield ObjectInfo(info.key.replace(_JOINT, ""), info.size)
+            elif info.key > after:
+                yield info
+
+    async def copy(self, source: ObjectInfo, key: str) -> None:
+        """See `ObjectStore.copy`."""
+        try:
+            await self._store.copy(source, key)
+        except (InvalidKey, NoSuchObject):
+            if (_split(source.key), _split(key)) == (source.key, key):
+                raise
+            await self._store.copy(source._replace(key=_split(source.key)), _split(key))
+
+    async def delete(self, keys: Sequence[str]) -> None:
+        """See `ObjectStore.delete`."""
+        await self._store.delete([_split(key) for key in keys])
+        if long_keys := [key for key in keys if _split(key) != key]:
+            with contextlib.suppress(InvalidKey):
+                await self._store.delete(long_keys)
+
+    async def close(self) -> None:
+        """See `ObjectStore.close`."""
+        await self._store.close()

@@ -1,0 +1,191 @@
+"""Adds retries to any object store, with a timeout per attempt and a deadline per operation.
+
+Only `Unavailable` is retried. The backoff is uniformly random up to a limit that doubles with each attempt (AWS's "full
+jitter"), and is never shorter than the delay that the store requested.
+
+A retried put sends the same content to the same key, so a duplicate or late write is harmless (invariant 4). After an
+attempt with an unknown outcome, `ObjectExists` may mean that this attempt succeeded. The stored object is then compared
+with the source.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
+from dataclasses import dataclass
+from typing import TypeVar
+
+from strandline_tiered.stores.object_store import (
+    Content,
+    NoSuchObject,
+    ObjectExists,
+    ObjectInfo,
+    ObjectStore,
+    Source,
+    Unavailable,
+    as_source,
+    read_exactly,
+)
+
+T = TypeVar("T")
+
+WHOLE_BYTES = 8 << 20
+"""Size assumed for the timeout when `get()` has no `end`, as for manifests, pages and snapshots.
+
+A larger value also makes readers wait longer for an unresponsive server.
+"""
+COMPARED_BYTES = 1 << 20
+"""Bytes read back at once to compare an object with its source."""
+
+
+@dataclass(frozen=True, slots=True)
+class RetryPolicy:
+    """Timeouts and backoff. Both timeouts are extended by the transfer time at `slowest_bytes_per_s`."""
+
+    deadline_s: float = 60.0
+    """Time limit for one operation, including all its attempts."""
+    attempt_timeout_s: float = 30.0
+    slowest_bytes_per_s: int = 1 << 20
+    first_wait_s: float = 0.1
+    longest_wait_s: float = 10.0
+
+    def allowance_s(self, size: int) -> float:
+        """Return the extra time allowed for transferring `size` bytes."""
+        return size / self.slowest_bytes_per_s
+
+    def longest_wait(self, failures: int) -> float:
+        """Return the maximum backoff after this many consecutive failures."""
+        return min(self.longest_wait_s, self.first_wait_s * 2.0 ** min(failures - 1, 60))
+
+
+class RetryingStore:
+    """See `ObjectStore`. Raises Unavailable only when the deadline leaves no room for another attempt."""
+
+    def __init__(
+        self, store: ObjectStore, policy: RetryPolicy | None = None, *, rng: random.Random | None = None
+    ) -> None:
+        self._store = store
+        self._policy = policy or RetryPolicy()
+        self._rng = rng or random.Random()  # noqa: S311 - jitter
+        self.retries = 0
+        """Total number of retries across all operations."""
+
+    async def put(self, key: str, content: Content, *, if_absent: bool = False) -> bool:
+        """See `ObjectStore.put`."""
+        source = as_source(content)
+        unknown = False
+
+        async def attempt() -> bool:
+            nonlocal unknown
+            try:
+                return await self._store.put(key, source, if_absent=if_absent)
+            except ObjectExists:
+                if not (unknown and await self._has_content(key, source)):
+                    raise
+                return False
+            except Unavailable:
+                # Some servers close the connection during the upload instead of reporting that the key exists.
+                if if_absent and unknown and await self._exists(key):
+                    if await self._has_content(key, source):
+                        return False
+                    raise ObjectExists(f"{key} already exists") from None
+                unknown = True
+                raise
+            except BaseException:
+                unknown = True
+                raise
+
+        return await self.retry(f"put {key}", attempt, source.size)
+
+    async def get(self, key: str, start: int = 0, end: int | None = None) -> bytes:
+        """See `ObjectStore.get`."""
+        size = WHOLE_BYTES if end is None else end - start
+        return await self.retry(f"get {key}", lambda: self._store.get(key, start, end), max(0, size))
+
+    async def head(self, key: str) -> ObjectInfo:
+        """See `ObjectStore.head`."""
+        return await self.retry(f"head {key}", lambda: self._store.head(key))
+
+    async def list(self, prefix: str, *, after: str = "") -> AsyncIterator[ObjectInfo]:
+        """See `ObjectStore.list`. A retry resumes after the last yielded key, and each key resets the deadline."""
+        listing: AsyncIterator[ObjectInfo] | None = None
+
+        async def advance() -> ObjectInfo | None:
+            nonlocal listing
+            if listing is None:
+                listing = self._store.list(prefix, after=after)
+            try:
+                return await anext(listing, None)
+            except BaseException:
+                listing = None  # a failed iterator cannot be resumed
+                raise
+
+        try:
+            while (info := await self.retry(f"list {prefix}", advance)) is not None:
+                after = info.key
+                yield info
+        finally:
+            if isinstance(listing, AsyncGenerator):
+                await listing.aclose()
+
+    async def copy(self, source: ObjectInfo, key: str) -> None:
+        """See `ObjectStore.copy`."""
+        await self.retry(f"copy to {key}", lambda: self._store.copy(source, key), source.size)
+
+    async def delete(self, keys: Sequence[str]) -> None:
+        """See `ObjectStore.delete`."""
+        await self.retry("delete", lambda: self._store.delete(keys))
+
+    async def close(self) -> None:
+        """See `ObjectStore.close`."""
+        await self._store.close()
+
+    async def _exists(self, key: str) -> bool:
+        try:
+            await self._store.head(key)
+        except NoSuchObject:
+            return False
+        return True
+
+    async def _has_content(self, key: str, source: Source) -> bool:
+        """Whether the object's content equals the source."""
+        try:
+            if (await self._store.head(key)).size != source.size:
+                return False
+            for start in range(0, source.size, COMPARED_BYTES):
+                length = min(COMPARED_BYTES, source.size - start)
+                theirs = await self._store.get(key, start, start + length)
+                if theirs != read_exactly(source, start, length):
+                    return False
+        except NoSuchObject:
+            return False
+        return True
+
+    async def retry(self, what: str, attempt: Callable[[], Awaitable[T]], size: int = 0) -> T:
+        """Repeat a request that transfers `size` bytes until it succeeds or its deadline passes."""
+        loop = asyncio.get_running_loop()
+        allowance = self._policy.allowance_s(size)
+        deadline = loop.time() + self._policy.deadline_s + allowance
+        failures = 0
+        while True:
+            left = deadline - loop.time()
+            try:
+                async with asyncio.timeout(min(left, self._policy.attempt_timeout_s + allowance)) as limit:
+                    return await attempt()
+            except TimeoutError:
+                if not limit.expired():
+                    raise
+                failure = Unavailable(f"{what}: timed out")
+            except Unavailable as error:
+                failure = error
+            failures += 1
+            wait = max(
+                self._rng.uniform(0, self._policy.longest_wait(failures)), failure.retry_after_s or 0.0
+            )
+            if loop.time() + wait >= deadline:
+                raise Unavailable(
+                    f"{failure} (attempt {failures}, the last before the deadline)"
+                ) from failure
+            self.retries += 1
+            await asyncio.sleep(wait)
