@@ -117,13 +117,16 @@ _SAVED_KINDS: Final = (CLUSTER, CLUSTER_STATE, PARTITION_SET, LEASE, ACCESS_RULE
 _HELD_FIELDS: Final = ("authorization", "kafkaAdmin")
 # Header of the on-disk copy.
 _MAGIC: Final = b"strandline-view 1"
+# The field of the on-disk copy that holds the last version of a deleted Cluster.
 _DELETED_CLUSTER: Final = "deletedCluster"
+# An appended line begins with eight hexadecimal digits and a space.
+_CHECKSUM_BYTES: Final = 9
 
 # Length of the change history. Brokers normally consume changes after every few events.
 _CHANGES_MAX: Final = 4_096
 
 # All Lease fields except those that change with every renewal.
-_details: Final = operator.attrgetter(
+_lease_details: Final = operator.attrgetter(
     *(
         field.name
         for field in dataclasses.fields(BrokerLease)
@@ -167,6 +170,13 @@ class ParsedObject(NamedTuple):
     name: str
     uid: str
     value: Typed | Exception
+    encoded: bytes
+
+
+class _LastCluster(NamedTuple):
+    """The last version of the Cluster that was seen, and its JSON for the on-disk copy."""
+
+    parsed: Cluster
     encoded: bytes
 
 
@@ -234,20 +244,24 @@ class ClusterCache:
         # Recent changes by kind and name, in version order, and the newest version that was evicted from them.
         self._changed: OrderedDict[tuple[str, str], Changed] = OrderedDict()
         self._evicted_version = 0
+        # The last valid version of each object, by kind and name.
         self._objects: dict[str, dict[str, Typed]] = {kind: {} for kind in KINDS}
         # Kinds for which a complete list was loaded, from the store or from the on-disk copy.
         self._listed: set[str] = set()
         # Encoded objects for the on-disk copy. JSON needs less memory than parsed objects and can be written directly.
         self._encoded: dict[str, dict[str, bytes]] = {kind: {} for kind in _SAVED_KINDS}
-        # The last Cluster that was seen, parsed and encoded. It outlives the object's deletion.
-        self._last_cluster: tuple[Cluster, bytes] | None = None
+        # Kept after the Cluster's deletion, for `last_cluster`.
+        self._last_cluster: _LastCluster | None = None
         # UIDs of the objects whose current version cannot be parsed, by kind and name.
         self._malformed: dict[str, dict[str, str]] = {kind: {} for kind in KINDS}
         self._leases: dict[int, BrokerLease] = {}
+        # All slices by topic id and slice index, including those that no `TopicView` can use yet.
         self._slices: dict[UUID, dict[int, PartitionSet]] = {}
         # The number of slices in which a broker leads a partition, by broker id.
         self._led_slices: Counter[int] = Counter()
-        self._ids_by_name: dict[str, dict[UUID, None]] = {}
+        # The visible and hidden topics of each name. The inner dict serves as an ordered set.
+        self._topic_ids_by_name: dict[str, dict[UUID, None]] = {}
+        # `_by_id` and `_by_name` hold the visible topics, and `_hidden` holds the deleted ones.
         self._by_id: dict[UUID, TopicView] = {}
         self._by_name: dict[str, TopicView] = {}
         self._hidden: dict[UUID, TopicView] = {}
@@ -266,17 +280,18 @@ class ClusterCache:
     @property
     def cluster(self) -> Cluster | None:
         """The Cluster object."""
-        found = self._objects[CLUSTER].get(self.cluster_name)
-        assert found is None or isinstance(found, Cluster)
-        return found
+        cluster = self._objects[CLUSTER].get(self.cluster_name)
+        assert cluster is None or isinstance(cluster, Cluster)
+        return cluster
 
     @property
     def last_cluster(self) -> Cluster | None:
         """The Cluster object, or its final version if a watch saw its deletion. Its restrictions stay in effect.
 
-        While a recovery is held, the Cluster may be old, so its restrictions are replaced by the donor's.
+        While a recovery from an older store is held, the stored Cluster may be old. Its restrictions (`_HELD_FIELDS`)
+        are then replaced by those that the hold has recorded.
         """
-        cluster = self._last_cluster[0] if self._last_cluster is not None else None
+        cluster = self._last_cluster.parsed if self._last_cluster is not None else None
         hold = self.state.recovery.hold if self.state is not None else None
         if cluster is None or hold is None or hold.cluster_spec is None:
             return cluster
@@ -291,9 +306,9 @@ class ClusterCache:
     @property
     def state(self) -> ClusterState | None:
         """The ClusterState."""
-        for found in self._objects[CLUSTER_STATE].values():
-            assert isinstance(found, ClusterState)
-            return found
+        for state in self._objects[CLUSTER_STATE].values():
+            assert isinstance(state, ClusterState)
+            return state
         return None
 
     @property
@@ -322,7 +337,7 @@ class ClusterCache:
         """Return the resource version up to which the view has a kind."""
         if kind in self.provenance.versions:
             return self.provenance.versions[kind]
-        # An earlier version has saved the view.
+        # The copy on disk came from an earlier release, which saved no versions.
         return max((int(value.resource_version) for value in self._objects[kind].values()), default=0)
 
     def saved_objects(self, kind: str) -> Iterator[Object]:
@@ -337,7 +352,9 @@ class ClusterCache:
     @property
     def probed_slice(self) -> PartitionSet | None:
         """The slice for `WatchProbe`, or None if it is missing or the cluster is small enough to list."""
-        topic = self._by_name.get(CONSUMER_OFFSETS) if self.is_large else None
+        if not self.is_large:
+            return None
+        topic = self._by_name.get(CONSUMER_OFFSETS)
         return topic.slices[0] if topic is not None else None
 
     @property
@@ -364,7 +381,7 @@ class ClusterCache:
 
     def hidden_named(self, name: str) -> list[TopicView]:
         """Return the hidden topics with that name that have not been purged."""
-        ids = self._ids_by_name.get(name, ())
+        ids = self._topic_ids_by_name.get(name, ())
         return [
             self._hidden[topic_id]
             for topic_id in ids
@@ -402,21 +419,21 @@ class ClusterCache:
 
     def partition_sets(self) -> Iterator[PartitionSet]:
         """Yield every PartitionSet, including those of deleted topics."""
-        for found in self._objects[PARTITION_SET].values():
-            assert isinstance(found, PartitionSet)
-            yield found
+        for part in self._objects[PARTITION_SET].values():
+            assert isinstance(part, PartitionSet)
+            yield part
 
     def topic_objects(self) -> Iterator[Topic]:
         """Yield every Topic object, or none if the kind is not watched."""
-        for found in self._objects[TOPIC].values():
-            assert isinstance(found, Topic)
-            yield found
+        for topic in self._objects[TOPIC].values():
+            assert isinstance(topic, Topic)
+            yield topic
 
     def rebalances(self) -> Iterator[Rebalance]:
         """Yield every Rebalance, or none if the kind is not watched."""
-        for found in self._objects[REBALANCE].values():
-            assert isinstance(found, Rebalance)
-            yield found
+        for rebalance in self._objects[REBALANCE].values():
+            assert isinstance(rebalance, Rebalance)
+            yield rebalance
 
     def objects(self, kind: str) -> Mapping[str, Typed]:
         """Return the objects of a kind by name."""
@@ -428,16 +445,16 @@ class ClusterCache:
 
     def users(self) -> Iterator[User]:
         """Yield every User, or none if the kind is not watched."""
-        for found in self._objects[USER].values():
-            assert isinstance(found, User)
-            yield found
+        for user in self._objects[USER].values():
+            assert isinstance(user, User)
+            yield user
 
     def access_rules(self) -> tuple[AccessRules, ...] | None:
         """Return every AccessRules object, or None if they have not been listed yet. None does not mean "no rules"."""
         if not self.knows(ACCESS_RULES):
             return None
         return tuple(
-            found for found in self._objects[ACCESS_RULES].values() if isinstance(found, AccessRules)
+            rules for rules in self._objects[ACCESS_RULES].values() if isinstance(rules, AccessRules)
         )
 
     def group_configs(self) -> EffectiveGroupConfigs:
@@ -462,6 +479,7 @@ class ClusterCache:
             self._mark_all_changed()
 
     def _mark_all_changed(self) -> None:
+        """Make `changed_since` return None for every earlier version, so that callers rebuild everything."""
         self.version += 1
         self._evicted_version = self.version
 
@@ -485,7 +503,8 @@ class ClusterCache:
             change = self._put(kind, parsed)
             if change is not None:
                 changes.append(change)
-        for name in [name for name in self._objects[kind] if name not in seen]:
+        removed_names = [name for name in self._objects[kind] if name not in seen]
+        for name in removed_names:
             if kind == CLUSTER:
                 self._last_cluster = None  # it may have changed before it was deleted
             change = self._remove(kind, name)
@@ -518,6 +537,7 @@ class ClusterCache:
         return ParsedObject(name, obj["metadata"].get("uid", ""), value, encoded)
 
     def _put(self, kind: str, parsed: ParsedObject) -> Change | None:
+        """Store a new version of an object, and return the change, if any."""
         name, uid, new, encoded = parsed
         if isinstance(new, Exception):
             # Keep the last valid version, so that one malformed object does not remove a topic or a broker.
@@ -536,8 +556,9 @@ class ClusterCache:
         if kind in self._encoded:
             self._encoded[kind][name] = encoded
         if isinstance(new, Cluster):
-            self._last_cluster = new, self._encoded[kind][name]
-        change = Change(kind, name, old, new, old is None or not _is_equivalent(old, new))
+            self._last_cluster = _LastCluster(new, encoded)
+        is_substantial = old is None or not _is_equivalent(old, new)
+        change = Change(kind, name, old, new, is_substantial)
         self._index(change)
         return change
 
@@ -545,10 +566,10 @@ class ClusterCache:
         was_malformed = self._malformed[kind].pop(name, None) is not None
         old = self._objects[kind].pop(name, None)
         if old is None:
-            # A User that could never be parsed may still have a credential to revoke.
-            return (
-                Change(kind, name, None, None, substantial=True) if was_malformed and kind == USER else None
-            )
+            if was_malformed and kind == USER:
+                # A User that could never be parsed may still have a credential to revoke.
+                return Change(kind, name, None, None, substantial=True)
+            return None
         if kind in self._encoded:
             self._keep_if_lost(name, old, self._encoded[kind].pop(name))
         change = Change(kind, name, old, None, substantial=True)
@@ -556,14 +577,14 @@ class ClusterCache:
         return change
 
     def _keep_if_lost(self, name: str, removed: Typed, encoded: bytes) -> None:
+        """Save the last version of a removed object, unless its removal is expected."""
         if isinstance(removed, PartitionSet):
             if removed.topic_id not in self.purged_ids and not self._expects_missing_slices:
                 self.provenance.keep(PARTITION_SET, name, encoded, removed.topic_id)
-        elif isinstance(removed, AccessRules) and removed.managed_by in (
-            CREATED_BY_KAFKA_ADMIN,
-            CLIENT_QUOTAS_MANAGER,
-        ):
-            self.provenance.keep(ACCESS_RULES, name, encoded)
+        elif isinstance(removed, AccessRules):
+            is_from_kafka_client = removed.managed_by in (CREATED_BY_KAFKA_ADMIN, CLIENT_QUOTAS_MANAGER)
+            if is_from_kafka_client:
+                self.provenance.keep(ACCESS_RULES, name, encoded)
 
     def _index(self, change: Change) -> None:
         """Update the lookup tables and the record of changes for one changed object."""
@@ -576,33 +597,41 @@ class ClusterCache:
                 if isinstance(lease, BrokerLease):
                     self._index_lease(lease.broker_id)
         elif change.kind == CLUSTER_STATE:
-            self.purged_ids = frozenset(self.state.purged_topic_ids if self.state is not None else ())
-            self.provenance.forget_purged(self.purged_ids)
-            if _has_missed_purges(change):
-                # Any missing slice may belong to a topic whose purge the ClusterState no longer lists.
-                self.provenance.forget_kind(PARTITION_SET)
-                self._expects_missing_slices = True
+            self._index_purges(change)
         elif change.kind == PARTITION_SET:
-            if isinstance(change.old, PartitionSet):
-                self._slices[change.old.topic_id].pop(change.old.slice_index, None)
-                self._led_slices.subtract(leaders_of(change.old))
-            if isinstance(change.new, PartitionSet):
-                self._slices.setdefault(change.new.topic_id, {})[change.new.slice_index] = change.new
-                self._led_slices.update(leaders_of(change.new))
-            for part in (change.old, change.new):
-                if isinstance(part, PartitionSet):
-                    self._index_topic(part.topic_id, part.topic_name)
+            self._index_slice(change)
+
+    def _index_purges(self, change: Change) -> None:
+        self.purged_ids = frozenset(self.state.purged_topic_ids if self.state is not None else ())
+        self.provenance.forget_purged(self.purged_ids)
+        if _has_missed_purges(change):
+            # Any missing slice may belong to a topic whose purge the ClusterState no longer lists.
+            self.provenance.forget_kind(PARTITION_SET)
+            self._expects_missing_slices = True
+
+    def _index_slice(self, change: Change) -> None:
+        if isinstance(change.old, PartitionSet):
+            self._slices[change.old.topic_id].pop(change.old.slice_index, None)
+            self._led_slices.subtract(leaders_of(change.old))
+        if isinstance(change.new, PartitionSet):
+            self._slices.setdefault(change.new.topic_id, {})[change.new.slice_index] = change.new
+            self._led_slices.update(leaders_of(change.new))
+        for part in (change.old, change.new):
+            if isinstance(part, PartitionSet):
+                self._index_topic(part.topic_id, part.topic_name)
 
     def _record_change(self, change: Change) -> None:
+        """Move an object to the end of the history. The entry keeps the topics of the object's earlier entry."""
         self.version += 1
         key = change.kind, change.name
         former = self._changed.pop(key, None)
         topics = {part.topic_name for part in (change.old, change.new) if isinstance(part, PartitionSet)}
         if former is not None:
             topics |= former.topics
-        self._changed[key] = Changed(self.version, *key, frozenset(topics))
+        self._changed[key] = Changed(self.version, change.kind, change.name, frozenset(topics))
         if len(self._changed) > _CHANGES_MAX:
-            self._evicted_version = self._changed.popitem(last=False)[1].version
+            _, oldest = self._changed.popitem(last=False)
+            self._evicted_version = oldest.version
 
     def changed_since(self, version: int) -> list[Changed] | None:
         """Return the changes after `version`, newest first, or None if the history does not reach back that far."""
@@ -621,31 +650,41 @@ class ClusterCache:
         self._leases.pop(broker_id, None)
 
     def _index_topic(self, topic_id: UUID, name: str) -> None:
-        by_index = self._slices.get(topic_id, {})
-        slices: list[PartitionSet] = []
-        # A slice is used only if all earlier slices are full, because partition numbers would otherwise have gaps.
-        while len(slices) in by_index and (not slices or len(slices[-1].partitions) == SLICE_SIZE):
-            slices.append(by_index[len(slices)])
-        same_name = self._ids_by_name.setdefault(name, {})
-        for index in (same_name, self._by_id, self._hidden):
-            index.pop(topic_id, None)
+        """Rebuild a topic's entries in the lookup tables from its slices."""
+        slices_by_index = self._slices.get(topic_id, {})
+        slices = _usable_slices(slices_by_index)
+        ids_of_name = self._topic_ids_by_name.setdefault(name, {})
+        ids_of_name.pop(topic_id, None)
+        self._by_id.pop(topic_id, None)
+        self._hidden.pop(topic_id, None)
         if slices:
-            topic = TopicView(topic_id, slices[0].topic_name, tuple(slices))
-            (self._hidden if topic.deleting else self._by_id)[topic_id] = topic
-            same_name[topic_id] = None
-        if not by_index:
+            topic = TopicView(topic_id, slices[0].topic_name, slices)
+            if topic.deleting:
+                self._hidden[topic_id] = topic
+            else:
+                self._by_id[topic_id] = topic
+            ids_of_name[topic_id] = None
+        if not slices_by_index:
             self._slices.pop(topic_id, None)
-        if not same_name:
-            del self._ids_by_name[name]
-        self._count(name, -1)
-        if candidates := [self._by_id[candidate] for candidate in same_name if candidate in self._by_id]:
+        if not ids_of_name:
+            del self._topic_ids_by_name[name]
+        self._index_name(name, ids_of_name)
+
+    def _index_name(self, name: str, topic_ids: Iterable[UUID]) -> None:
+        """Choose the visible topic that a name refers to, and update the totals."""
+        self._adjust_totals(name, -1)
+        visible = [self._by_id[topic_id] for topic_id in topic_ids if topic_id in self._by_id]
+        if visible:
             # Two visible topics share a name only by mistake. All brokers must then choose the same one, the oldest.
-            self._by_name[name] = min(candidates, key=lambda t: (t.slices[0].creation_timestamp, t.topic_id))
+            self._by_name[name] = min(
+                visible, key=lambda topic: (topic.slices[0].creation_timestamp, topic.topic_id)
+            )
         else:
             self._by_name.pop(name, None)
-        self._count(name, 1)
+        self._adjust_totals(name, 1)
 
-    def _count(self, name: str, sign: int) -> None:
+    def _adjust_totals(self, name: str, sign: int) -> None:
+        """Add (1) or subtract (-1) the partitions and replicas of the visible topic of this name."""
         topic = self._by_name.get(name)
         if topic is not None:
             self.partition_count += sign * topic.partition_count
@@ -663,6 +702,7 @@ class ClusterCache:
 
     def capture(self) -> Callable[[], bytes]:
         """Return a job for any thread that returns what `to_bytes` returns now."""
+        # AccessRules that were never listed are omitted, because an empty list would mean that there are no rules.
         objects = {
             kind: list(encoded.values())
             for kind, encoded in self._encoded.items()
@@ -673,7 +713,7 @@ class ClusterCache:
             "objects": objects,
             "lost": self.provenance.encode_lost(),
             "position": self.provenance.encode_position(),
-            **self._deleted_cluster(),
+            **self._deleted_cluster_field(),
         }
         return partial(_with_checksum, _MAGIC + b" %08x\n", document)
 
@@ -681,31 +721,31 @@ class ClusterCache:
         """Return a job for any thread that returns what `changes_to_bytes` returns now."""
         objects: dict[str, list[bytes]] = {ACCESS_RULES: []} if ACCESS_RULES in self._listed else {}
         gone: dict[str, list[bytes]] = {}
-        for _, kind, name, _topics in changes:
-            encoded = self._encoded[kind].get(name)
+        for change in changes:
+            encoded = self._encoded[change.kind].get(change.name)
             if encoded is None:
-                gone.setdefault(kind, []).append(orjson.dumps(name))
+                gone.setdefault(change.kind, []).append(orjson.dumps(change.name))
             else:
-                objects.setdefault(kind, []).append(encoded)
+                objects.setdefault(change.kind, []).append(encoded)
         position = self.provenance.encode_position()
         document: Document = {
             "objects": objects,
             "gone": gone,
             "position": position,
-            **self._deleted_cluster(),
+            **self._deleted_cluster_field(),
         }
         return partial(_with_checksum, b"\n%08x ", document)
 
-    def _deleted_cluster(self) -> dict[str, bytes]:
+    def _deleted_cluster_field(self) -> dict[str, bytes]:
         """Return the field that saves the last version of a deleted Cluster. Older brokers ignore the field."""
         if self.cluster is not None or self._last_cluster is None:
             return {}
-        return {_DELETED_CLUSTER: self._last_cluster[1]}
+        return {_DELETED_CLUSTER: self._last_cluster.encoded}
 
     def _load_deleted_cluster(self, saved: Mapping[str, Any]) -> None:
         if self.cluster is None:
             obj = saved.get(_DELETED_CLUSTER)
-            self._last_cluster = (Cluster.from_object(obj), _encode(obj)) if obj else None
+            self._last_cluster = _LastCluster(Cluster.from_object(obj), _encode(obj)) if obj else None
 
     def from_bytes(self, data: bytes) -> list[Change]:
         """Load the output of `to_bytes` and any appended changes.
@@ -724,22 +764,42 @@ class ClusterCache:
         if saved["cluster"] != self.cluster_name:
             raise ValueError(f"the saved cluster state is of {saved['cluster']}, not of {self.cluster_name}")
         # A copy saved by an older version omits AccessRules, so they remain unknown.
-        found = {kind: saved["objects"][kind] for kind in _SAVED_KINDS if kind in saved["objects"]}
-        changes = [change for kind, objects in found.items() for change in self.replace(kind, objects)]
+        objects_by_kind = {kind: saved["objects"][kind] for kind in _SAVED_KINDS if kind in saved["objects"]}
+        changes: list[Change] = []
+        for kind, objects in objects_by_kind.items():
+            changes += self.replace(kind, objects)
         self._load_deleted_cluster(saved)
         self.provenance.load(saved)
         for line in lines:
-            changes += self._apply_appended(orjson.loads(line[9:]))
+            changes += self._apply_appended(orjson.loads(line[_CHECKSUM_BYTES:]))
         return changes
 
     def _apply_appended(self, saved: Mapping[str, Any]) -> Iterator[Change]:
+        """Apply one line that `capture_changes` wrote, and yield the changes. The caller must consume them all."""
         for kind, objects in saved["objects"].items():
             self._listed.add(kind)
-            yield from filter(None, (self._put(kind, self._parse(kind, obj)) for obj in objects))
+            for obj in objects:
+                change = self._put(kind, self._parse(kind, obj))
+                if change is not None:
+                    yield change
         for kind, names in saved["gone"].items():
-            yield from filter(None, (self._remove(kind, name) for name in names))
+            for name in names:
+                change = self._remove(kind, name)
+                if change is not None:
+                    yield change
         self.provenance.load(saved)
         self._load_deleted_cluster(saved)
+
+
+def _usable_slices(slices_by_index: Mapping[int, PartitionSet]) -> tuple[PartitionSet, ...]:
+    """Return a topic's slices from index 0 on, as far as their partition numbers have no gap."""
+    slices: list[PartitionSet] = []
+    while len(slices) in slices_by_index:
+        part = slices_by_index[len(slices)]
+        slices.append(part)
+        if len(part.partitions) != SLICE_SIZE:
+            break  # only the last slice may be partly filled
+    return tuple(slices)
 
 
 def _has_missed_purges(change: Change) -> bool:
@@ -747,12 +807,15 @@ def _has_missed_purges(change: Change) -> bool:
     old, new = change.old, change.new
     if not isinstance(old, ClusterState) or not isinstance(new, ClusterState):
         return False
-    is_full = len(new.purged_topic_ids) >= MAX_PURGED_IDS
-    return is_full and not (old.purged_topic_ids and old.purged_topic_ids[-1] in new.purged_topic_ids)
+    if len(new.purged_topic_ids) < MAX_PURGED_IDS:
+        return False  # the list is not full, so it has dropped no id
+    lists_overlap = bool(old.purged_topic_ids) and old.purged_topic_ids[-1] in new.purged_topic_ids
+    return not lists_overlap
 
 
 def _is_intact(appended_line: bytes) -> bool:
-    return appended_line[:9] == b"%08x " % zlib.crc32(appended_line[9:])
+    checksum, body = appended_line[:_CHECKSUM_BYTES], appended_line[_CHECKSUM_BYTES:]
+    return checksum == b"%08x " % zlib.crc32(body)
 
 
 def _with_checksum(prefix: bytes, document: Document) -> bytes:
@@ -773,8 +836,9 @@ def _cluster_of(value: Typed) -> str:
 
 
 def _is_equivalent(old: Typed, new: Typed) -> bool:
+    """Whether two versions of an object are so similar that the change is not `Change.substantial`."""
     if isinstance(old, BrokerLease) and isinstance(new, BrokerLease):
-        return bool(_details(old) == _details(new))
+        return bool(_lease_details(old) == _lease_details(new))
     if isinstance(old, Cluster | Topic | User | Resource) and isinstance(
         new, Cluster | Topic | User | Resource
     ):

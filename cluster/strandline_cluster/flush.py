@@ -3,7 +3,8 @@
     annotation on the Cluster --any broker--> UPLOADING --> VERIFYING --> RECORDING --> COMPLETE
 
 `FlushState` is an annotation on ClusterState, and changes only by compare-and-swap. Each broker reports its progress in
-its Lease. A `FlushReport` has a constant size, because it identifies the broker's partitions by a digest.
+its Lease. A broker's *duties* are the partitions that it leads and must flush. A phase is finished when the report of every
+leader covers its duties. A `FlushReport` has a constant size, because it identifies the duties by a digest.
 """
 
 from __future__ import annotations
@@ -52,42 +53,44 @@ class FlushPhase(StrEnum):
 
 
 class FlushState(NamedTuple):
-    """The newest flush. `id` is random, so no report of an earlier flush applies to it. Times are informational.
-
-    `contents` is the digest of the uploaded data. `quiescent` means that nothing was written during the flush, and
-    `written_after` that a broker has seen a write since. `opted_out_count` topics are not uploaded, and `opted_out`
-    names up to `MAX_OPTED_OUT` of them. `skipped_deleted` has the same limit, and names the deleted topics whose
-    offline partitions were skipped.
-    """
+    """The newest flush. Its times are only informational."""
 
     id: str = ""
+    """Random, so that no report of an earlier flush applies to this one."""
     request: str = ""
+    """The result of `request_of` that started the flush."""
     phase: str = ""
     requested_at_ms: int = 0
     completed_at_ms: int = 0
     contents: str = ""
+    """The digest of the uploaded data."""
     quiescent: bool = False
+    """Whether nothing was written during the flush."""
     written_after: bool = False
+    """Whether a broker has seen a write since the flush."""
     opted_out: tuple[str, ...] = ()
+    """The names of up to `MAX_OPTED_OUT` topics that are not uploaded."""
     opted_out_count: int = 0
+    """The number of all topics that are not uploaded."""
     skipped_deleted: tuple[str, ...] = ()
+    """The names of up to `MAX_OPTED_OUT` deleted topics whose offline partitions were skipped."""
 
 
 class FlushReport(NamedTuple):
-    """A broker's progress in one phase of a flush.
-
-    Once no partition is `pending`, `covered` is the `coverage` of the broker's partitions and `contents` is the digest of
-    their data. `changed` means that a partition was written after it was flushed. `problems` lists the reasons why pending
-    partitions make no progress.
-    """
+    """A broker's progress in one phase of a flush."""
 
     id: str = ""
     phase: str = ""
     pending: int = 0
+    """The number of the broker's partitions that have not finished the phase."""
     covered: str = ""
+    """The `Duties.coverage` of the broker's partitions, once none is pending."""
     contents: str = ""
+    """The digest of their data, once none is pending."""
     changed: bool = False
+    """Whether a partition was written after it was flushed."""
     problems: tuple[str, ...] = ()
+    """The reasons why pending partitions make no progress."""
 
     def belongs_to(self, flush: FlushState) -> bool:
         """Whether this report belongs to the flush's current phase."""
@@ -105,7 +108,10 @@ def to_annotation(value: NamedTuple) -> str:
 
 
 def parse_annotation(empty: _Annotation, text: str, *, malformed: _Annotation | None = None) -> _Annotation:
-    """Parse the result of `to_annotation`. By default a malformed one counts as empty, which only delays a flush."""
+    """Parse the result of `to_annotation`. `empty` supplies the type and the default of each field.
+
+    A malformed text gives `malformed`, or by default `empty`, which only delays a flush.
+    """
     try:
         document = orjson.loads(text)
         fields: dict[str, Any] = {
@@ -178,10 +184,12 @@ class Duties:
     slices: Sequence[tuple[PartitionSet, SliceDuties]] = ()
 
     def __iter__(self) -> Iterator[Duty]:
-        return (Duty(part, *entry) for part, found in self.slices for entry in found[self.leader].items())
+        for part, by_leader in self.slices:
+            for partition, leader_epoch in by_leader[self.leader].items():
+                yield Duty(part, partition, leader_epoch)
 
     def __len__(self) -> int:
-        return sum(len(found[self.leader]) for _, found in self.slices)
+        return sum(len(by_leader[self.leader]) for _, by_leader in self.slices)
 
     @cached_property
     def coverage(self) -> str:
@@ -223,7 +231,8 @@ def skipped_deleted_topics(sets: Iterable[PartitionSet], purged_ids: Collection[
 def describe_exceptions(flush: FlushState) -> str:
     """Return what a complete flush has left out as the end of a sentence, or an empty string."""
     exceptions = []
-    if count := flush.opted_out_count:
+    count = flush.opted_out_count
+    if count:
         exceptions.append(f"the records of {count} {'topic' if count == 1 else 'topics'} that opted out")
     if flush.skipped_deleted:
         exceptions.append("the newest records in offline partitions of deleted topics")
@@ -241,21 +250,25 @@ def slice_duties(part: PartitionSet) -> SliceDuties:
     Partition 0 of every topic is included, because its leader writes the topic manifest. A hidden partition without a
     leader is omitted, so that a deleted topic cannot fail a flush by being offline.
     """
-    found: dict[int, dict[int, int]] = {}
+    by_leader: dict[int, dict[int, int]] = {}
     has_data = uploads_records(part) or part.topic_name in SNAPSHOT_TOPICS
     for index, state in enumerate(part.partitions, part.first_partition):
-        if (has_data or index == 0) and not (part.deleting and state.leader == NO_LEADER):
-            found.setdefault(state.leader, {})[index] = state.leader_epoch
-    return found
+        if part.deleting and state.leader == NO_LEADER:
+            continue
+        if has_data or index == 0:
+            by_leader.setdefault(state.leader, {})[index] = state.leader_epoch
+    return by_leader
 
 
 def join_duties(slices: Iterable[tuple[PartitionSet, SliceDuties]]) -> dict[int, Duties]:
     """Return the duties of several slices by leader."""
-    found: dict[int, list[tuple[PartitionSet, SliceDuties]]] = {}
+    slices_by_leader: dict[int, list[tuple[PartitionSet, SliceDuties]]] = {}
     for entry in sorted(slices, key=lambda entry: entry[0].name):
-        for leader in entry[1]:
-            found.setdefault(leader, []).append(entry)
-    return {leader: Duties(leader, own) for leader, own in found.items()}
+        _, leaders = entry
+        for leader in leaders:
+            # All leaders of a slice share one entry, for the reason that `Duties` gives.
+            slices_by_leader.setdefault(leader, []).append(entry)
+    return {leader: Duties(leader, entries) for leader, entries in slices_by_leader.items()}
 
 
 def finished_reports(
@@ -263,9 +276,9 @@ def finished_reports(
 ) -> list[FlushReport] | None:
     """Return the leaders' reports if together they cover every partition in the current phase, and otherwise None."""
     reports = []
-    for broker_id, own in assigned.items():
+    for broker_id, broker_duties in assigned.items():
         report = report_of(leases.get(broker_id))
-        if not report.belongs_to(flush) or report.covered != own.coverage:
+        if not report.belongs_to(flush) or report.covered != broker_duties.coverage:
             return None
         reports.append(report)
     return reports or None
@@ -288,30 +301,45 @@ def problems(
     flush: FlushState, leases: Mapping[int, BrokerLease], assigned: Mapping[int, Duties]
 ) -> list[str]:
     """Return the problems that block an unfinished flush. Uploads that are making progress are not problems."""
-    found = [] if assigned else ["the cluster has no partitions yet, because its brokers have not started"]
+    messages = []
+    if not assigned:
+        messages.append("the cluster has no partitions yet, because its brokers have not started")
     if NO_LEADER in assigned:
-        found.append(describe("offline", _names(assigned[NO_LEADER])))
+        messages.append(describe("offline", _names(assigned[NO_LEADER])))
     for broker_id in sorted((leases.keys() | assigned.keys()) - {NO_LEADER}):
-        lease, own = leases.get(broker_id), assigned.get(broker_id, Duties())
+        lease = leases.get(broker_id)
+        broker_duties = assigned.get(broker_id, Duties())
         report = report_of(lease)
         if not report.belongs_to(flush):
             report = FlushReport()
         if lease is not None and lease.format_version < FORMAT_5:
             reason = f"broker {broker_id} runs an earlier version that cannot flush; finish the upgrade"
-            found.append(describe(reason, _names(own)) if own else reason)
-        elif not own or report.covered == own.coverage:
-            continue
-        elif lease is None or not lease.held:
-            found.append(describe(f"their leader, broker {broker_id}, is not running", _names(own)))
-        elif not lease.storage.bucket and not report.id:
-            found.append(f"broker {broker_id} has no bucket, or has not reached it yet")
-        elif lease.storage.bucket not in ("", BUCKET_READY):
-            cause = lease.storage.message or lease.storage.bucket
-            found.append(f"broker {broker_id} cannot use the bucket: {cause}")
-        found += [problem for problem in report.problems if problem not in found]
-    if len(found) > MAX_PROBLEMS:
-        found[MAX_PROBLEMS - 1 :] = [f"and {len(found) - MAX_PROBLEMS + 1} more problems"]
-    return found
+            messages.append(describe(reason, _names(broker_duties)) if broker_duties else reason)
+        elif not broker_duties or report.covered == broker_duties.coverage:
+            continue  # the flush does not wait for this broker
+        else:
+            obstacle = _leader_obstacle(broker_id, lease, broker_duties, report)
+            if obstacle is not None:
+                messages.append(obstacle)
+        messages += [problem for problem in report.problems if problem not in messages]
+    if len(messages) <= MAX_PROBLEMS:
+        return messages
+    shown = messages[: MAX_PROBLEMS - 1]
+    return [*shown, f"and {len(messages) - len(shown)} more problems"]
+
+
+def _leader_obstacle(
+    broker_id: int, lease: BrokerLease | None, broker_duties: Duties, report: FlushReport
+) -> str | None:
+    """Return why a leader with unfinished duties cannot upload at all, if its Lease shows a reason."""
+    if lease is None or not lease.held:
+        return describe(f"their leader, broker {broker_id}, is not running", _names(broker_duties))
+    if not lease.storage.bucket and not report.id:
+        return f"broker {broker_id} has no bucket, or has not reached it yet"
+    if lease.storage.bucket not in ("", BUCKET_READY):
+        cause = lease.storage.message or lease.storage.bucket
+        return f"broker {broker_id} cannot use the bucket: {cause}"
+    return None
 
 
 def _names(assigned: Iterable[Duty]) -> Iterable[tuple[str, int]]:

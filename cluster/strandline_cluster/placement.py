@@ -21,6 +21,7 @@ import json
 from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from strandline_cluster.broker_groups import GROUP_SIZE, choose_group, uses_groups
 from strandline_cluster.model import (
@@ -108,9 +109,9 @@ class Load:
         differences: dict[tuple[int, ...], int] = {}
         for parts, sign in ((old, -1), (new, 1)):
             for part in parts:
-                for state, number in part.groups:
+                for state, partition_count in part.groups:
                     target = target_of(state)
-                    differences[target] = differences.get(target, 0) + sign * number
+                    differences[target] = differences.get(target, 0) + sign * partition_count
         for target, times in differences.items():
             if times:
                 self.count(target, times)
@@ -127,6 +128,14 @@ class Load:
     def copy(self) -> Load:
         """Return an independent copy."""
         return Load(self.replicas.copy(), self.leaders.copy(), self.successions.copy())
+
+
+class _Transfer(NamedTuple):
+    """A change of one partition's preferred leader."""
+
+    position: int
+    """The partition's position in the list of placements."""
+    new_leader: int
 
 
 def assign(
@@ -197,30 +206,33 @@ def assign_replicas(
     if replication_factor > len(brokers):
         raise NotEnoughBrokers(f"replication factor {replication_factor} exceeds the {len(brokers)} brokers")
     domains = Domains(brokers)
-    placed = load.copy() if load is not None else Load()
+    running_load = load.copy() if load is not None else Load()
     if not uses_groups(len(brokers)):
         broker_ids = sorted(broker.broker_id for broker in brokers)
-        return _assign_among(broker_ids, partition_count, replication_factor, domains, placed)
-    result: list[tuple[int, ...]] = []
-    while len(result) < partition_count:
-        group = _group_or_all(brokers, replication_factor, domains, placed, near)
-        count = min(SLICE_SIZE, partition_count - len(result))
-        assigned = _assign_among(group, count, replication_factor, domains, placed.copy())
-        result += assigned
+        return _assign_among(broker_ids, partition_count, replication_factor, domains, running_load)
+    placements: list[tuple[int, ...]] = []
+    # Each round places one slice within one group.
+    while len(placements) < partition_count:
+        group = _group_or_all(brokers, replication_factor, domains, running_load, near)
+        count = min(SLICE_SIZE, partition_count - len(placements))
+        assigned = _assign_among(group, count, replication_factor, domains, running_load.copy())
+        placements += assigned
         for replicas in assigned:
-            placed.count(replicas)
-    return result
+            running_load.count(replicas)
+    return placements
 
 
 def _group_or_all(
     brokers: Sequence[BrokerIdentity], factor: int, domains: Domains, load: Load, near: Collection[int]
 ) -> list[int]:
     """Return the brokers for one slice: a group, or all brokers if they separate replicas better than that group."""
-    everyone = sorted(broker.broker_id for broker in brokers)
+    all_ids = sorted(broker.broker_id for broker in brokers)
     if factor > GROUP_SIZE:
-        return everyone
+        return all_ids
     group = choose_group(brokers, load.replicas, near)
-    return everyone if _crowding(everyone, factor, domains) < _crowding(group, factor, domains) else group
+    if _crowding(all_ids, factor, domains) < _crowding(group, factor, domains):
+        return all_ids
+    return group
 
 
 def _crowding(broker_ids: Sequence[int], factor: int, domains: Domains) -> list[tuple[int, int]]:
@@ -242,23 +254,32 @@ def _assign_among(
 ) -> list[tuple[int, ...]]:
     """Place partitions on these brokers, as `assign_replicas` describes. Uses `placed` as scratch space."""
     successions = placed.successions.copy()
+    # The number of new partitions that each pair of brokers shares.
     together: Counter[tuple[int, int]] = Counter()
-    result = []
+    placements = []
     for _ in range(partition_count):
         chosen = _choose(replication_factor, broker_ids, domains, placed, together)
         for broker_id in chosen:
             together.update((broker_id, other) for other in chosen if other != broker_id)
-        orders = [with_successor(_with_leader(chosen, leader), placed.successions) for leader in chosen]
-        result.append(
-            min(orders, key=lambda order: (placed.leaders[order[0]], placed.successions[order[:2]]))
-        )
-        placed.count(result[-1])
-    balance_leaders(result, placed.leaders)
+        replicas = _best_order(chosen, placed)
+        placements.append(replicas)
+        placed.count(replicas)
+    balance_leaders(placements, placed.leaders)
     # Balancing changed some leaders, so choose the successors again.
-    for index, replicas in enumerate(result):
-        result[index] = with_successor(replicas, successions)
-        successions[result[index][:2]] += 1
-    return result
+    for index, replicas in enumerate(placements):
+        reordered = with_successor(replicas, successions)
+        placements[index] = reordered
+        successions[reordered[:2]] += 1
+    return placements
+
+
+def _best_order(broker_ids: Sequence[int], load: Load) -> tuple[int, ...]:
+    """Order a partition's replicas, so that the broker with the fewest leaderships leads.
+
+    Between equal leaders, the rarest pair of a leader and its successor wins.
+    """
+    orders = [with_successor(_with_leader(broker_ids, leader), load.successions) for leader in broker_ids]
+    return min(orders, key=lambda order: (load.leaders[order[0]], load.successions[order[:2]]))
 
 
 def with_successor(replicas: tuple[int, ...], successions: Counter[tuple[int, ...]]) -> tuple[int, ...]:
@@ -266,10 +287,8 @@ def with_successor(replicas: tuple[int, ...], successions: Counter[tuple[int, ..
     leader, *followers = replicas
     if len(followers) < 2:
         return replicas
-    return (
-        leader,
-        *_with_leader(followers, min(followers, key=lambda follower: successions[leader, follower])),
-    )
+    successor = min(followers, key=lambda follower: successions[leader, follower])
+    return (leader, successor, *(follower for follower in followers if follower != successor))
 
 
 def _with_leader(replicas: Sequence[int], leader: int) -> tuple[int, ...]:
@@ -283,22 +302,26 @@ def _choose(
     placed: Load,
     together: Counter[tuple[int, int]],
 ) -> list[int]:
+    """Choose the brokers of one partition, one after the other."""
     chosen: list[int] = []
+
+    def cost(broker_id: int) -> tuple[int, ...]:
+        """Rank the brokers that separate the replicas equally well. Earlier entries matter more."""
+        if not chosen:
+            # The first pick is meant to lead, so it should have few leaderships.
+            return placed.replicas[broker_id], placed.leaders[broker_id], broker_id
+        return (
+            placed.replicas[broker_id],
+            placed.successions[chosen[0], broker_id],
+            sum(together[broker_id, other] for other in chosen),
+            -placed.leaders[broker_id],  # a broker with many leaderships is better used as a follower
+            broker_id,
+        )
+
     for _ in range(replication_factor):
         sharing = domains.sharing(chosen)
-        best = min(
-            (broker_id for broker_id in broker_ids if broker_id not in chosen),
-            key=lambda broker_id: (
-                sharing(broker_id),
-                placed.replicas[broker_id],
-                placed.successions[chosen[0], broker_id] if chosen else 0,
-                sum(together[broker_id, other] for other in chosen),
-                # The first pick is meant to lead, so it should have few leaderships. Followers may have many.
-                -placed.leaders[broker_id] if chosen else placed.leaders[broker_id],
-                broker_id,
-            ),
-        )
-        chosen.append(best)
+        unused = [broker_id for broker_id in broker_ids if broker_id not in chosen]
+        chosen.append(min(unused, key=lambda broker_id: (sharing(broker_id), cost(broker_id))))
     return chosen
 
 
@@ -316,24 +339,25 @@ def balance_leaders(
     for index, replicas in enumerate(placements):
         for other in replicas[1:]:
             offers[replicas[0]][other].append(index)
-    passed = 0
-    waiting = {broker_id for broker_id, count in leaders.items() if count > 1}
-    while waiting:
-        source = min(waiting, key=lambda broker_id: (-leaders[broker_id], broker_id))
+    transfer_count = 0
+    # The brokers that may still be able to give up a leadership.
+    sources = {broker_id for broker_id, count in leaders.items() if count > 1}
+    while sources:
+        source = min(sources, key=lambda broker_id: (-leaders[broker_id], broker_id))
         chain = _chain_to_less_loaded(placements, offers, leaders, source)
-        passed += len(chain)
-        if most is not None and passed > most:
+        transfer_count += len(chain)
+        if most is not None and transfer_count > most:
             return
         if not chain:
             # No chain will appear later either. Every reachable broker leads nearly as many, so no other chain ends there.
-            waiting.remove(source)
+            sources.remove(source)
         for index, new_leader in chain:
             leaders[placements[index][0]] -= 1
             leaders[new_leader] += 1
             placements[index] = _with_leader(placements[index], new_leader)
             for other in placements[index][1:]:
                 offers[new_leader][other].append(index)
-            waiting.add(new_leader)
+            sources.add(new_leader)
 
 
 def _chain_to_less_loaded(
@@ -341,20 +365,23 @@ def _chain_to_less_loaded(
     offers: Mapping[int, dict[int, list[int]]],
     leaders: Counter[int],
     source: int,
-) -> list[tuple[int, int]]:
-    """Return (partition, new leader) steps from `source` to a broker with at least two fewer leaderships."""
-    reached: dict[int, list[tuple[int, int]]] = {source: []}
+) -> list[_Transfer]:
+    """Return a shortest chain from `source` to a broker with at least two fewer leaderships, or an empty list.
+
+    The search is breadth-first. It also removes the outdated entries that it meets in `offers`.
+    """
+    chain_to: dict[int, list[_Transfer]] = {source: []}
     queue = deque([source])
     while queue:
         broker_id = queue.popleft()
         for other, indexes in offers[broker_id].items():
             while indexes and placements[indexes[-1]][0] != broker_id:
                 indexes.pop()  # the partition has another leader by now
-            if not indexes or other in reached:
+            if not indexes or other in chain_to:
                 continue
-            reached[other] = [*reached[broker_id], (indexes[-1], other)]
+            chain_to[other] = [*chain_to[broker_id], _Transfer(indexes[-1], other)]
             if leaders[other] <= leaders[source] - 2:
-                return reached[other]
+                return chain_to[other]
             queue.append(other)
     return []
 
@@ -381,50 +408,79 @@ def with_factor(
     """
     if factor < 1:
         raise ValueError(f"the replication factor must be at least 1, not {factor}")
+    if len(replicas) < factor:
+        return _with_more_replicas(replicas, factor, brokers, load)
+    return _with_fewer_replicas(replicas, factor, brokers, in_sync, load)
+
+
+def _with_more_replicas(
+    replicas: Sequence[int], factor: int, brokers: Sequence[BrokerIdentity], load: Load
+) -> tuple[int, ...]:
     domains = Domains(brokers)
     eligible = sorted(broker.broker_id for broker in brokers)
+    group = choose_group(brokers, load.replicas, replicas) if uses_groups(len(brokers)) else ()
     result = list(replicas)
-    is_grouped = len(result) < factor and uses_groups(len(brokers))
-    group = choose_group(brokers, load.replicas, replicas) if is_grouped else ()
     while len(result) < factor:
-        others = [broker_id for broker_id in eligible if broker_id not in result]
-        if not others:
+        unused = [broker_id for broker_id in eligible if broker_id not in result]
+        if not unused:
             raise NotEnoughBrokers(f"replication factor {factor} exceeds the {len(brokers)} brokers")
         sharing = domains.sharing(result)
-        result.append(min(others, key=lambda b: (sharing(b), b not in group, load.replicas[b], b)))
+        best = min(
+            unused,
+            key=lambda broker_id: (
+                sharing(broker_id),
+                broker_id not in group,
+                load.replicas[broker_id],
+                broker_id,
+            ),
+        )
+        result.append(best)
     added = result[len(replicas) :]
-    least_loaded = min(added, key=lambda b: load.leaders[b], default=None)
-    if least_loaded is not None and load.leaders[least_loaded] + 1 < load.leaders[result[0]]:
+    least_loaded = min(added, key=lambda broker_id: load.leaders[broker_id])
+    if load.leaders[least_loaded] + 1 < load.leaders[result[0]]:
         result.remove(least_loaded)
         result.insert(0, least_loaded)
+    return with_successor(tuple(result), load.successions)
+
+
+def _with_fewer_replicas(
+    replicas: Sequence[int],
+    factor: int,
+    brokers: Sequence[BrokerIdentity],
+    in_sync: Collection[int],
+    load: Load,
+) -> tuple[int, ...]:
+    domains = Domains(brokers)
+    eligible = {broker.broker_id for broker in brokers}
+    result = list(replicas)
     while len(result) > factor:
         sharing = domains.sharing(result)
         preferred = result[0]
         leaving = max(
             result,
-            key=lambda b: (
-                b not in in_sync,
-                b not in eligible,
-                b != preferred,
-                sharing(b),
-                load.replicas[b],
-                result.index(b),
+            key=lambda broker_id: (
+                broker_id not in in_sync,
+                broker_id not in eligible,
+                broker_id != preferred,
+                sharing(broker_id),
+                load.replicas[broker_id],
+                result.index(broker_id),
             ),
         )
         result.remove(leaving)
-    return with_successor(tuple(result), load.successions) if added else tuple(result)
+    return tuple(result)
 
 
 def format_assignment(assignment: Mapping[int, Sequence[int]]) -> str:
     """Return the text of the annotation."""
-    wanted = {str(number): list(replicas) for number, replicas in sorted(assignment.items())}
-    return json.dumps(wanted, separators=(",", ":"))
+    document = {str(number): list(replicas) for number, replicas in sorted(assignment.items())}
+    return json.dumps(document, separators=(",", ":"))
 
 
 def parse_assignment(text: str) -> dict[int, tuple[int, ...]]:
     """Parse the annotation into replicas by partition. Raises ValueError with a message for the user."""
     try:
-        found = {
+        assignment = {
             int(number): tuple(map(_broker_id, replicas)) for number, replicas in json.loads(text).items()
         }
     except (ValueError, TypeError, AttributeError) as error:
@@ -432,12 +488,12 @@ def parse_assignment(text: str) -> dict[int, tuple[int, ...]]:
             f"the annotation {ANNOTATION_REPLICA_ASSIGNMENT} is not like "
             f'{{"0":[1,2],"1":[2,0]}} (partition: brokers): {error}'
         ) from error
-    for number, replicas in found.items():
+    for number, replicas in assignment.items():
         if not replicas or len(set(replicas)) != len(replicas):
             raise ValueError(
                 f"the annotation {ANNOTATION_REPLICA_ASSIGNMENT} must name different brokers for partition {number}"
             )
-    return found
+    return assignment
 
 
 def _broker_id(broker_id: object) -> int:

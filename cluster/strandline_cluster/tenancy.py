@@ -8,6 +8,9 @@ them, and the controller records the grants on the ClusterState before they take
     users    `username_rejection`, `rule_rejection`   which identities and ACLs a tenant's User may have
     limits   `size_rejection`, `retention_rejection`  how much a tenant may use
 
+For example, the tenant `shop` with the prefix `shop.` may declare the topic `shop.orders` and the user `shop.checkout`. Its
+ACLs may name only resources that start with `shop.`, and topics that other tenants share with it.
+
 A function named `..._rejection` returns a message for the user, or an empty string if the rule allows the input.
 """
 
@@ -107,6 +110,14 @@ class Confinement(NamedTuple):
     obstacle: str = ""
 
 
+class _Request(NamedTuple):
+    """A tenant that `spec.tenants` requests."""
+
+    tenant: Tenant
+    by_name: bool
+    """True if an entry names the namespace, and False if a selector chose it."""
+
+
 # -- grants --
 
 
@@ -119,7 +130,7 @@ def uses_selectors(cluster: Cluster | None) -> bool:
     """Return whether the Cluster's tenants depend on the labels of Namespaces."""
     entries = cluster.spec.get("tenants") if cluster is not None else None
     return isinstance(entries, list) and any(
-        isinstance(e, dict) and "namespaceSelector" in e for e in entries
+        isinstance(entry, dict) and "namespaceSelector" in entry for entry in entries
     )
 
 
@@ -130,12 +141,15 @@ def recorded_tenants(state: ClusterState | None) -> Tenants:
 
 def encode_tenants(tenants: Tenants) -> str:
     """Return the record of these grants."""
-    entries = {
-        name: {"prefix": tenant.prefix, "limits": dict(tenant.limits)}
-        | ({"allowCompactOnly": True} if tenant.allow_compact_only else {})
-        for name, tenant in tenants.items()
-    }
-    return json.dumps(entries, sort_keys=True, separators=(",", ":")) if entries else ""
+    if not tenants:
+        return ""
+    entries = {}
+    for name, tenant in tenants.items():
+        entry: dict[str, Any] = {"prefix": tenant.prefix, "limits": dict(tenant.limits)}
+        if tenant.allow_compact_only:
+            entry["allowCompactOnly"] = True
+        entries[name] = entry
+    return json.dumps(entries, sort_keys=True, separators=(",", ":"))
 
 
 @lru_cache(maxsize=64)
@@ -147,6 +161,7 @@ def _decode(text: str) -> Tenants:
 
 
 def _tenant(namespace: str, entry: Mapping[str, Any]) -> Tenant:
+    """Parse an entry of `spec.tenants` or of the recorded grants for one namespace. Raises `MALFORMED`."""
     prefix = entry.get("prefix", f"{_NAMESPACE_PLACEHOLDER}.").replace(_NAMESPACE_PLACEHOLDER, namespace)
     limits = dict(entry.get("limits") or {})
     if not _PREFIX.fullmatch(prefix) or any(type(value) is not int or value < 0 for value in limits.values()):
@@ -174,25 +189,29 @@ def resolve(
     except MALFORMED as error:
         return Tenancy(recorded, recorded, obstacle=f"spec.tenants is invalid: {error!r}")
     obstacle = obstacle_of(cluster, format_version) if cluster.spec.get("tenants") else ""
-    rejected = {
-        name: "it is also in spec.allowedNamespaces, whose Users are not confined; remove it there"
-        for name, (tenant, _) in requests.items()
-        if tenant.prefix and name in cluster.allowed_namespaces
-    }
-    kept = {
-        name: tenant
-        for name, (tenant, _) in requests.items()
-        if name in recorded and recorded[name].prefix == tenant.prefix and name not in rejected
-    }
+    rejected: dict[str, str] = {}
+    kept: dict[str, Tenant] = {}
+    for name, request in requests.items():
+        if request.tenant.prefix and name in cluster.allowed_namespaces:
+            rejected[name] = (
+                "it is also in spec.allowedNamespaces, whose Users are not confined; remove it there"
+            )
+        elif name in recorded and recorded[name].prefix == request.tenant.prefix:
+            kept[name] = request.tenant
     granted = dict(kept)
-    for name, (tenant, by_name) in requests.items():
-        if obstacle or name in granted or name in rejected:
+    if obstacle:
+        return Tenancy(kept, granted, rejected, obstacle)
+    for name, request in requests.items():
+        if name in granted or name in rejected:
             continue
-        if reason := _overlap_rejection(tenant, granted) or _takeover_rejection(tenant, by_name, topics()):
+        reason = _overlap_rejection(request.tenant, granted)
+        if not reason:
+            reason = _takeover_rejection(request.tenant, request.by_name, topics())
+        if reason:
             rejected[name] = reason
         else:
-            granted[name] = tenant
-    return Tenancy(kept, granted, rejected, obstacle)
+            granted[name] = request.tenant
+    return Tenancy(kept, granted, rejected)
 
 
 def is_requested(cluster: Cluster, namespace: str, labels: Labels | None) -> bool:
@@ -214,41 +233,49 @@ def obstacle_of(cluster: Cluster, format_version: int = FORMAT_5) -> str:
 
 def _requests(
     cluster: Cluster, recorded: Tenants, namespaces: Mapping[str, Labels] | None
-) -> dict[str, tuple[Tenant, bool]]:
-    """Return the requested tenants by precedence, each with True unless a selector chose it. Raises `MALFORMED`."""
+) -> dict[str, _Request]:
+    """Return the requests by namespace. Entries that name a namespace precede selectors. Raises `MALFORMED`."""
     entries = cluster.spec.get("tenants") or ()
-    found: dict[str, tuple[Tenant, bool]] = {}
+    requests: dict[str, _Request] = {}
     for entry in entries:
         if "namespace" in entry:
-            found.setdefault(entry["namespace"], (_tenant(entry["namespace"], entry), True))
-    for entry in (candidate for candidate in entries if "namespace" not in candidate):
-        if namespaces is None:
-            # The labels are unknown, as after every start of the operator, so any selector may be the one that matched.
-            # Recorded tenants keep their recorded limits, because another entry's retention could delete records.
-            selected = [old for name, old in recorded.items() if _tenant(name, entry).prefix == old.prefix]
-        else:
-            names = [name for name in namespaces if matches(entry["namespaceSelector"], namespaces[name])]
-            selected = [_tenant(name, entry)._replace(transfer_from=()) for name in names]
-        for tenant in sorted(selected, key=lambda tenant: tenant.namespace):
-            found.setdefault(tenant.namespace, (tenant, False))
-    found.pop(own_namespace(cluster), None)
-    return found
+            namespace = entry["namespace"]
+            requests.setdefault(namespace, _Request(_tenant(namespace, entry), by_name=True))
+    for entry in entries:
+        if "namespace" not in entry:
+            selected = _selected_tenants(entry, recorded, namespaces)
+            for tenant in sorted(selected, key=lambda tenant: tenant.namespace):
+                requests.setdefault(tenant.namespace, _Request(tenant, by_name=False))
+    requests.pop(own_namespace(cluster), None)
+    return requests
+
+
+def _selected_tenants(
+    entry: Mapping[str, Any], recorded: Tenants, namespaces: Mapping[str, Labels] | None
+) -> list[Tenant]:
+    """Return the tenants that an entry with a `namespaceSelector` requests. Raises `MALFORMED`."""
+    if namespaces is None:
+        # The labels are unknown, as after every start of the operator, so any selector may be the one that matched.
+        # Recorded tenants keep their recorded limits, because another entry's retention could delete records.
+        return [old for name, old in recorded.items() if _tenant(name, entry).prefix == old.prefix]
+    names = [name for name in namespaces if matches(entry["namespaceSelector"], namespaces[name])]
+    return [_tenant(name, entry)._replace(transfer_from=()) for name in names]
 
 
 def matches(selector: Mapping[str, Any], labels: Labels) -> bool:
     """Evaluate a Kubernetes label selector. Raises `MALFORMED`."""
+    required_labels = selector.get("matchLabels") or {}
+    if not required_labels.items() <= labels.items():
+        return False
+    expressions = selector.get("matchExpressions") or ()
+    return all(_matches_expression(expression, labels) for expression in expressions)
 
-    def holds(expression: Mapping[str, Any]) -> bool:
-        exists, is_in = (
-            expression["key"] in labels,
-            labels.get(expression["key"]) in expression.get("values", ()),
-        )
-        return {"In": is_in, "NotIn": not is_in, "Exists": exists, "DoesNotExist": not exists}[
-            expression["operator"]
-        ]
 
-    wanted = selector.get("matchLabels") or {}
-    return wanted.items() <= labels.items() and all(map(holds, selector.get("matchExpressions") or ()))
+def _matches_expression(expression: Mapping[str, Any], labels: Labels) -> bool:
+    exists = expression["key"] in labels
+    is_in = labels.get(expression["key"]) in expression.get("values", ())
+    result_by_operator = {"In": is_in, "NotIn": not is_in, "Exists": exists, "DoesNotExist": not exists}
+    return result_by_operator[expression["operator"]]
 
 
 def _folded(name: str) -> str:
@@ -259,10 +286,12 @@ def _folded(name: str) -> str:
 def _overlap_rejection(tenant: Tenant, granted: Tenants) -> str:
     if len(granted) >= MAX_TENANTS:
         return f"a Cluster may have {MAX_TENANTS} tenants"
-    mine = _folded(tenant.prefix)
+    prefix = _folded(tenant.prefix)
     for other in granted.values():
-        theirs = _folded(other.prefix)
-        if mine and theirs and (mine.startswith(theirs) or theirs.startswith(mine)):
+        other_prefix = _folded(other.prefix)
+        if not prefix or not other_prefix:
+            continue  # a trusted tenant has no prefix that could overlap
+        if prefix.startswith(other_prefix) or other_prefix.startswith(prefix):
             return f"its prefix {tenant.prefix} overlaps the prefix {other.prefix} of {other.namespace}; choose another"
     return ""
 
@@ -298,8 +327,12 @@ def tenant_of_topic(tenants: Tenants, name: str, owner: TopicOwner | None = None
     for tenant in tenants.values():
         if tenant.prefix and name.startswith(tenant.prefix):
             return tenant
-    trusted = tenants.get(owner.namespace) if owner is not None else None
-    return trusted if trusted is not None and not trusted.prefix else None
+    if owner is None:
+        return None
+    owning_tenant = tenants.get(owner.namespace)
+    if owning_tenant is not None and not owning_tenant.prefix:
+        return owning_tenant
+    return None
 
 
 def is_owned_by_tenant(tenants: Tenants, name: str, owner: TopicOwner) -> bool:
@@ -329,9 +362,11 @@ def topic_rejection(tenants: Tenants, topic: Topic, owner: TopicOwner | None) ->
     tenant = tenants.get(topic.meta.namespace)
     if tenant is None:
         return f"namespace {topic.meta.namespace} is not a tenant of the Cluster"
-    if rejection := name_rejection(tenant, "the topic name", name):
+    rejection = name_rejection(tenant, "the topic name", name)
+    if rejection:
         return f"{rejection} in a new Topic, as metadata.name or spec.topicName"
-    if tenant_of_topic(tenants, name) not in (None, tenant) or not tenant.may_own(owner):
+    has_other_tenants_prefix = tenant_of_topic(tenants, name) not in (None, tenant)
+    if has_other_tenants_prefix or not tenant.may_own(owner):
         return f"the topic {name} belongs to another namespace; only the Cluster's author can transfer it"
     return ""
 
@@ -344,7 +379,7 @@ def managing_topic(tenants: Tenants, topics: Iterable[Topic], owner: TopicOwner 
     admitted = [topic for topic in topics if not topic_rejection(tenants, topic, owner)]
     if any(topic.is_foreign for topic in admitted):
         admitted.sort(key=lambda topic: (topic.is_replaceable, topic.is_foreign))
-    return next(iter(admitted), None)
+    return admitted[0] if admitted else None
 
 
 def next_owner(
@@ -352,37 +387,42 @@ def next_owner(
 ) -> TopicOwner | None:
     """Return the owner to record for a topic. `listed` holds the namespaces whose Topics have been listed.
 
+    `owner` is the recorded owner, and `manager` is the result of `managing_topic`.
+
     The namespace stays recorded after it has ceased to be a tenant, so that no other namespace inherits the topic.
     """
-    declaring = manager if manager is not None and manager.is_foreign else None
+    tenant_topic = manager if manager is not None and manager.is_foreign else None
     tenant = tenant_of_topic(tenancy.tenants, name, owner)
-    if declaring is not None:
-        tenant = tenancy.tenants[declaring.meta.namespace]
+    if tenant_topic is not None:
+        tenant = tenancy.tenants[tenant_topic.meta.namespace]
     # Shares end with the tenant. Otherwise they would return with it, before its Topics have been read again.
-    former = owner and owner._replace(shared_with=())
+    owner_without_shares = owner._replace(shared_with=()) if owner is not None else None
     if tenant is None:
         # The Cluster's author takes the topic of a former tenant back by declaring it.
         is_reclaimed = manager is not None and not manager.is_replaceable
-        is_awaited = tenancy.obstacle or tenant_of_topic(tenancy.granted, name, owner)
-        return None if is_reclaimed and not is_awaited else former
+        may_get_tenant = bool(tenancy.obstacle) or tenant_of_topic(tenancy.granted, name, owner) is not None
+        return None if is_reclaimed and not may_get_tenant else owner_without_shares
     if not tenant.may_own(owner):
-        return former
+        return owner_without_shares
     if owner is not None and tenant.namespace not in listed:
-        return owner
-    readers = declaring.shared_with if declaring is not None and not declaring.deleting else ()
+        return owner  # the tenant's Topics are still unknown
+    readers = tenant_topic.shared_with if tenant_topic is not None and not tenant_topic.deleting else ()
     if tenancy.obstacle:
-        return owner and owner._replace(shared_with=tuple(ns for ns in owner.shared_with if ns in readers))
-    return TopicOwner(tenant.namespace, declaring.name if declaring is not None else "", readers)
+        # During an obstacle, shares may end, but no owner or share is added.
+        if owner is None:
+            return None
+        return owner._replace(shared_with=tuple(reader for reader in owner.shared_with if reader in readers))
+    return TopicOwner(tenant.namespace, tenant_topic.name if tenant_topic is not None else "", readers)
 
 
 def shared_topics(tenants: Tenants, topics: Iterable[tuple[str, TopicOwner]]) -> dict[str, set[str]]:
     """Return the topics that each namespace may read because a tenant shares them."""
-    found: dict[str, set[str]] = {}
+    topics_by_reader: dict[str, set[str]] = {}
     for name, owner in topics:
         if is_owned_by_tenant(tenants, name, owner):
             for reader in owner.shared_with:
-                found.setdefault(reader, set()).add(name)
-    return found
+                topics_by_reader.setdefault(reader, set()).add(name)
+    return topics_by_reader
 
 
 # -- users --
@@ -390,7 +430,8 @@ def shared_topics(tenants: Tenants, topics: Iterable[tuple[str, TopicOwner]]) ->
 
 def username_rejection(tenant: Tenant, username: str) -> str:
     """Reject the name of a SCRAM user, token subject, ServiceAccount or certificate that is not the tenant's."""
-    if account := _SERVICE_ACCOUNT.fullmatch(username):
+    account = _SERVICE_ACCOUNT.fullmatch(username)
+    if account:
         if account[1] == tenant.namespace:
             return ""
         return f'"{username}" is a ServiceAccount of another namespace; use one in {tenant.namespace}'
@@ -398,27 +439,37 @@ def username_rejection(tenant: Tenant, username: str) -> str:
         if username == "ANONYMOUS":
             return "ANONYMOUS stands for every unauthenticated client; choose another username"
         return name_rejection(tenant, "the username", username)
+    return _subject_rejection(tenant, username)
+
+
+def _subject_rejection(tenant: Tenant, subject: str) -> str:
+    """Reject a certificate's subject unless it has a common name (CN), and every CN starts with the tenant's prefix."""
     names = [
         attribute.removeprefix("CN=")
-        for attribute in _ATTRIBUTE.findall(username)
+        for attribute in _ATTRIBUTE.findall(subject)
         if attribute.startswith("CN=")
     ]
     if not names:
         return f'the certificate\'s subject needs a CN that starts with "{tenant.prefix}"'
-    return next(filter(None, (name_rejection(tenant, "the certificate's CN", name) for name in names)), "")
+    for name in names:
+        rejection = name_rejection(tenant, "the certificate's CN", name)
+        if rejection:
+            return rejection
+    return ""
 
 
 def tenant_of_user(tenants: Tenants, username: str) -> Tenant | None:
     """Return the tenant that a username belongs to."""
-    return next(
-        (tenant for tenant in tenants.values() if tenant.prefix and not username_rejection(tenant, username)),
-        None,
-    )
+    for tenant in tenants.values():
+        if tenant.prefix and not username_rejection(tenant, username):
+            return tenant
+    return None
 
 
 def identity_rejection(confinement: Confinement, username: str) -> str:
     """Return why a tenant's User may not have this username."""
-    if rejection := username_rejection(confinement.tenant, username):
+    rejection = username_rejection(confinement.tenant, username)
+    if rejection:
         return rejection
     if f"User:{username}" in confinement.super_users:
         return f'"{username}" is reserved by the Cluster; choose another username'
@@ -437,7 +488,9 @@ def rule_rejection(confinement: Confinement, rule: AclRule) -> str:
     if rule.resource_name == "*":
         return f'a tenant cannot use "*"; use the name "{confinement.tenant.prefix}" with patternType prefix'
     rejection = name_rejection(confinement.tenant, f"the {rule.resource_type.text} name", rule.resource_name)
-    return f"{rejection}, or ask its owner to share the topic" if rejection and is_one_topic else rejection
+    if rejection and is_one_topic:
+        return f"{rejection}, or ask its owner to share the topic"
+    return rejection
 
 
 def tenant_rules(confinement: Confinement, username: str) -> Iterator[AclRule]:
@@ -476,14 +529,14 @@ def size_rejection(tenant: Tenant, used: Usage, more: Usage, hidden: Usage) -> s
 
 def _excessive_retention(tenant: Tenant, config: Mapping[str, str]) -> dict[str, int]:
     """Return the tenant's limit for each setting of a valid `config` that exceeds it. Negative values are unlimited."""
-    found = {}
+    exceeded_limits = {}
     for name, field_name in _RETENTION_LIMITS.items():
         limit = tenant.limits.get(field_name)
         if limit is not None and name in config:
             value = topic_config.parse_value(name, config[name])
             if not (isinstance(value, int) and 0 <= value <= limit):
-                found[name] = limit
-    return found
+                exceeded_limits[name] = limit
+    return exceeded_limits
 
 
 def retention_rejection(tenant: Tenant, config: Mapping[str, str], *, allow_unlimited: bool = False) -> str:
@@ -493,7 +546,8 @@ def retention_rejection(tenant: Tenant, config: Mapping[str, str], *, allow_unli
     `allow_unlimited`, such a setting is accepted and means the limit.
     """
     for name, limit in _excessive_retention(tenant, config).items():
-        if not (allow_unlimited and config[name].startswith("-")):
+        is_unlimited = config[name].startswith("-")
+        if not (allow_unlimited and is_unlimited):
             return (
                 f"{name} is {config[name]}, and tenant {tenant.namespace} may use at most {limit}; lower it"
             )
@@ -507,7 +561,10 @@ def policy_rejection(tenant: Tenant, config: Mapping[str, str]) -> str:
     """
     policy = config.get("cleanup.policy", "delete")
     is_limited = any(name in tenant.limits for name in _RETENTION_LIMITS.values())
-    if not is_limited or "delete" in policy.split(",") or (policy and tenant.allow_compact_only):
+    if not is_limited or "delete" in policy.split(","):
+        return ""
+    # Without `delete`, the policy is either `compact` or empty.
+    if policy and tenant.allow_compact_only:
         return ""
     alternative = ", or ask the Cluster's author to set allowCompactOnly" if policy else ""
     return (

@@ -249,8 +249,8 @@ def step_down(state: PartitionState, *, live: Live, min_isr: int, rules: Rules =
     others = [ref for ref in state.isr if ref.broker_id != state.leader]
     if not any(rules.generation_matches(ref, live) for ref in others):
         return depose(state)
-    left = with_isr(state, others, min_isr=min_isr, rules=rules)
-    return replace(depose(left), partition_epoch=state.partition_epoch + 1)
+    without_leader = with_isr(state, others, min_isr=min_isr, rules=rules)
+    return replace(depose(without_leader), partition_epoch=state.partition_epoch + 1)
 
 
 def fence(state: PartitionState, *, live: Live, min_isr: int, rules: Rules = RULES) -> PartitionState:
@@ -264,8 +264,8 @@ def fence(state: PartitionState, *, live: Live, min_isr: int, rules: Rules = RUL
     election in the same change.
     """
     intact = [ref for ref in state.isr if rules.generation_matches(ref, live)]
-    absent = [ref for ref in state.isr if ref.broker_id not in live]
-    members = intact or absent
+    dead = [ref for ref in state.isr if ref.broker_id not in live]
+    members = intact or dead
     if not rules.may_shrink_to(members):
         # The last member stays although its log was replaced. `generation_matches` keeps it from leading.
         members = [_last_member(state)] if state.isr else []
@@ -274,6 +274,7 @@ def fence(state: PartitionState, *, live: Live, min_isr: int, rules: Rules = RUL
 
 
 def _last_member(state: PartitionState) -> ReplicaRef:
+    """Return the leader's entry in the ISR, or the first entry if the leader has none."""
     for ref in state.isr:
         if ref.broker_id == state.leader:
             return ref
@@ -310,13 +311,18 @@ def removable_followers(state: PartitionState, *, live: Live, min_isr: int) -> t
     ]
     if not leaving:
         return ()
-    return tuple(leaving[: max(0, len(state.isr) - effective_min_isr(min_isr, state))])
+    spare_members = max(0, len(state.isr) - effective_min_isr(min_isr, state))
+    return tuple(leaving[:spare_members])
 
 
 def is_available_without(state: PartitionState, broker_id: int, *, live: Live, min_isr: int) -> bool:
     """Whether a partition has a live leader and the minimum ISR without this broker."""
-    others = sum(ref.broker_id != broker_id for ref in state.isr)
-    return state.leader != broker_id and state.leader in live and others >= effective_min_isr(min_isr, state)
+    remaining_isr_size = sum(ref.broker_id != broker_id for ref in state.isr)
+    return (
+        state.leader != broker_id
+        and state.leader in live
+        and remaining_isr_size >= effective_min_isr(min_isr, state)
+    )
 
 
 def may_join_isr(
@@ -372,12 +378,12 @@ class ElectionResult(StrEnum):
     """The outcome of an election. ELIGIBLE and all later values warrant an Event."""
 
     UNCHANGED = "Unchanged"
-    IN_SYNC = "InSync"
-    ELIGIBLE = "Eligible"
-    POSSIBLE_LOSS = "PossibleLoss"
-    UNCLEAN = "Unclean"
-    RESTORED = "Restored"
-    OFFLINE = "Offline"
+    IN_SYNC = "InSync"  # an ISR member leads
+    ELIGIBLE = "Eligible"  # an ELR member leads
+    POSSIBLE_LOSS = "PossibleLoss"  # the sole ISR member leads, although its log may have lost records
+    UNCLEAN = "Unclean"  # a replica leads that may lack acknowledged records
+    RESTORED = "Restored"  # a partition that is restored from the bucket has a leader
+    OFFLINE = "Offline"  # the leader was deposed, and no replica may succeed it
 
 
 @dataclass(frozen=True, slots=True)
@@ -434,7 +440,7 @@ def elect(
         # The last ISR members stay eligible, because the high watermark has not advanced without them.
         lost = replaced_logs(state, live, rules)
         alone = with_isr(state, [_ref(leader)], min_isr=min_isr, lost=lost, rules=rules)
-        return Election(_led_by(alone, leader, rules, like=state), ElectionResult.ELIGIBLE)
+        return Election(_led_by(alone, leader, rules, base=state), ElectionResult.ELIGIBLE)
     if may_lead_after_data_loss(state, effective_min_isr(min_isr, state), flush_replicated=flush_replicated):
         sole = live.get(state.isr[0].broker_id)
         if sole is not None:
@@ -454,19 +460,36 @@ def elect(
 
 def _elect_in_sync(state: PartitionState, live: Live, rules: Rules, *, prefer_first: bool) -> Election | None:
     """Keep the leader or elect another ISR member. Return None if no member can lead."""
-    valid = has_valid_leader(state, live, rules)
-    if valid and not live[state.leader].draining and not prefer_first:
+    is_leader_valid = has_valid_leader(state, live, rules)
+    if is_leader_valid and not live[state.leader].draining and not prefer_first:
         return Election(state, ElectionResult.UNCHANGED)
     in_sync = _candidates(state, state.isr, live, rules)
     staying = [broker for broker in in_sync if not broker.draining]
-    wanted = staying or in_sync
-    if valid:
-        wanted = [broker for broker in staying if prefer_first and broker.broker_id == state.replicas[0]]
-        if not wanted and live[state.leader].draining:
-            wanted = staying
-        if not wanted or wanted[0].broker_id == state.leader:
+    if is_leader_valid:
+        successor = _successor_of_valid_leader(state, live, staying, prefer_first=prefer_first)
+        if successor is None or successor.broker_id == state.leader:
             return Election(state, ElectionResult.UNCHANGED)
-    return Election(_led_by(state, wanted[0], rules), ElectionResult.IN_SYNC) if wanted else None
+        return Election(_led_by(state, successor, rules), ElectionResult.IN_SYNC)
+    if not in_sync:
+        return None
+    leader = staying[0] if staying else in_sync[0]
+    return Election(_led_by(state, leader, rules), ElectionResult.IN_SYNC)
+
+
+def _successor_of_valid_leader(
+    state: PartitionState, live: Live, staying: Sequence[BrokerIdentity], *, prefer_first: bool
+) -> BrokerIdentity | None:
+    """Return the broker that should lead although the leader is valid, if any.
+
+    `staying` holds the ISR members that can lead and are not draining, in replica order.
+    """
+    if prefer_first:
+        for broker in staying:
+            if broker.broker_id == state.replicas[0]:
+                return broker
+    if staying and live[state.leader].draining:
+        return staying[0]
+    return None
 
 
 def react(
@@ -502,6 +525,7 @@ def react(
         leaving = removable_followers(new, live=live, min_isr=min_isr)
         if leaving:
             new = shrink_isr(new, out_of_sync=leaving, min_isr=min_isr, rules=rules)
+    # The steps above are stored as one change, so the partition epoch rises only once.
     return replace(election, state=replace(new, partition_epoch=state.partition_epoch + 1))
 
 
@@ -552,7 +576,7 @@ def yield_leadership(
     for broker in _candidates(state, state.isr, live, rules):
         if broker.broker_id == successor:
             others = [ref for ref in state.isr if ref.broker_id != state.leader]
-            return _led_by(with_isr(state, others, min_isr=min_isr, rules=rules), broker, rules, like=state)
+            return _led_by(with_isr(state, others, min_isr=min_isr, rules=rules), broker, rules, base=state)
     return state
 
 
@@ -584,8 +608,9 @@ def _ref(broker: BrokerIdentity) -> ReplicaRef:
 def _candidates(
     state: PartitionState, refs: Iterable[ReplicaRef], live: Live, rules: Rules
 ) -> list[BrokerIdentity]:
-    fit = {ref.broker_id for ref in refs if rules.generation_matches(ref, live)}
-    return [live[broker_id] for broker_id in state.replicas if broker_id in fit]
+    """Return the live brokers among `refs` that still have the recorded log generation, in replica order."""
+    intact_ids = {ref.broker_id for ref in refs if rules.generation_matches(ref, live)}
+    return [live[broker_id] for broker_id in state.replicas if broker_id in intact_ids]
 
 
 def _unclean_candidates(
@@ -597,14 +622,21 @@ def _unclean_candidates(
     log at best. It is not a candidate while an original replica may return, because without the reassignment the partition
     would have waited for that replica and lost nothing.
     """
-    suspect = {ref.broker_id for ref in replaced_logs(state, live, rules)}.union(replaced)
-    awaited = any(
-        broker_id not in live and broker_id not in state.adding and broker_id not in suspect
+    replaced_ids = {ref.broker_id for ref in replaced_logs(state, live, rules)}.union(replaced)
+    original_may_return = any(
+        broker_id not in live and broker_id not in state.adding and broker_id not in replaced_ids
         for broker_id in state.replicas
     )
+    candidates = [live[broker_id] for broker_id in state.replicas if broker_id in live]
+    if original_may_return:
+        candidates = [broker for broker in candidates if broker.broker_id not in state.adding]
     return sorted(
-        (live[b] for b in state.replicas if b in live and not (awaited and b in state.adding)),
-        key=lambda broker: (broker.broker_id in state.adding, broker.broker_id in suspect, broker.draining),
+        candidates,
+        key=lambda broker: (
+            broker.broker_id in state.adding,
+            broker.broker_id in replaced_ids,
+            broker.draining,
+        ),
     )
 
 
@@ -617,16 +649,20 @@ def _with_sole_leader(
 
 
 def _led_by(
-    state: PartitionState, broker: BrokerIdentity, rules: Rules, *, like: PartitionState | None = None
+    state: PartitionState, broker: BrokerIdentity, rules: Rules, *, base: PartitionState | None = None
 ) -> PartitionState:
-    """Return `state` led by `broker`, as one change of `like` (default: of `state`)."""
-    old = like if like is not None else state
-    new_epoch = rules.needs_new_epoch(old, broker.broker_id, broker.incarnation)
+    """Return `state` led by `broker`, with epochs that follow those of `base`.
+
+    `base` defaults to `state`. A caller that has already changed the ISR passes the state from before that change, so that
+    both steps are stored as one.
+    """
+    old = base if base is not None else state
+    starts_epoch = rules.needs_new_epoch(old, broker.broker_id, broker.incarnation)
     return replace(
         state,
         leader=broker.broker_id,
         leader_incarnation=broker.incarnation,
-        leader_epoch=old.leader_epoch + (1 if new_epoch else 0),
+        leader_epoch=old.leader_epoch + (1 if starts_epoch else 0),
         partition_epoch=old.partition_epoch + 1,
     )
 
@@ -637,6 +673,7 @@ def target_of(state: PartitionState) -> tuple[int, ...]:
 
 
 def _moving_to(state: PartitionState) -> tuple[int, ...]:
+    """Return the replicas that remain after the reassignment in progress. A queued `target` is ignored."""
     if not state.removing:
         return state.replicas
     return tuple(broker_id for broker_id in state.replicas if broker_id not in state.removing)
@@ -658,8 +695,10 @@ def request_reassignment(state: PartitionState, target: Sequence[int]) -> Partit
     The target applies immediately (`start_reassignment`) if no data must be copied or the partition is already moving.
     Raises ValueError if the target is empty or lists a broker twice.
     """
-    if is_moving(state) or set(target).issubset(state.replicas) or len(set(target)) != len(target):
-        return start_reassignment(state, target)
+    needs_no_copy = set(target).issubset(state.replicas)
+    has_duplicates = len(set(target)) != len(target)
+    if is_moving(state) or needs_no_copy or has_duplicates:
+        return start_reassignment(state, target)  # which also rejects an empty target and duplicates
     if state.target == tuple(target):
         return state
     return replace(state, target=tuple(target), partition_epoch=state.partition_epoch + 1)
@@ -679,17 +718,22 @@ def start_reassignment(state: PartitionState, target: Sequence[int]) -> Partitio
     """
     if not target or len(set(target)) != len(target):
         raise ValueError(f"a partition needs replicas on different brokers, not {list(target)}")
-    needed = {ref.broker_id for ref in (*state.isr, *state.elr)} | {state.leader}
-    old = [broker_id for broker_id in state.replicas if broker_id not in state.adding or broker_id in needed]
+    relied_on = {ref.broker_id for ref in (*state.isr, *state.elr)} | {state.leader}
+    retained = [
+        broker_id for broker_id in state.replicas if broker_id not in state.adding or broker_id in relied_on
+    ]
     adding = tuple(
         broker_id for broker_id in target if broker_id not in state.replicas or broker_id in state.adding
     )
-    removing = tuple(broker_id for broker_id in old if broker_id not in target)
+    removing = tuple(broker_id for broker_id in retained if broker_id not in target)
     replicas = (*target, *removing)
-    if (replicas, adding, removing, ()) == (state.replicas, state.adding, state.removing, state.target):
+    is_same_move = (replicas, adding, removing) == (state.replicas, state.adding, state.removing)
+    if is_same_move and not state.target:
         return state
+    # `previous` is stored only during a move, and only if `original_replicas` could not derive it from the other fields.
     previous = original_replicas(state)
-    is_implied = not (adding or removing) or previous == tuple(b for b in replicas if b not in adding)
+    derived_previous = tuple(broker_id for broker_id in replicas if broker_id not in adding)
+    stores_previous = bool(adding or removing) and previous != derived_previous
     return replace(
         state,
         replicas=replicas,
@@ -699,7 +743,7 @@ def start_reassignment(state: PartitionState, target: Sequence[int]) -> Partitio
         adding=adding,
         removing=removing,
         target=(),
-        previous=() if is_implied else previous,
+        previous=previous if stores_previous else (),
         partition_epoch=state.partition_epoch + 1,
     )
 
@@ -716,8 +760,11 @@ def cancel_reassignment(state: PartitionState) -> PartitionState:
 
 def original_replicas(state: PartitionState) -> tuple[int, ...]:
     """Return the replicas from before the current reassignment, in their order of preference at that time."""
-    recorded = tuple(b for b in state.previous if b in state.replicas) if is_moving(state) else ()
-    return recorded or tuple(b for b in state.replicas if b not in state.adding)
+    if is_moving(state):
+        recorded = tuple(broker_id for broker_id in state.previous if broker_id in state.replicas)
+        if recorded:
+            return recorded
+    return tuple(broker_id for broker_id in state.replicas if broker_id not in state.adding)
 
 
 def override_factor(state: PartitionState, factor: int) -> PartitionState:
@@ -742,8 +789,9 @@ def may_drop_old_replicas(state: PartitionState, *, live: Live, min_isr: int, ru
     target = _moving_to(state)
     in_sync = {ref.broker_id for ref in state.isr if rules.generation_matches(ref, live)}
     running = {broker_id for broker_id in target if broker_id in live and not live[broker_id].draining}
-    enough = max(1, min(min_isr, len(target)))
-    return in_sync.issuperset(running.union(state.adding)) and len(in_sync.intersection(target)) >= enough
+    has_all_awaited = in_sync.issuperset(running.union(state.adding))
+    target_min_isr = max(1, min(min_isr, len(target)))
+    return has_all_awaited and len(in_sync.intersection(target)) >= target_min_isr
 
 
 def advance_reassignment(
@@ -766,11 +814,11 @@ def advance_reassignment(
         settled = with_isr(dropped, remaining, min_isr=min_isr, rules=rules)
         return replace(settled, partition_epoch=state.partition_epoch + 1)
     # Treat the old replicas as draining, so that the election moves leadership into the target.
-    leaving = {
+    live_with_old_draining = {
         broker_id: broker._replace(draining=True) if broker_id in state.removing else broker
         for broker_id, broker in live.items()
     }
-    return elect(state, live=leaving, min_isr=min_isr, rules=rules).state
+    return elect(state, live=live_with_old_draining, min_isr=min_isr, rules=rules).state
 
 
 def drop_leaving_replicas(state: PartitionState, leaving: Collection[int], *, min_isr: int) -> PartitionState:
@@ -781,11 +829,14 @@ def drop_leaving_replicas(state: PartitionState, leaving: Collection[int], *, mi
     """
     staying = tuple(broker_id for broker_id in state.replicas if broker_id not in leaving)
     in_sync = [ref for ref in state.isr if ref.broker_id in staying]
-    if len(staying) == len(state.replicas) or len(in_sync) < max(1, min(min_isr, len(staying))):
+    if len(staying) == len(state.replicas):
         return state
-    led = state if state.leader in staying else depose(state)
+    remaining_min_isr = max(1, min(min_isr, len(staying)))
+    if len(in_sync) < remaining_min_isr:
+        return state
+    base = state if state.leader in staying else depose(state)
     return replace(
-        led,
+        base,
         replicas=staying,
         isr=tuple(in_sync),
         elr=tuple(ref for ref in state.elr if ref.broker_id in staying),

@@ -125,7 +125,9 @@ class ClusterView(ClusterCache):
         self._rng = rng if rng is not None else random.SystemRandom()
         self._relist_interval_s = relist_interval_s
         self._callbacks: list[ChangeCallback] = []
+        # The futures of the running `wait_until` calls. The dict serves as an ordered set.
         self._waiters: dict[asyncio.Future[None], None] = {}
+        # The kinds that have been listed, and for which no request has failed since.
         self._fresh: set[str] = set()
         # The kinds for which a request has failed at least once.
         self._failed: set[str] = set()
@@ -134,11 +136,13 @@ class ClusterView(ClusterCache):
         self.fresh_since: float | None = None
         # Consecutive failures since the last successful list.
         self.failures = 0
-        # Per kind: the number of lists started, the last one completed, and the one that `refresh` waits for.
-        self._begun = dict.fromkeys(self._kinds, 0)
-        self._done = dict.fromkeys(self._kinds, 0)
-        self._wanted = dict.fromkeys(self._kinds, 0)
-        self._watches: dict[str, asyncio.Timeout] = {}
+        # The lists of each kind are numbered from 1. These are the numbers of the last list that was started, of the last
+        # one that was applied, and of the one that `refresh` waits for.
+        self._lists_started = dict.fromkeys(self._kinds, 0)
+        self._last_list_applied = dict.fromkeys(self._kinds, 0)
+        self._list_required = dict.fromkeys(self._kinds, 0)
+        # The timeout around the running watch of each kind. Its expiry ends the watch and starts a list.
+        self._watch_scopes: dict[str, asyncio.Timeout] = {}
         self._schedules: dict[str, _ListSchedule] = {}
         # The store's version up to which the PartitionSets are applied, or None if no watch can resume from it.
         self._slices_version: str | None = None
@@ -146,8 +150,8 @@ class ClusterView(ClusterCache):
         # Event-loop time at which each broker's Lease was seen to change, by broker id.
         self._lease_changed_at: dict[int, float] = {}
         self._guard: ViewGuard | None = None
-        # The scopes in which kinds are followed. A freeze cancels them.
-        self._following: dict[str, asyncio.Timeout] = {}
+        # The timeout around `_follow` for each of `_FROZEN_KINDS`. It has no deadline until `freeze` makes it expire.
+        self._follow_scopes: dict[str, asyncio.Timeout] = {}
 
     async def run(self) -> None:
         """Track the store until cancelled. Store failures are retried, not raised."""
@@ -193,33 +197,40 @@ class ClusterView(ClusterCache):
 
         Returns True once a list that started after this call has been applied, or False if the store is unavailable.
         """
-        wanted = self._wanted[kind] = self._begun[kind] + 1
-        watch = self._watches.get(kind)
+        list_number = self._lists_started[kind] + 1
+        self._list_required[kind] = list_number
+        watch = self._watch_scopes.get(kind)
         if watch is not None and not watch.expired():
             watch.reschedule(asyncio.get_running_loop().time())
         self._wake()
-        await self.wait_until(lambda view: not view._can_list(kind) or view._done[kind] >= wanted)
-        return self._done[kind] >= wanted
+        await self.wait_until(
+            lambda view: not view._can_list(kind) or view._last_list_applied[kind] >= list_number
+        )
+        return self._last_list_applied[kind] >= list_number
 
     def _can_list(self, kind: str) -> bool:
         return self.follows(kind) if self.is_frozen else self.fresh_since is not None
 
     def report_current(self, kind: str, as_of: float) -> None:
         """Postpone the periodic list of a kind, whose watch has delivered all changes before the loop time `as_of`."""
-        if (schedule := self._schedules.get(kind)) is not None:
-            latest = schedule.listed_at + _MAX_POSTPONED_INTERVALS * schedule.interval_s
-            self._schedule_list(kind, max(schedule.due_at, min(as_of + schedule.interval_s, latest)))
+        schedule = self._schedules.get(kind)
+        if schedule is None:
+            return
+        latest_allowed = schedule.listed_at + _MAX_POSTPONED_INTERVALS * schedule.interval_s
+        postponed_to = min(as_of + schedule.interval_s, latest_allowed)
+        self._schedule_list(kind, max(schedule.due_at, postponed_to))
 
     def report_stalled(self, kind: str, as_of: float) -> None:
         """List a kind whose watch lacked a change at the event-loop time `as_of`, unless a list has ended since."""
-        if (schedule := self._schedules.get(kind)) is not None and schedule.listed_at < as_of:
+        schedule = self._schedules.get(kind)
+        if schedule is not None and schedule.listed_at < as_of:
             logger.warning("the watch of %s objects has stalled; listing them", kind)
             self._schedule_list(kind, asyncio.get_running_loop().time())
 
     def _schedule_list(self, kind: str, due_at: float) -> None:
         self._schedules[kind].due_at = due_at
-        watch = self._watches.get(kind)
-        if watch is not None and not watch.expired() and not self._outdated(kind):
+        watch = self._watch_scopes.get(kind)
+        if watch is not None and not watch.expired() and not self._is_refresh_pending(kind):
             watch.reschedule(due_at)
 
     @property
@@ -230,7 +241,9 @@ class ClusterView(ClusterCache):
     @property
     def store_responds(self) -> bool:
         """Whether the view is fresh, or the store is available and only the long list of a large cluster is missing."""
-        return self.fresh_since is not None or (self.is_large and self.follows(LEASE) and not self.is_frozen)
+        if self.fresh_since is not None:
+            return True
+        return self.is_large and self.follows(LEASE) and not self.is_frozen
 
     async def wait_for_turn_to_list(self) -> None:
         """Wait for a random time before a list of PartitionSets that all brokers of a large cluster may start at once.
@@ -238,7 +251,7 @@ class ClusterView(ClusterCache):
         The lists would otherwise delay Lease renewals in the API server. A starting broker does not wait. A call of
         `refresh` ends the wait, and so does a sign of an election that the view would miss because it has no watch.
         """
-        if self._broker_id is None or not self.is_large or not self._done[PARTITION_SET]:
+        if self._broker_id is None or not self.is_large or not self._last_list_applied[PARTITION_SET]:
             return
         spread_s = len(self._leases) * len(self._objects[PARTITION_SET]) * _SPREAD_S_PER_SLICE
         delay_s = self._rng.uniform(0.0, min(spread_s, _MAX_SPREAD_S))
@@ -248,26 +261,29 @@ class ClusterView(ClusterCache):
             for _, state in topic.partitions_on(self._broker_id)
             for replica in state.replicas
         }
-        phases = self._phases(peers)
+        phases = self._live_phases(peers)
 
         def is_urgent(_: ClusterView) -> bool:
-            is_blind = self._slices_version is None
-            return self._outdated(PARTITION_SET) or (is_blind and self._phases(peers) != phases)
+            if self._is_refresh_pending(PARTITION_SET):
+                return True
+            # A peer that stops, restarts or drains causes elections, which the view misses without a watch.
+            has_no_watch = self._slices_version is None
+            return has_no_watch and self._live_phases(peers) != phases
 
         with contextlib.suppress(TimeoutError):
             await self.wait_until(is_urgent, delay_s)
 
-    def _phases(self, broker_ids: Collection[int]) -> dict[int, tuple[str, str]]:
+    def _live_phases(self, broker_ids: Collection[int]) -> dict[int, tuple[str, str]]:
         """Return the incarnation and phase of each of these brokers that renews its Lease, as far as the view can tell."""
         now = asyncio.get_running_loop().time()
         schedule = self._schedules.get(LEASE) if self.follows(LEASE) else None
         observed_since = schedule.listed_at if schedule is not None else now
-        return {
-            broker_id: (lease.incarnation, lease.state)
-            for broker_id in broker_ids
-            if (lease := self._leases.get(broker_id)) is not None
-            and not self._is_stale(lease, observed_since, now)
-        }
+        phases = {}
+        for broker_id in broker_ids:
+            lease = self._leases.get(broker_id)
+            if lease is not None and not self._is_stale(lease, observed_since, now):
+                phases[broker_id] = (lease.incarnation, lease.state)
+        return phases
 
     def stale_brokers(self) -> frozenset[int]:
         """Return the brokers whose Leases have not changed for a Lease duration, by this process's clock.
@@ -299,11 +315,15 @@ class ClusterView(ClusterCache):
         self._guard = guard
 
     def freeze(self, frozen: FrozenView) -> None:
-        """Follow only Leases, as if the store were unavailable for the rest. A later call updates the announcement."""
+        """Follow only Leases, as if the store were unavailable for the other kinds.
+
+        `frozen` is what the broker announces about its view. A later call replaces it.
+        """
         self.provenance.frozen = frozen
         self._fresh.difference_update(_FROZEN_KINDS)
-        self.fresh_since = self._slices_version = None
-        for scope in self._following.values():
+        self.fresh_since = None
+        self._slices_version = None
+        for scope in self._follow_scopes.values():
             if not scope.expired():
                 scope.reschedule(asyncio.get_running_loop().time())
         self._wake()
@@ -321,9 +341,9 @@ class ClusterView(ClusterCache):
         If an administrator has chosen the history, the topics that it lacks were given up, and are not lost.
         """
         self._expects_missing_slices = is_history_chosen
-        changes = [
-            change for kind, objects in listing.objects.items() for change in self._replace(kind, objects)
-        ]
+        changes: list[Change] = []
+        for kind, objects in listing.objects.items():
+            changes += self._replace(kind, objects)
         for kind, version in listing.versions.items():
             self._note_version(kind, version)
         self.provenance.frozen = None
@@ -339,9 +359,9 @@ class ClusterView(ClusterCache):
         """Raise `_FrozenError` unless the view may apply these changes."""
         if self._guard is None or kind not in _FROZEN_KINDS:
             return
-        for name, _, value, _ in objects:
-            if not isinstance(value, Exception):
-                self._guard.examine(kind, name, value)
+        for parsed in objects:
+            if not isinstance(parsed.value, Exception):
+                self._guard.examine(kind, parsed.name, parsed.value)
         for name in removed:
             self._guard.examine(kind, name, None)
         if self.is_frozen:
@@ -357,34 +377,36 @@ class ClusterView(ClusterCache):
         while True:
             await self.wait_until(lambda view: not view.is_frozen)
             try:
-                async with asyncio.timeout(None) as self._following[kind]:
+                async with asyncio.timeout(None) as self._follow_scopes[kind]:
                     await self._follow(kind)
             except (TimeoutError, _FrozenError):
+                # Both mean that the view was frozen. Only `freeze` makes the timeout expire.
                 self._schedules.pop(kind, None)
             finally:
-                del self._following[kind]
+                del self._follow_scopes[kind]
 
     async def _follow(self, kind: str) -> None:
+        """List and watch one kind until cancelled."""
+        # The version from which the next watch starts, or None if a list must come first.
         version: str | None = None
         backoff = Backoff(self._rng)
         while True:
             try:
-                if version is None or self._outdated(kind):
-                    self._begun[kind] += 1
-                    number = self._begun[kind]
-                    self._schedules.pop(kind, None)
-                    version = await self._list(kind)
-                    self._done[kind] = number
-                    self._mark_fresh(kind)
-                    if self._outdated(kind):
-                        continue
-                began = asyncio.get_running_loop().time()
-                resume = await self._watch(kind, version)
+                if version is None or self._is_refresh_pending(kind):
+                    version = await self._list_and_mark_fresh(kind)
+                    if self._is_refresh_pending(kind):
+                        continue  # `refresh` was called during the list, and needs a list that starts after the call
+                started_at = asyncio.get_running_loop().time()
+                resume_version = await self._watch(kind, version)
                 # Servers end quiet watches after a few minutes. That is normal and needs no backoff.
-                idle = resume == version and asyncio.get_running_loop().time() - began < _SHORT_WATCH_S
-                version = resume
+                had_no_event = resume_version == version
+                needs_backoff = (
+                    had_no_event and asyncio.get_running_loop().time() - started_at < _SHORT_WATCH_S
+                )
+                version = resume_version
             except Gone:
-                version, idle = None, True
+                version = None
+                needs_backoff = True
                 if kind == PARTITION_SET:
                     self._slices_version = None
                     await self.wait_for_turn_to_list()
@@ -396,12 +418,22 @@ class ClusterView(ClusterCache):
                     async with self._watching_slices():
                         await self.wait_for_turn_to_list()
                 continue
-            if idle:
+            if needs_backoff:
                 # Back off, so that a watch that keeps ending immediately does not cause a busy loop.
                 with contextlib.suppress(TimeoutError):
-                    await self.wait_until(lambda view: view._outdated(kind), backoff.next_s())
+                    await self.wait_until(lambda view: view._is_refresh_pending(kind), backoff.next_s())
             else:
                 backoff.reset()
+
+    async def _list_and_mark_fresh(self, kind: str) -> str:
+        """List a kind, record the list's number for `refresh`, and return the version to watch from."""
+        self._lists_started[kind] += 1
+        list_number = self._lists_started[kind]
+        self._schedules.pop(kind, None)
+        version = await self._list(kind)
+        self._last_list_applied[kind] = list_number
+        self._mark_fresh(kind)
+        return version
 
     async def _list(self, kind: str) -> str:
         """Apply a list in one step, so that no reader sees a part of it. Return the version to watch from."""
@@ -410,11 +442,15 @@ class ClusterView(ClusterCache):
             await self._check_store(kind)
             self._apply_list(kind, parsed, version)
             return version
-        async with self._watching_slices() as applied:
+        async with self._watching_slices() as event_versions:
             parsed, version = await self._read_list(kind)
             await self._check_store(kind)
         # If the watch has overtaken the list, the two together are the state at the watch's version.
-        newer = {name: changed for name, changed in applied.items() if int(changed) > int(version)}
+        newer = {
+            name: event_version
+            for name, event_version in event_versions.items()
+            if int(event_version) > int(version)
+        }
         version = max(newer.values(), key=int, default=version)
         self._apply_list(kind, parsed, version, newer)
         self._slices_version = version
@@ -429,6 +465,7 @@ class ClusterView(ClusterCache):
     def _apply_list(
         self, kind: str, objects: list[ParsedObject], version: str, newer: Collection[str] = ()
     ) -> None:
+        """Apply a list, except to the objects named in `newer`, for which the watch has delivered a later event."""
         removed = self._objects[kind].keys() - {parsed.name for parsed in objects} - set(newer)
         self._admit(kind, (parsed for parsed in objects if parsed.name not in newer), removed)
         self._note_version(kind, version)
@@ -437,26 +474,28 @@ class ClusterView(ClusterCache):
     @contextlib.asynccontextmanager
     async def _watching_slices(self) -> AsyncIterator[Mapping[str, str]]:
         """In a large cluster, keep applying the events of PartitionSets. Yield the version of each slice's last event."""
-        applied: dict[str, str] = {}
+        event_versions: dict[str, str] = {}
         if not self.is_large or self._slices_version is None:
-            yield applied
+            yield event_versions
             return
-        task = asyncio.create_task(self._resume_slices(applied), name="cluster-view-resumed")
+        task = asyncio.create_task(self._resume_slices(event_versions), name="cluster-view-resumed")
         try:
-            yield applied
+            yield event_versions
         finally:
             task.cancel()
             await asyncio.wait([task])
         if not task.cancelled():
-            task.result()
+            task.result()  # raises the error of a task that failed
 
-    async def _resume_slices(self, applied: dict[str, str]) -> None:
+    async def _resume_slices(self, event_versions: dict[str, str]) -> None:
+        """Watch the PartitionSets for as long as a watch can resume, and record the version of each slice's last event."""
         backoff = Backoff(self._rng)
-        while (version := self._slices_version) is not None:
+        while self._slices_version is not None:
+            version = self._slices_version
             try:
                 async with contextlib.aclosing(self._events(PARTITION_SET, version)) as events:
                     async for event in events:
-                        applied[event.object["metadata"]["name"]] = event.version
+                        event_versions[event.object["metadata"]["name"]] = event.version
                         self._apply_event(PARTITION_SET, event)
             except (Gone, _FrozenError):
                 self._slices_version = None
@@ -498,7 +537,7 @@ class ClusterView(ClusterCache):
         schedule = self._schedules.setdefault(kind, _ListSchedule(now, now + interval_s, interval_s))
         try:
             async with (
-                asyncio.timeout_at(schedule.due_at) as self._watches[kind],
+                asyncio.timeout_at(schedule.due_at) as self._watch_scopes[kind],
                 contextlib.aclosing(self._events(kind, version)) as events,
             ):
                 async for event in events:
@@ -508,10 +547,11 @@ class ClusterView(ClusterCache):
         except TimeoutError:
             return None
         finally:
-            del self._watches[kind]
+            del self._watch_scopes[kind]
 
-    def _outdated(self, kind: str) -> bool:
-        return self._wanted[kind] > self._begun[kind]
+    def _is_refresh_pending(self, kind: str) -> bool:
+        """Whether `refresh` waits for a list that has not started yet."""
+        return self._list_required[kind] > self._lists_started[kind]
 
     def _mark_fresh(self, kind: str) -> None:
         self._fresh.add(kind)
@@ -546,6 +586,7 @@ class ClusterView(ClusterCache):
         self._wake()
 
     def _deliver(self, changes: list[Change]) -> None:
+        """Record the changes of Leases and slices, call the callbacks, and wake the waiters."""
         if not changes:
             return
         for change in changes:
