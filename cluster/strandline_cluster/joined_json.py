@@ -26,11 +26,16 @@ def _pieces(document: Document) -> Iterator[bytes]:
     elif isinstance(document, list):
         yield b"["
         for position, encoded in enumerate(document):
-            yield from (b"," if position else b"", encoded)
+            if position > 0:
+                yield b","
+            yield encoded
         yield b"]"
     else:
         yield b"{"
         for position, (key, value) in enumerate(document.items()):
-            yield from (b"," if position else b"", orjson.dumps(key), b":")
+            if position > 0:
+                yield b","
+            yield orjson.dumps(key)
+            yield b":"
             yield from _pieces(value)
         yield b"}"

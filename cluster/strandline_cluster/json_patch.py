@@ -13,6 +13,7 @@ from typing import Any, Final
 import orjson
 
 MISSING: Final = object()
+"""The result of `resolve` for a path that does not exist. None would be JSON's null."""
 
 
 class PatchError(ValueError):
@@ -79,7 +80,7 @@ def equal(a: Any, b: Any) -> bool:
     if a is b:
         return True  # a patched copy shares most values with the original
     if isinstance(a, bool) or isinstance(b, bool):
-        return False
+        return False  # equal booleans are identical, which was tested above
     if isinstance(a, dict) and isinstance(b, dict):
         return a.keys() == b.keys() and all(equal(value, b[key]) for key, value in a.items())
     if isinstance(a, (list, tuple)) and isinstance(b, (list, tuple)):
@@ -97,13 +98,16 @@ def failed_tests(document: Any, tests: Iterable[tuple[str, Any]]) -> list[tuple[
         actual = _resolve(document, parse(path))
         if actual is expected:
             continue  # the usual case, because epochs are small integers
-        holds = equal(None if actual is MISSING else actual, expected)
         if actual is MISSING:
-            actual = None
-            holds = holds and isinstance(resolve(document, pointer(*parse(path)[:-1])), dict)
-        if not holds:
+            if expected is not None or not _has_parent_object(document, path):
+                failed.append((path, expected, None))
+        elif not equal(actual, expected):
             failed.append((path, expected, actual))
     return failed
+
+
+def _has_parent_object(document: Any, path: str) -> bool:
+    return isinstance(_resolve(document, parse(path)[:-1]), dict)
 
 
 def apply(document: Any, operations: Sequence[dict[str, Any]]) -> Any:
@@ -113,14 +117,15 @@ def apply(document: Any, operations: Sequence[dict[str, Any]]) -> Any:
     the change. Raises PatchError, FailedTestError.
     """
     result = copy(document)
-    own = {id(result)}
+    # The ids of the containers that belong only to the result, and may therefore be modified.
+    copied_ids = {id(result)}
     # Copy the operations, so that a value that appears twice in the patch is not aliased in the document.
     for operation in copied(operations):
-        _apply_one(result, operation, own)
+        _apply_one(result, operation, copied_ids)
     return result
 
 
-def _apply_one(document: Any, operation: dict[str, Any], own: set[int]) -> None:
+def _apply_one(document: Any, operation: dict[str, Any], copied_ids: set[int]) -> None:
     op, path = operation.get("op"), operation.get("path")
     if op not in ("add", "replace", "remove", "test") or not isinstance(path, str):
         raise PatchError(f"{operation!r} is not a supported operation (add, replace, remove, test)")
@@ -134,7 +139,7 @@ def _apply_one(document: Any, operation: dict[str, Any], own: set[int]) -> None:
     tokens = parse(path)
     if not tokens:
         raise PatchError("the whole document cannot be patched")
-    parent, value = _unshared(document, tokens[:-1], own), operation.get("value")
+    parent, value = _unshared(document, tokens[:-1], copied_ids), operation.get("value")
     if isinstance(parent, dict):
         _apply_to_object(parent, tokens[-1], op, value, path)
     elif isinstance(parent, list):
@@ -143,14 +148,16 @@ def _apply_one(document: Any, operation: dict[str, Any], own: set[int]) -> None:
         raise PatchError(f"cannot {op} {path}: its parent does not exist")
 
 
-def _unshared(document: Any, tokens: Iterable[str], own: set[int]) -> Any:
-    """Return the value at `tokens`, if any. Containers on the path are copied unless their id is already in `own`."""
+def _unshared(document: Any, tokens: Iterable[str], copied_ids: set[int]) -> Any:
+    """Return the value at `tokens`, if any. Containers on the path are copied unless `copied_ids` lists them."""
     value = document
     for token in tokens:
         child = value.get(token) if isinstance(value, dict) else _resolve(value, (token,))
-        if isinstance(child, (dict, list)) and id(child) not in own:
-            child = value[int(token) if isinstance(value, list) else token] = child.copy()
-            own.add(id(child))
+        if isinstance(child, (dict, list)) and id(child) not in copied_ids:
+            child = child.copy()
+            key = int(token) if isinstance(value, list) else token
+            value[key] = child
+            copied_ids.add(id(child))
         value = child
     return value
 
@@ -164,14 +171,14 @@ def _apply_to_object(parent: dict[str, Any], key: str, op: str, value: Any, path
         parent[key] = value
 
 
-def _apply_to_array(parent: list[Any], last: str, op: str, value: Any, path: str) -> None:
+def _apply_to_array(parent: list[Any], index_text: str, op: str, value: Any, path: str) -> None:
     if op == "add":
-        index = len(parent) if last == "-" else _index(last, len(parent))
+        index = len(parent) if index_text == "-" else _index(index_text, len(parent))
         if index is None:
             raise PatchError(f"cannot add {path}: the index is out of range")
         parent.insert(index, value)
         return
-    index = _index(last, len(parent) - 1)
+    index = _index(index_text, len(parent) - 1)
     if index is None:
         raise PatchError(f"cannot {op} {path}: it does not exist")
     if op == "remove":
@@ -183,7 +190,9 @@ def _apply_to_array(parent: list[Any], last: str, op: str, value: Any, path: str
 @lru_cache(maxsize=1_024)
 def _index(token: str, last: int) -> int | None:
     """Return an array index in [0, last], or None. RFC 6901 allows neither signs nor leading zeros."""
-    if not (token.isascii() and token.isdigit()) or (len(token) > 1 and token[0] == "0"):
+    is_number = token.isascii() and token.isdigit()
+    has_leading_zero = len(token) > 1 and token[0] == "0"
+    if not is_number or has_leading_zero:
         return None
     index = int(token)
     return index if index <= last else None

@@ -27,6 +27,8 @@ logger = logging.getLogger(__name__)
 SERVICE_ACCOUNT: Final = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 # How long a token from a file is cached. The kubelet rotates the token when a fifth of its lifetime remains.
 _TOKEN_CACHE_S: Final = 60.0
+_UNSUPPORTED_USER_KEYS: Final = frozenset({"exec", "auth-provider", "username", "as"})
+_UNSUPPORTED_CLUSTER_KEYS: Final = frozenset({"proxy-url"})
 
 
 class AccessError(StoreError):
@@ -90,10 +92,8 @@ class Access:
 
 def from_pod(directory: Path = SERVICE_ACCOUNT) -> Access:
     """Return the in-cluster access, from the pod's environment and service account files. Raises AccessError."""
-    host, port = (
-        os.environ.get("KUBERNETES_SERVICE_HOST", ""),
-        os.environ.get("KUBERNETES_SERVICE_PORT", "443"),
-    )
+    host = os.environ.get("KUBERNETES_SERVICE_HOST", "")
+    port = os.environ.get("KUBERNETES_SERVICE_PORT", "443")
     if not host:
         raise AccessError("KUBERNETES_SERVICE_HOST is not set: this process does not run in a pod")
     try:
@@ -103,9 +103,10 @@ def from_pod(directory: Path = SERVICE_ACCOUNT) -> Access:
         raise AccessError(
             f"the service account of this pod cannot be read: {error}; is automountServiceAccountToken off?"
         ) from error
-    host = f"[{host}]" if ":" in host else host
+    if ":" in host:
+        host = f"[{host}]"  # an IPv6 address
     token = BearerToken(path=directory / "token")
-    token.current()
+    token.current()  # raises now if there is no token
     return Access(f"https://{host}:{port}", namespace or "default", tls, token)
 
 
@@ -120,9 +121,9 @@ def from_kubeconfig(path: Path) -> Access:
     except (OSError, ValueError, yaml.YAMLError) as error:
         raise AccessError(f"the kubeconfig {path} cannot be read: {error}") from error
     try:
-        context = _named(config, "contexts", "context", config.get("current-context") or "")
-        cluster = _named(config, "clusters", "cluster", context["cluster"])
-        user = _named(config, "users", "user", context["user"]) if context.get("user") else {}
+        context = _find_entry(config, "contexts", "context", config.get("current-context") or "")
+        cluster = _find_entry(config, "clusters", "cluster", context["cluster"])
+        user = _find_entry(config, "users", "user", context["user"]) if context.get("user") else {}
         return _access(path.parent, cluster, user, context.get("namespace") or "default")
     except AccessError as error:
         raise AccessError(f"the kubeconfig {path}: {error}") from error
@@ -132,27 +133,28 @@ def from_kubeconfig(path: Path) -> Access:
         raise AccessError(f"the kubeconfig {path} is invalid: {error!r}") from error
 
 
-def _named(config: dict[str, Any], group: str, key: str, name: str) -> dict[str, Any]:
+def _find_entry(config: dict[str, Any], group: str, key: str, name: str) -> dict[str, Any]:
+    """Return the `key` of the entry called `name` in one of the lists of a kubeconfig, such as `users`."""
     for entry in config.get(group) or ():
         if entry.get("name") == name:
-            found: dict[str, Any] = entry.get(key) or {}
-            return found
+            section: dict[str, Any] = entry.get(key) or {}
+            return section
     raise AccessError(f"there is no {key} named {name!r}")
 
 
 def _access(directory: Path, cluster: dict[str, Any], user: dict[str, Any], namespace: str) -> Access:
-    unknown = sorted(
-        {"exec", "auth-provider", "username", "as"}.intersection(user) | {"proxy-url"}.intersection(cluster)
+    unsupported = sorted(
+        _UNSUPPORTED_USER_KEYS.intersection(user) | _UNSUPPORTED_CLUSTER_KEYS.intersection(cluster)
     )
-    if unknown:
+    if unsupported:
         raise AccessError(
-            f"{', '.join(unknown)} is not supported; use a certificate, a token or a tokenFile (kubectl create token)"
+            f"{', '.join(unsupported)} is not supported; use a certificate, a token or a tokenFile (kubectl create token)"
         )
     server = str(cluster["server"]).rstrip("/")
     token = None
     if user.get("tokenFile"):
         token = BearerToken(path=directory / user["tokenFile"])
-        token.current()
+        token.current()  # raises now if there is no token
     elif user.get("token"):
         token = BearerToken(text=user["token"])
     tls = _tls(directory, cluster, user) if server.startswith("https://") else None
@@ -166,10 +168,8 @@ def _tls(directory: Path, cluster: dict[str, Any], user: dict[str, Any]) -> ssl.
     if cluster.get("insecure-skip-tls-verify"):
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE
-    certificate, key = (
-        _content(directory, user, "client-certificate"),
-        _content(directory, user, "client-key"),
-    )
+    certificate = _content(directory, user, "client-certificate")
+    key = _content(directory, user, "client-key")
     if certificate and key:
         # OpenSSL loads certificates and keys only from files. The directory is private and is removed immediately.
         with tempfile.TemporaryDirectory(prefix="strandline-") as private:

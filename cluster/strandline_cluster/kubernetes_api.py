@@ -91,12 +91,12 @@ class ApiRejection(Exception):  # noqa: N818 - named like the API server's reaso
         self.causes = causes
 
     def __str__(self) -> str:
-        more = [
+        cause_messages = [
             f"{cause.field}: {cause.message}" if cause.field else cause.message
             for cause in self.causes
             if cause.message and cause.message not in self.message
         ]
-        return _shortened("; ".join([self.message, *more]))
+        return _shortened("; ".join([self.message, *cause_messages]))
 
     @property
     def history_expired(self) -> bool:
@@ -134,19 +134,20 @@ class Denied(Unavailable):
 class ApiLimits:
     """The limits of one client. Requests queue at a concurrency limit, and raise `Unavailable` if they wait too long.
 
-    More than 16 concurrent requests gain little, and 1,000 provoke 429 responses. The timeouts apply to queueing,
-    connecting, one request, and a watch that receives no bytes. Lease watches have a shorter idle timeout: brokers renew
-    every 3 s, and a stalled server must be detected before all brokers appear dead. `response_bytes` limits the size of a
-    response.
+    More than 16 concurrent requests gain little, and 1,000 provoke 429 responses.
     """
 
     requests: int = 16
     watches: int = 32
     queue_s: float = 15.0
+    """How long a request or a watch may wait at its concurrency limit."""
     connect_s: float = 2.0
     request_s: float = 5.0
+    """The timeout of one request, and of the start of a watch."""
     watch_idle_timeout_s: float = 75.0
+    """A watch ends if it receives no bytes for this long."""
     lease_idle_timeout_s: float = 3.5
+    """The same for Leases. Brokers renew every 3 s, and a stalled server must be detected before they all appear dead."""
     response_bytes: int = 64 << 20
 
 
@@ -206,12 +207,12 @@ class KubernetesApi:
         A closed stream is not an error, because servers restart and also close streams deliberately. Raises the same errors
         as `request`, but only before the first chunk.
         """
-        begun = False
+        has_response = False
         try:
             async with self._slot(self._watches), AsyncExitStack() as stack:
                 async with asyncio.timeout(self.limits.request_s):
                     response = await stack.enter_async_context(self._send("GET", path, query, {}, None))
-                begun = True
+                has_response = True
                 while True:
                     async with asyncio.timeout(idle_timeout_s):
                         chunk = await response.content.readany()
@@ -219,7 +220,7 @@ class KubernetesApi:
                         return
                     yield chunk
         except (aiohttp.ClientError, OSError, ValueError, AccessError) as error:
-            if not begun:
+            if not has_response:
                 raise self._unavailable("GET", path, error) from None
 
     async def close(self) -> None:
@@ -270,8 +271,10 @@ class KubernetesApi:
                     yield response
                     return
                 # An unauthenticated request was not executed, so it is safe to retry once with a rotated token.
-                if response.status == 401 and attempt == 0 and token is not None and token.reload():
-                    continue
+                if response.status == 401 and attempt == 0 and token is not None:
+                    is_rotated = token.reload()
+                    if is_rotated:
+                        continue
                 raise await self._error(response)
             finally:
                 self._responses.discard(response)
@@ -431,26 +434,26 @@ def received(kind: str, obj: Object) -> Object:
 class LineSplitter:
     """Splits a stream of chunks into lines, buffering at most `limit` bytes of an incomplete line."""
 
-    __slots__ = ("_limit", "_rest", "_size")
+    __slots__ = ("_limit", "_pieces", "_size")
 
     def __init__(self, limit: int = MAX_LINE_BYTES) -> None:
         self._limit = limit
-        self._rest: list[bytes] = []
+        self._pieces: list[bytes] = []
         self._size = 0
 
     def feed(self, chunk: bytes) -> Iterator[bytes]:
         """Yield the lines that `chunk` completes, without newlines. Raises Unavailable if a line exceeds the limit."""
-        *lines, last = chunk.split(b"\n")
+        *lines, incomplete_line = chunk.split(b"\n")
         for line in lines:
-            self._rest.append(line)
-            yield b"".join(self._rest)
-            self._rest.clear()
+            self._pieces.append(line)
+            yield b"".join(self._pieces)
+            self._pieces.clear()
             self._size = 0
-        if last:
-            self._size += len(last)
+        if incomplete_line:
+            self._size += len(incomplete_line)
             if self._size > self._limit:
                 raise Unavailable(f"a watch of the API server has a line above {self._limit} bytes")
-            self._rest.append(last)
+            self._pieces.append(incomplete_line)
 
 
 def event_of(kind: str, line: bytes) -> Event | None:
@@ -498,31 +501,36 @@ def error_in_stream(status: Mapping[str, Any]) -> ApiRejection | Unavailable:
 def _error(
     code: int, status: Mapping[str, Any] | None, body: bytes, retry_after_s: float | None
 ) -> ApiRejection | Unavailable:
+    """Classify a failure as a rejection or as one of the kinds of `Unavailable`. `status` is the parsed Status, if any."""
     if status is None:
-        text = body[: 4 * _MAX_MESSAGE].decode("utf-8", "replace").strip()
-        message = f"{code} {text}"[:_MAX_MESSAGE]
         # A response without a Status is not a rejection. Either a CRD is missing, or a proxy responded.
-        kind = NotServed if code == 404 else Unavailable
-        return kind(f"the API server returned {message}", retry_after_s=retry_after_s)
+        text = body[: 4 * _MAX_MESSAGE].decode("utf-8", "replace").strip()  # a character has up to 4 bytes
+        message = f"{code} {text}"[:_MAX_MESSAGE]
+        error_type = NotServed if code == 404 else Unavailable
+        return error_type(f"the API server returned {message}", retry_after_s=retry_after_s)
     details = status.get("details") or {}
-    causes = tuple(
-        Cause(*(str(entry.get(key) or "") for key in ("reason", "message", "field")))
-        for entry in details.get("causes") or ()
-        if isinstance(entry, dict)
-    )
+    causes = tuple(_cause(entry) for entry in details.get("causes") or () if isinstance(entry, dict))
     message = _shortened(str(status.get("message") or ""))
     rejection = ApiRejection(code, str(status.get("reason") or ""), message, causes)
-    if rejection.history_expired or (
-        code in _REJECTION_CODES and not _is_missing_namespace_or_kind(code, details)
-    ):
+    if rejection.history_expired:
+        return rejection
+    if code in _REJECTION_CODES and not _is_missing_namespace_or_kind(code, details):
         return rejection
     seconds = details.get("retryAfterSeconds")
     if retry_after_s is None and isinstance(seconds, int) and seconds > 0:
         retry_after_s = min(float(seconds), _MAX_RETRY_AFTER_S)
     if code == 403 or (code == 500 and "webhook" in message):
         return Denied(code, message, retry_after_s=retry_after_s)
-    kind = NotServed if code == 404 else Unavailable
-    return kind(f"the API server returned {code} {message}", retry_after_s=retry_after_s)
+    error_type = NotServed if code == 404 else Unavailable
+    return error_type(f"the API server returned {code} {message}", retry_after_s=retry_after_s)
+
+
+def _cause(entry: Mapping[str, Any]) -> Cause:
+    return Cause(
+        reason=str(entry.get("reason") or ""),
+        message=str(entry.get("message") or ""),
+        field=str(entry.get("field") or ""),
+    )
 
 
 def _shortened(text: str) -> str:
@@ -530,7 +538,8 @@ def _shortened(text: str) -> str:
     if len(text) <= _MAX_MESSAGE:
         return text
     head = _MAX_MESSAGE // 4
-    return f"{text[:head]} ... {text[head - _MAX_MESSAGE :]}"
+    tail = _MAX_MESSAGE - head
+    return f"{text[:head]} ... {text[-tail:]}"
 
 
 def _is_missing_namespace_or_kind(code: int, details: Mapping[str, Any]) -> bool:

@@ -19,8 +19,7 @@ import random
 from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from typing import Any, Final, TypeVar
 
-from strandline_cluster import kubernetes_api as objects
-from strandline_cluster import object_rules
+from strandline_cluster import kubernetes_api, object_rules
 from strandline_cluster.json_patch import PatchError, parse
 from strandline_cluster.kubernetes_access import find_access
 from strandline_cluster.kubernetes_api import (
@@ -51,8 +50,7 @@ logger = logging.getLogger(__name__)
 _Item = TypeVar("_Item")
 _List = list  # inside the class, `list` is a method
 
-# Objects per list page.
-_PAGE: Final = 100
+_MAX_PAGE_OBJECTS: Final = 100
 # Parsing a page blocks the event loop, so a page of PartitionSets should have about this many partitions (300 KiB).
 _PAGE_PARTITIONS: Final = 1_000
 # Objects that are converted before other tasks get a turn.
@@ -62,7 +60,7 @@ _PAGE_TIMEOUT_S: Final = 30.0
 # Attempts for a throttled page, a list whose continue token expired, and a delete whose object changed concurrently.
 _ATTEMPTS: Final = 5
 # Server-side watch timeout. It is drawn from a range so that watches that start together do not end together.
-_WATCH_S: Final = (240, 360)
+_WATCH_TIMEOUT_RANGE_S: Final = (240, 360)
 
 # Reject unknown fields instead of pruning them, so that an outdated CRD cannot silently drop part of a write.
 _STRICT: Final = {"fieldValidation": "Strict"}
@@ -90,7 +88,7 @@ class KubernetesStore:
         """See `ClusterStore.get`."""
         path = self._path(kind, name)
         try:
-            return objects.received(kind, await self._api.request("GET", path))
+            return kubernetes_api.received(kind, await self._api.request("GET", path))
         except ApiRejection as rejection:
             raise _translated(kind, name, rejection) from None
 
@@ -115,34 +113,36 @@ class KubernetesStore:
     async def _list_pages(
         self, kind: str, convert: Callable[[Object], _Item], label: Label | None
     ) -> tuple[_List[_Item], str]:
-        found: dict[str, _Item] = {}
-        query = {"limit": str(_page_size(kind, ())), **objects.selector(kind)}
+        items_by_name: dict[str, _Item] = {}
+        query = {"limit": str(_page_size(kind, ())), **kubernetes_api.selector(kind)}
         if label is not None:
-            wanted = "=".join(label)
-            query["labelSelector"] = (
-                f"{query['labelSelector']},{wanted}" if "labelSelector" in query else wanted
-            )
+            label_selector = "=".join(label)
+            if "labelSelector" in query:
+                query["labelSelector"] += f",{label_selector}"
+            else:
+                query["labelSelector"] = label_selector
         while True:
             page = await self._read_page(kind, query)
             for count, obj in enumerate(page["items"]):
                 if count % _CONVERSIONS_PER_STEP == 0:
                     await asyncio.sleep(0)
-                found[obj["metadata"]["name"]] = convert(objects.received(kind, obj))
+                items_by_name[obj["metadata"]["name"]] = convert(kubernetes_api.received(kind, obj))
             # All pages show the state at one version.
             version: str = page["metadata"]["resourceVersion"]
             continuation = page["metadata"].get("continue")
             if not continuation:
-                return [found[name] for name in sorted(found)], version
+                return [items_by_name[name] for name in sorted(items_by_name)], version
             query |= {"continue": continuation, "limit": str(_page_size(kind, page["items"]))}
 
     async def _read_page(self, kind: str, query: Mapping[str, str]) -> Any:
         """Return one page. If the server throttles a later page, retry it, because a new list would repeat all pages."""
-        path = objects.collection_path(kind, self._namespace)
+        path = kubernetes_api.collection_path(kind, self._namespace)
         for _ in range(_ATTEMPTS - 1):
             try:
                 return await self._api.request("GET", path, query=query, timeout_s=_PAGE_TIMEOUT_S)
             except Unavailable as error:
-                if "continue" not in query or error.retry_after_s is None:
+                is_first_page = "continue" not in query
+                if is_first_page or error.retry_after_s is None:
                     raise
                 await asyncio.sleep(error.retry_after_s)
         return await self._api.request("GET", path, query=query, timeout_s=_PAGE_TIMEOUT_S)
@@ -160,14 +160,14 @@ class KubernetesStore:
             "resourceVersion": version,
             # Bookmarks only keep quiet connections from timing out. The watch never resumes from one.
             "allowWatchBookmarks": "true",
-            "timeoutSeconds": str(self._rng.randint(*_WATCH_S)),
-            **objects.selector(kind),
+            "timeoutSeconds": str(self._rng.randint(*_WATCH_TIMEOUT_RANGE_S)),
+            **kubernetes_api.selector(kind),
         }
         lines = LineSplitter()
         limits = self._api.limits
         idle_timeout_s = limits.lease_idle_timeout_s if kind == LEASE else limits.watch_idle_timeout_s
         chunks = self._api.stream(
-            objects.collection_path(kind, self._namespace), query, idle_timeout_s=idle_timeout_s
+            kubernetes_api.collection_path(kind, self._namespace), query, idle_timeout_s=idle_timeout_s
         )
         try:
             async with contextlib.aclosing(chunks):
@@ -183,16 +183,16 @@ class KubernetesStore:
         """See `ClusterStore.create`."""
         object_rules.check_new(kind, obj)
         name = obj["metadata"]["name"]
-        path = objects.collection_path(kind, self._namespace)
+        path = kubernetes_api.collection_path(kind, self._namespace)
         try:
-            created = await self._api.request("POST", path, query=_STRICT, body=objects.encode(obj))
+            created = await self._api.request("POST", path, query=_STRICT, body=kubernetes_api.encode(obj))
         except ApiRejection as rejection:
             if rejection.reason == "AlreadyExists":
                 raise AlreadyExists(f"{kind} {name} exists already") from None
             if rejection.code in (404, 409):
                 raise Unavailable(f"{kind} {name} cannot be created now: {rejection}") from None
             raise Invalid(str(rejection)) from None
-        return objects.received(kind, created)
+        return kubernetes_api.received(kind, created)
 
     async def patch_if(
         self,
@@ -207,11 +207,12 @@ class KubernetesStore:
         """See `ClusterStore.patch_if`."""
         path = self._path(kind, name, subresource)
         _check_pointers(tests)
-        body = objects.patch_body(uid, tests, operations)
+        body = kubernetes_api.patch_body(uid, tests, operations)
         query = _PRUNING if subresource == "status" else _STRICT
         try:
             patched = await self._api.request("PATCH", path, query=query, body=body, content_type=JSON_PATCH)
         except ApiRejection as rejection:
+            # A concurrent write gives 409. A failed test, an inapplicable operation and a schema violation give 422.
             if rejection.code not in (409, 422):
                 raise _translated(kind, name, rejection) from None
             # Find the cause. These calls raise NotFound, Conflict with the differences, or Invalid.
@@ -223,7 +224,7 @@ class KubernetesStore:
                 # The tests pass now, so the object differed only briefly, or other writers kept winning the race.
                 raise Conflict(kind, name, ()) from None
             raise Invalid(str(rejection)) from None
-        return objects.received(kind, patched)
+        return kubernetes_api.received(kind, patched)
 
     async def delete_if(self, kind: str, name: str, *, uid: str, tests: Sequence[Test] = ()) -> None:
         """See `ClusterStore.delete_if`."""
@@ -236,12 +237,13 @@ class KubernetesStore:
                 object_rules.check_tests(kind, current, uid, tests)
                 version = current["metadata"]["resourceVersion"]
             try:
-                await self._api.request("DELETE", path, body=objects.delete_body(uid, version))
+                await self._api.request("DELETE", path, body=kubernetes_api.delete_body(uid, version))
             except ApiRejection as rejection:
                 if rejection.code != 409:
                     raise _translated(kind, name, rejection) from None
                 # Either the UID or the version changed. Retry if the tests still pass on the new version.
-                object_rules.check_tests(kind, await self.get(kind, name), uid, tests)
+                current = await self.get(kind, name)
+                object_rules.check_tests(kind, current, uid, tests)
             else:
                 return
         raise Conflict(kind, name, ())
@@ -255,7 +257,7 @@ class KubernetesStore:
         object_rules.check_subresource(kind, subresource)
         if not is_object_name(name):
             raise NotFound(f"there is no {kind} {name!r}: no object can have that name")
-        return objects.object_path(kind, self._namespace, name, subresource)
+        return kubernetes_api.object_path(kind, self._namespace, name, subresource)
 
 
 async def open_kubernetes_store(namespace: str | None, kubeconfig: str | None = None) -> KubernetesStore:
@@ -276,6 +278,7 @@ def _translated(kind: str, name: str, rejection: ApiRejection) -> NotFound | Con
 
 
 def _check_pointers(tests: Sequence[Test]) -> None:
+    """Raise Invalid if a test has a malformed JSON pointer."""
     try:
         for path, _ in tests:
             parse(path)
@@ -286,6 +289,8 @@ def _check_pointers(tests: Sequence[Test]) -> None:
 def _page_size(kind: str, previous: Sequence[Object]) -> int:
     """Return the number of objects to request, assuming that they are as large as those of the previous page."""
     if kind != PARTITION_SET:
-        return _PAGE
-    sizes = [len((obj.get("spec") or {}).get("partitions") or ()) for obj in previous]
-    return max(1, min(_PAGE, _PAGE_PARTITIONS // max(1, max(sizes, default=SLICE_SIZE))))
+        return _MAX_PAGE_OBJECTS
+    partition_counts = [len((obj.get("spec") or {}).get("partitions") or ()) for obj in previous]
+    largest_slice = max(partition_counts, default=SLICE_SIZE)
+    slices_per_page = _PAGE_PARTITIONS // max(1, largest_slice)
+    return max(1, min(_MAX_PAGE_OBJECTS, slices_per_page))

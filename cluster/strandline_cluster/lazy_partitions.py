@@ -36,12 +36,13 @@ class LazyPartitions(Sequence[PartitionState]):
         for row in unusual:
             PartitionState.from_object(row)
         self.is_usual = not unusual
+        """Whether no partition has a reassignment, an ELR or any other optional field."""
         self.leaders: frozenset[int] = frozenset(row.get("leader", NO_LEADER) for row in partitions)
-        rows = list(map(orjson.dumps, partitions))
-        first = encoded.index(b",".join(rows))
+        encoded_rows = list(map(orjson.dumps, partitions))
+        first_start = encoded.index(b",".join(encoded_rows))
         self._encoded = encoded
         # Each partition ends one byte, its comma, before the start of the next.
-        self._starts = array("I", accumulate((len(row) + 1 for row in rows), initial=first))
+        self._starts = array("I", accumulate((len(row) + 1 for row in encoded_rows), initial=first_start))
         self.absent_broker = absent_broker
 
     def __len__(self) -> int:
@@ -111,6 +112,7 @@ async def in_steps(slices: Iterable[PartitionSet]) -> AsyncIterator[PartitionSet
 
 
 def _is_usual(row: dict[str, Any]) -> bool:
+    """Whether a stored partition has only `_USUAL_FIELDS`, no reassignment, no ELR, and an ISR of integers."""
     return (
         row.keys() == _USUAL_FIELDS
         and row["adding"] == row["removing"] == row["elr"] == []

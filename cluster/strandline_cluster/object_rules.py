@@ -45,7 +45,11 @@ def check_kind(kind: str) -> None:
 
 def has_label(obj: Object, label: Label | None) -> bool:
     """Return whether an object has the label. None matches every object."""
-    return label is None or (obj["metadata"].get("labels") or {}).get(label[0]) == label[1]
+    if label is None:
+        return True
+    key, value = label
+    labels = obj["metadata"].get("labels") or {}
+    return bool(labels.get(key) == value)
 
 
 def check_tests(kind: str, obj: Object, uid: str, tests: Sequence[Test]) -> None:
@@ -134,6 +138,7 @@ def patched(
     info = KINDS[kind]
     check_subresource(kind, subresource)
     result = apply_operations(kind, old, operations)
+    # A patch of the status subresource changes only the status. Any other patch changes everything but the status.
     if subresource == "status":
         status = result.get("status")
         result = dict(old)
@@ -148,7 +153,7 @@ def patched(
         validator(kind, result, old)
     if not _differ(old, result):
         return None
-    if info.generation and _differ(_counted(kind, old), _counted(kind, result)):
+    if info.generation and _differ(_generation_fields(kind, old), _generation_fields(kind, result)):
         result["metadata"]["generation"] = old["metadata"]["generation"] + 1
     return result
 
@@ -183,15 +188,17 @@ def _set_or_drop(obj: Object, key: str, value: Any) -> None:
         obj[key] = value
 
 
-def _counted(kind: str, obj: Object) -> Object:
+def _generation_fields(kind: str, obj: Object) -> Object:
+    """Return the fields of an object whose change raises its generation."""
     skipped = {"metadata", "status"} if KINDS[kind].status else {"metadata"}
     return {key: value for key, value in obj.items() if key not in skipped}
 
 
 def _check_envelope(kind: str, obj: Object) -> None:
+    """Raise Invalid unless the kind, the API version and the metadata are well formed."""
     if obj.get("kind") != kind or obj.get("apiVersion") != KINDS[kind].api_version:
-        found = f"{obj.get('apiVersion')} {obj.get('kind')}"
-        raise Invalid(f"expected {KINDS[kind].api_version} {kind}, found {found}")
+        actual = f"{obj.get('apiVersion')} {obj.get('kind')}"
+        raise Invalid(f"expected {KINDS[kind].api_version} {kind}, found {actual}")
     metadata = obj.get("metadata")
     if not isinstance(metadata, dict) or not isinstance(metadata.get("name"), str):
         raise Invalid(f"a {kind} needs metadata.name")
@@ -208,5 +215,7 @@ def _check_metadata_change(old: dict[str, Any], new: dict[str, Any]) -> None:
     for field in _SERVER_FIELDS:
         if old.get(field) != new.get(field):
             raise Invalid(f"metadata.{field} can only be set by the store")
-    if old.get("deletionTimestamp") and set(new.get("finalizers") or ()) - set(old.get("finalizers") or ()):
-        raise Invalid("no finalizer can be added to an object that is being deleted")
+    if old.get("deletionTimestamp"):
+        added_finalizers = set(new.get("finalizers") or ()) - set(old.get("finalizers") or ())
+        if added_finalizers:
+            raise Invalid("no finalizer can be added to an object that is being deleted")

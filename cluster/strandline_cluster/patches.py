@@ -63,11 +63,11 @@ def patch_topic_epoch(old: PartitionSet, new: PartitionSet) -> Patch:
         raise ValueError(f"{old.name} changed without the next topic epoch")
     if len(new.partitions) < len(old.partitions):
         raise ValueError(f"{old.name} lost partitions")
-    changed = {
-        old.first_partition + position: state
-        for position, (before, state) in enumerate(zip(old.partitions, new.partitions, strict=False))
-        if state != before
-    }
+    changed = {}
+    for position, old_state in enumerate(old.partitions):
+        new_state = new.partitions[position]
+        if new_state != old_state:
+            changed[old.first_partition + position] = new_state
     tests, operations = patch_partitions(old, changed)
     operations.append({"op": "replace", "path": "/spec/topicEpoch", "value": new.topic_epoch})
     before_spec, after_spec = old.spec_object(), new.spec_object()
@@ -90,17 +90,19 @@ def patch_annotation(annotation: str, old: str, new: str, *, has_annotations: bo
 
     `has_annotations` is whether the object has `metadata.annotations`. Without a change, the patch only tests the value.
     """
+    operations: list[Operation] = []
     if not has_annotations:
         # The API server fails a test whose parent is missing.
         path = pointer("metadata", "annotations")
-        return Patch([(path, None)], [{"op": "add", "path": path, "value": {annotation: new}}] if new else [])
+        if new:
+            operations.append({"op": "add", "path": path, "value": {annotation: new}})
+        return Patch([(path, None)], operations)
     path = pointer("metadata", "annotations", annotation)
-    if old == new:
-        return Patch([(path, old or None)], [])
-    operation: Operation = (
-        {"op": "add", "path": path, "value": new} if new else {"op": "remove", "path": path}
-    )
-    return Patch([(path, old or None)], [operation])
+    if new != old:
+        operations.append(
+            {"op": "add", "path": path, "value": new} if new else {"op": "remove", "path": path}
+        )
+    return Patch([(path, old or None)], operations)
 
 
 async def annotate_state(store: ClusterStore, cluster: str, annotation: str, value: str) -> None:
@@ -108,16 +110,12 @@ async def annotate_state(store: ClusterStore, cluster: str, annotation: str, val
     name = cluster_state_name(cluster)
 
     async def attempt() -> None:
-        metadata = (await store.get(CLUSTER_STATE, name))["metadata"]
-        path = pointer("metadata", "annotations")
-        tests: list[tuple[str, Any]] = []
-        operation: Operation = {"op": "add", "path": path, "value": {annotation: value}}
+        stored = await store.get(CLUSTER_STATE, name)
+        metadata = stored["metadata"]
+        tests, operations = _set_annotation(metadata, annotation, value)
         if metadata.get("annotations"):
-            path = pointer("metadata", "annotations", annotation)
-            operation = {"op": "add", "path": path, "value": value}
-        else:
-            tests.append((path, metadata.get("annotations")))
-        await store.patch_if(CLUSTER_STATE, name, uid=metadata["uid"], tests=tests, operations=[operation])
+            tests = []  # the former value does not matter, and the operation touches no other annotation
+        await store.patch_if(CLUSTER_STATE, name, uid=metadata["uid"], tests=tests, operations=operations)
 
     await retry_on_conflict(attempt)
 
@@ -125,11 +123,16 @@ async def annotate_state(store: ClusterStore, cluster: str, annotation: str, val
 async def swap_annotation(store: ClusterStore, kind: str, obj: Object, annotation: str, value: str) -> None:
     """Set one annotation if it still has the value that it has in `obj`. Raises Conflict, or another StoreError."""
     metadata = obj["metadata"]
+    tests, operations = _set_annotation(metadata, annotation, value)
+    await store.patch_if(kind, metadata["name"], uid=metadata["uid"], tests=tests, operations=operations)
+
+
+def _set_annotation(metadata: Mapping[str, Any], annotation: str, value: str) -> Patch:
+    """Return the patch that sets one annotation, and that tests the value which it overwrites."""
     annotations = metadata.get("annotations")
-    path = pointer("metadata", "annotations")
-    test: tuple[str, Any] = (path, annotations)
-    operation: Operation = {"op": "add", "path": path, "value": {annotation: value}}
     if annotations:
         path = pointer("metadata", "annotations", annotation)
-        test, operation = (path, annotations.get(annotation)), {"op": "add", "path": path, "value": value}
-    await store.patch_if(kind, metadata["name"], uid=metadata["uid"], tests=[test], operations=[operation])
+        return Patch([(path, annotations.get(annotation))], [{"op": "add", "path": path, "value": value}])
+    # The mapping is missing or empty, so the patch writes all of it.
+    path = pointer("metadata", "annotations")
+    return Patch([(path, annotations)], [{"op": "add", "path": path, "value": {annotation: value}}])

@@ -26,7 +26,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 import orjson
 
@@ -72,16 +72,17 @@ _SCHEMA: Final = (
     ) WITHOUT ROWID""",
 )
 # The controller lists by this label before it creates a topic. SQLite also maintains the index when older versions write.
-_TOPIC: Final = f"""json_extract(CAST(body AS TEXT), '$.metadata.labels."{LABEL_TOPIC}"')"""
-_INDEX: Final = f"CREATE INDEX IF NOT EXISTS by_topic ON objects (kind, {_TOPIC})"
-_OF_TOPIC: Final = f"SELECT body FROM objects INDEXED BY by_topic WHERE kind=? AND {_TOPIC}=? ORDER BY name"  # noqa: S608
-_OF_KIND: Final = "SELECT body FROM objects WHERE kind=? ORDER BY name"
+_TOPIC_LABEL_SQL: Final = f"""json_extract(CAST(body AS TEXT), '$.metadata.labels."{LABEL_TOPIC}"')"""
+_CREATE_TOPIC_INDEX: Final = f"CREATE INDEX IF NOT EXISTS by_topic ON objects (kind, {_TOPIC_LABEL_SQL})"
+_SELECT_BY_TOPIC: Final = (
+    f"SELECT body FROM objects INDEXED BY by_topic WHERE kind=? AND {_TOPIC_LABEL_SQL}=? ORDER BY name"  # noqa: S608
+)
+_SELECT_BY_KIND: Final = "SELECT body FROM objects WHERE kind=? ORDER BY name"
 
 T = TypeVar("T")
 # ClusterState grows to hundreds of kilobytes and changes with every purge. A watch that misses events lists one object.
 _CLUSTER_STATE_HISTORY: Final = 16
-# Events that a watch reads at once.
-_BATCH: Final = 256
+_EVENTS_PER_READ: Final = 256
 # Limits on the writes that share one transaction and one fsync. The time limit keeps other processes from waiting long.
 _MAX_BATCH_WRITES: Final = 64
 _MAX_BATCH_S: Final = 0.05
@@ -114,16 +115,18 @@ def prepare(connection: sqlite3.Connection) -> None:
     _switch_to_wal(connection)
     connection.execute("BEGIN IMMEDIATE")
     try:
-        (found,) = connection.execute("PRAGMA user_version").fetchone()
-        if found == 0:
+        (file_format,) = connection.execute("PRAGMA user_version").fetchone()
+        if file_format == 0:
             for statement in _SCHEMA:
                 connection.execute(statement)
             connection.execute(f"PRAGMA user_version={_FORMAT}")
-        elif found != _FORMAT:
-            raise Unavailable(f"the cluster store has format {found}; this version reads format {_FORMAT}")
+        elif file_format != _FORMAT:
+            raise Unavailable(
+                f"the cluster store has format {file_format}; this version reads format {_FORMAT}"
+            )
         # Run on every open, because this version may have more kinds than the version that created the file.
         connection.executemany("INSERT OR IGNORE INTO kinds VALUES (?, 0, 0, 0)", [(kind,) for kind in KINDS])
-        connection.execute(_INDEX)
+        connection.execute(_CREATE_TOPIC_INDEX)
         connection.execute("COMMIT")
     except BaseException:
         connection.execute("ROLLBACK")
@@ -178,10 +181,10 @@ class Engine:
             return [self._outcome(operations[0])]
         outcomes: list[object] = []
         with self._transaction("IMMEDIATE"):
-            until = time.monotonic() + _MAX_BATCH_S
+            deadline = time.monotonic() + _MAX_BATCH_S
             for operation in operations:
                 outcomes.append(self._outcome(operation))
-                if time.monotonic() >= until:
+                if time.monotonic() >= deadline:
                     break
         return outcomes
 
@@ -211,11 +214,11 @@ class Engine:
         with self._transaction("DEFERRED"):
             (version,) = self._connection.execute("SELECT version FROM counter").fetchone()
             if label is not None and label[0] == LABEL_TOPIC:
-                rows = self._connection.execute(_OF_TOPIC, (kind, label[1])).fetchall()
+                rows = self._connection.execute(_SELECT_BY_TOPIC, (kind, label[1])).fetchall()
             else:
-                rows = self._connection.execute(_OF_KIND, (kind,)).fetchall()
-        found = [_load(body) for (body,) in rows]
-        return [obj for obj in found if object_rules.has_label(obj, label)], str(version)
+                rows = self._connection.execute(_SELECT_BY_KIND, (kind,)).fetchall()
+        objects = [_load(body) for (body,) in rows]
+        return [obj for obj in objects if object_rules.has_label(obj, label)], str(version)
 
     def events_after(self, kind: str, version: int, limit: int) -> list[Event]:
         """Return at most `limit` events of a kind after `version`, oldest first. Raises Gone."""
@@ -241,9 +244,10 @@ class Engine:
         if kind == SECRET:
             self._restrict_permissions()
         with self._transaction("IMMEDIATE"):
-            if self._connection.execute(
+            existing = self._connection.execute(
                 "SELECT 1 FROM objects WHERE kind=? AND name=?", (kind, name)
-            ).fetchone():
+            ).fetchone()
+            if existing is not None:
                 raise AlreadyExists(f"{kind} {name} exists already")
             return self._store(kind, new, EventType.ADDED)
 
@@ -290,8 +294,12 @@ class Engine:
             return
         (free_pages,) = execute("PRAGMA freelist_count").fetchone()
         (_, _, path) = execute("PRAGMA database_list").fetchone()
-        log = Path(f"{path}-wal")
-        if free_pages >= _RESERVED_PAGES // 2 and log.exists() and log.stat().st_size > _RESERVE_BYTES:
+        wal_file = Path(f"{path}-wal")
+        if (
+            free_pages >= _RESERVED_PAGES // 2
+            and wal_file.exists()
+            and wal_file.stat().st_size > _RESERVE_BYTES
+        ):
             return
         execute("DROP TABLE IF EXISTS space_reserve")
         execute("CREATE TABLE space_reserve (filler BLOB)")
@@ -310,7 +318,9 @@ class Engine:
         SQLite creates later ones with the same mode.
         """
         (_, _, path) = self._connection.execute("PRAGMA database_list").fetchone()
-        for file in map(Path, (path, f"{path}-wal", f"{path}-shm") if path else ()):
+        if not path:
+            return  # the database is in memory
+        for file in (Path(path), Path(f"{path}-wal"), Path(f"{path}-shm")):
             try:
                 file.chmod(0o600)
             except FileNotFoundError:
@@ -319,6 +329,7 @@ class Engine:
                 raise Unavailable(f"{file} cannot be made private to its owner: {error}") from error
 
     def _store(self, kind: str, obj: Object, type_: EventType) -> Object:
+        """Give `obj` the next version, write or delete it, and record the event. A transaction must be open."""
         execute = self._connection.execute
         (version,) = execute("UPDATE counter SET version=version+1 RETURNING version").fetchone()
         name = obj["metadata"]["name"]
@@ -337,15 +348,16 @@ class Engine:
             execute("UPDATE kinds SET head=?, floor=? WHERE kind=?", (version, version, kind))
             return obj
         execute("INSERT INTO events VALUES (?, ?, ?, ?)", (kind, version, type_.value, body))
-        (events,) = execute(
+        (event_count,) = execute(
             "UPDATE kinds SET head=?, events=events+1 WHERE kind=? RETURNING events", (version, kind)
         ).fetchone()
         history = min(self._history, _CLUSTER_STATE_HISTORY) if kind == CLUSTER_STATE else self._history
-        if events > history + history // 4:
+        if event_count > history + history // 4:
             self._trim_history(kind, history)
         return obj
 
     def _trim_history(self, kind: str, history: int) -> None:
+        """Delete all but the newest `history` events of a kind."""
         execute = self._connection.execute
         (floor,) = execute(
             "SELECT version FROM events WHERE kind=? ORDER BY version DESC LIMIT 1 OFFSET ?",
@@ -356,20 +368,23 @@ class Engine:
 
     @contextmanager
     def _transaction(self, mode: str) -> Iterator[None]:
+        """Run a transaction in SQLite's `mode`, IMMEDIATE or DEFERRED. Inside another transaction, use a savepoint."""
         if self._connection.in_transaction:
-            begin, end, undo = "SAVEPOINT one", "RELEASE one", "ROLLBACK TO one; RELEASE one"
+            self._connection.execute("SAVEPOINT one")
+            commit, rollback = "RELEASE one", ["ROLLBACK TO one", "RELEASE one"]
         else:
-            begin, end, undo = f"BEGIN {mode}", "COMMIT", "ROLLBACK"
-        if begin == "BEGIN IMMEDIATE":
-            self._begin_write()
-        else:
-            self._connection.execute(begin)
+            if mode == "IMMEDIATE":
+                self._begin_write()
+            else:
+                self._connection.execute(f"BEGIN {mode}")
+            commit, rollback = "COMMIT", ["ROLLBACK"]
         try:
             yield
-            self._connection.execute(end)
+            self._connection.execute(commit)
         except BaseException:
+            # After some errors, SQLite has already rolled the transaction back.
             if self._connection.in_transaction:
-                for statement in undo.split("; "):
+                for statement in rollback:
                     self._connection.execute(statement)
             raise
 
@@ -411,6 +426,13 @@ class _Watcher:
         self.wake = asyncio.Event()
 
 
+class _Job(NamedTuple):
+    """A queued operation, and the future that receives its result."""
+
+    operation: Callable[[Engine], Any]
+    future: Future[Any]
+
+
 class _Worker:
     """A thread with one connection, which is opened on first use.
 
@@ -424,14 +446,14 @@ class _Worker:
         self._batch_size = batch_size
         self._engine: Engine | None = None
         self._executor = ThreadPoolExecutor(max_workers=1, thread_name_prefix=name)
-        self._waiting: deque[tuple[Callable[[Engine], Any], Future[Any]]] = deque()
+        self._waiting: deque[_Job] = deque()
         self._is_scheduled = False
 
     def submit(self, operation: Callable[[Engine], T]) -> asyncio.Future[T]:
         """Queue `operation` for the thread. The future raises the operation's error, or Unavailable."""
         done: Future[T] = Future()
         done.set_running_or_notify_cancel()  # A cancelled future would reject its result and stop the worker.
-        self._waiting.append((operation, done))
+        self._waiting.append(_Job(operation, done))
         if not self._is_scheduled:
             self._is_scheduled = True
             self._executor.submit(self._work)
@@ -450,19 +472,19 @@ class _Worker:
         try:
             if self._engine is None:
                 self._engine = self._open()
-            outcomes = self._engine.run_batch([operation for operation, _ in batch])
+            outcomes = self._engine.run_batch([job.operation for job in batch])
         except sqlite3.Error as error:
             outcomes = [Unavailable(f"the cluster store: {error}") for _ in batch]
         except Exception as error:  # noqa: BLE001 - passed to the caller
             outcomes = [error] * len(batch)
-        left = batch[len(outcomes) :]
-        self._waiting.extendleft(reversed(left))
-        for (_, done), outcome in zip(batch, outcomes, strict=False):
+        postponed = batch[len(outcomes) :]
+        self._waiting.extendleft(reversed(postponed))
+        for job, outcome in zip(batch, outcomes, strict=False):
             if isinstance(outcome, Exception):
-                done.set_exception(outcome)
+                job.future.set_exception(outcome)
             else:
-                done.set_result(outcome)
-        if left:
+                job.future.set_result(outcome)
+        if postponed:
             time.sleep(_LOCK_RETRY_MS / 1000)  # let waiting processes take the write lock
 
     async def close(self) -> None:
@@ -496,7 +518,7 @@ class SqliteStore:
     ) -> None:
         self._path = str(path)
         self._durable = durable
-        self._shared = self._path != ":memory:"
+        self._is_file = self._path != ":memory:"
         self._engine_options: dict[str, Any] = {
             "validator": validator,
             "history": history,
@@ -507,12 +529,14 @@ class SqliteStore:
         self._writer = _Worker(self._open, "cluster-store-writes", batch_size=_MAX_BATCH_WRITES)
         # An in-memory database has only one connection.
         self._reader = (
-            _Worker(self._open, "cluster-store-reads", batch_size=1) if self._shared else self._writer
+            _Worker(self._open, "cluster-store-reads", batch_size=1) if self._is_file else self._writer
         )
         self._watchers: set[_Watcher] = set()
         self._poll_connection: sqlite3.Connection | None = None
         self._poll_timer: asyncio.TimerHandle | None = None
+        # SQLite's change counter at the last poll, or -1 before the first poll.
         self._seen_data_version = -1
+        # Polls since a watch last received an event of any kind but Lease.
         self._idle_polls = 0
         self._closed = False
         self._namespaces: dict[str, SqliteStore] = {}
@@ -520,23 +544,24 @@ class SqliteStore:
     def in_namespace(self, name: str) -> SqliteStore:
         """Return the store of another namespace, which is a file beside this one and is closed with this store."""
         if name not in self._namespaces:
-            path = self._namespace_file(name) if self._shared else self._path
+            path = self._namespace_file(name) if self._is_file else self._path
             self._namespaces[name] = SqliteStore(path, durable=self._durable, **self._engine_options)
         return self._namespaces[name]
 
     def has_namespace(self, name: str) -> bool:
         """Return whether the store of a namespace has been used."""
-        return name in self._namespaces or (self._shared and self._namespace_file(name).exists())
+        return name in self._namespaces or (self._is_file and self._namespace_file(name).exists())
 
     def _namespace_file(self, name: str) -> Path:
         return Path(self._path).with_name(f"namespace-{name}.db")
 
     async def cluster_name(self, wanted: str) -> str:
         """Return the name of the only cluster in this store, or `wanted` if there are none or several."""
-        names = {
-            obj["metadata"]["name"] for kind in (CLUSTER, CLUSTER_STATE) for obj in (await self.list(kind))[0]
-        }
-        return names.pop() if wanted not in names and len(names) == 1 else wanted
+        names: set[str] = set()
+        for kind in (CLUSTER, CLUSTER_STATE):
+            objects, _ = await self.list(kind)
+            names.update(obj["metadata"]["name"] for obj in objects)
+        return names.pop() if len(names) == 1 else wanted
 
     async def get(self, kind: str, name: str) -> Object:
         """See `ClusterStore.get`."""
@@ -581,14 +606,14 @@ class SqliteStore:
                 # Clear before reading, so that a write after the read wakes the watch again.
                 watcher.wake.clear()
                 events = await self._read(
-                    lambda engine: engine.events_after(watcher.kind, watcher.position, _BATCH)
+                    lambda engine: engine.events_after(watcher.kind, watcher.position, _EVENTS_PER_READ)
                 )
                 if events and kind != LEASE:
                     self._idle_polls = 0
                 for event in events:
                     watcher.position = int(event.version)
                     yield event
-                if len(events) < _BATCH:
+                if len(events) < _EVENTS_PER_READ:
                     self._start_polling()
                     await watcher.wake.wait()
         finally:
@@ -598,7 +623,7 @@ class SqliteStore:
 
     async def reserve_space(self) -> None:
         """Preallocate space so that writes succeed on a full disk. Call this periodically. Raises Unavailable."""
-        if self._shared:
+        if self._is_file:
             await self._writer.submit(lambda engine: engine.reserve_space())
 
     async def close(self) -> None:
@@ -652,7 +677,7 @@ class SqliteStore:
                 watcher.wake.set()
 
     def _start_polling(self) -> None:
-        if self._shared and self._poll_timer is None and not self._closed:
+        if self._is_file and self._poll_timer is None and not self._closed:
             factor = _IDLE_POLL_FACTOR if self._idle_polls > _IDLE_POLLS_BEFORE_SLOWDOWN else 1
             self._poll_timer = asyncio.get_running_loop().call_later(
                 factor * self._poll_interval_s, self._poll
@@ -664,6 +689,7 @@ class SqliteStore:
             self._poll_timer = None
 
     def _poll(self) -> None:
+        """Wake the watches whose kind another connection has changed, and schedule the next poll."""
         self._poll_timer = None
         self._idle_polls += 1
         try:

@@ -65,8 +65,13 @@ class Conflict(StoreError):  # noqa: N818 - named like the API server's reasons
         self.differences = tuple(differences)
 
     def __str__(self) -> str:
-        found = "; ".join(f"{d.pointer} is {d.actual!r}, not {d.expected!r}" for d in self.differences)
-        return f"{self.kind} {self.name} changed: {found}" if found else f"{self.kind} {self.name} changed"
+        if not self.differences:
+            return f"{self.kind} {self.name} changed"
+        details = "; ".join(
+            f"{difference.pointer} is {difference.actual!r}, not {difference.expected!r}"
+            for difference in self.differences
+        )
+        return f"{self.kind} {self.name} changed: {details}"
 
 
 class Invalid(StoreError):  # noqa: N818 - named like the API server's reasons

@@ -38,6 +38,7 @@ def has_never_run(spec: Mapping[str, Any]) -> bool:
 
 
 def _served_slice(encoded: bytes) -> LostSlice | None:
+    """Describe a lost slice, or return None if clients could not use it before it was lost."""
     spec = orjson.loads(encoded)["spec"]
     if spec.get("deleting") or has_never_run(spec):
         return None
@@ -80,21 +81,23 @@ class Provenance:
 
     def lost_topic_id(self, name: str) -> UUID | None:
         """Return the id of the last topic of this name that has lost its slice 0 while clients could use it."""
-        return self._lost_topic_ids.get(name) if self.served_slices() else None
+        if not self.served_slices():  # this call also brings `_lost_topic_ids` up to date
+            return None
+        return self._lost_topic_ids.get(name)
 
     def keep(self, kind: str, name: str, encoded: bytes, topic_id: UUID | None = None) -> None:
         """Record a lost object. At the limit, the one that was lost first is dropped."""
         objects = self._lost[kind]
-        objects[name] = _LostObject(
-            encoded, topic_id, _served_slice(encoded) if kind == PARTITION_SET else None
-        )
+        served = _served_slice(encoded) if kind == PARTITION_SET else None
+        objects[name] = _LostObject(encoded, topic_id, served)
         self._served = None
         if len(objects) > _MAX_LOST_OBJECTS:
             del objects[next(iter(objects))]
 
     def forget(self, kind: str, name: str) -> None:
         """Drop the record of an object that exists again."""
-        if kind in self._lost and self._lost[kind].pop(name, None) is not None:
+        if name in self._lost.get(kind, {}):
+            del self._lost[kind][name]
             self._served = None
 
     def forget_kind(self, kind: str) -> None:
@@ -122,7 +125,8 @@ class Provenance:
 
     def load(self, saved: Mapping[str, Any]) -> None:
         """Read the fields of a saved view or of an appended change, if it has them. Raises `MALFORMED`."""
-        if position := saved.get("position"):
+        position = saved.get("position")
+        if position:
             self.versions = dict(position["versions"])
             self.frozen = FrozenView.parse(position["frozen"]) if position["frozen"] else None
             self.had_format_7 = position["hadFormat7"]

@@ -16,7 +16,7 @@ import asyncio
 import contextlib
 import random
 from collections.abc import Callable, Iterator
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from strandline_cluster.model import PARTITION_SET, PartitionSet
 from strandline_cluster.patches import swap_annotation
@@ -43,6 +43,20 @@ class ProbedView(Protocol):
         """List now."""
 
 
+class _Recording(NamedTuple):
+    """The versions of one slice that the view has had since a check began, in order."""
+
+    slice_name: str
+    versions: list[str]
+
+
+class _SliceRead(NamedTuple):
+    """The version that a probe read from the store, and the event-loop time before that read."""
+
+    version: str
+    started_at: float
+
+
 class WatchProbe:
     """Postpones the periodic list of PartitionSets while the watch is current, and advances it if the watch stalls."""
 
@@ -51,16 +65,15 @@ class WatchProbe:
         self._store = store
         self._rng = rng
         self._slice_changed = asyncio.Event()
-        # For each running check: the slice's name, and the versions that the view has had since the check began, in order.
-        self._recordings: dict[object, tuple[str, list[str]]] = {}
-        # The version that the last probe read, and the event-loop time before that read.
-        self._previous: tuple[str, float] | None = None
+        # One entry for each running `probe` or `catch_up`.
+        self._recordings: dict[object, _Recording] = {}
+        self._previous_read: _SliceRead | None = None
 
     def note(self, part: PartitionSet) -> None:
         """Record that the view has a new version of a slice."""
-        for name, delivered in self._recordings.values():
-            if part.name == name:
-                delivered.append(part.resource_version)
+        for recording in self._recordings.values():
+            if recording.slice_name == part.name:
+                recording.versions.append(part.resource_version)
         self._slice_changed.set()
 
     async def run(self) -> None:
@@ -72,27 +85,32 @@ class WatchProbe:
 
     async def probe(self) -> None:
         """Probe once."""
-        if (part := self._view.probed_slice) is None:
+        part = self._view.probed_slice
+        if part is None:
             return
-        began = asyncio.get_running_loop().time()
+        started_at = asyncio.get_running_loop().time()
         try:
             with self._recording(part) as delivered:
-                version = (await self._store.get(PARTITION_SET, part.name))["metadata"]["resourceVersion"]
+                stored = await self._store.get(PARTITION_SET, part.name)
+                version = stored["metadata"]["resourceVersion"]
                 # The wait is long, because lists by all brokers would make a watch that lags under load lag more.
                 async with asyncio.timeout(PROBE_INTERVAL_S):
                     await self._wait_until(lambda: version in delivered)
         except StoreError:
             return  # the periodic list stays due
         except TimeoutError:
-            self._view.report_stalled(PARTITION_SET, began)
+            self._view.report_stalled(PARTITION_SET, started_at)
             return
-        if self._previous is not None and self._previous[0] != version:
-            self._view.report_current(PARTITION_SET, self._previous[1])
-        self._previous = version, began
+        previous = self._previous_read
+        if previous is not None and previous.version != version:
+            # The delivered version was written after the previous read, so the view has every change from before that read.
+            self._view.report_current(PARTITION_SET, previous.started_at)
+        self._previous_read = _SliceRead(version, started_at)
 
     async def catch_up(self) -> bool:
         """Wait until the view has all earlier changes of all slices. Return False if the caller must list instead."""
-        if (part := self._view.probed_slice) is None:
+        part = self._view.probed_slice
+        if part is None:
             return False
         try:
             with self._recording(part) as delivered:
@@ -103,9 +121,11 @@ class WatchProbe:
         return True
 
     async def _pass_current_version(self, name: str, delivered: list[str]) -> None:
+        """Wait until the view has a later version of the slice than the store has now. Write one if necessary."""
         obj = await self._store.get(PARTITION_SET, name)
 
         def has_passed() -> bool:
+            # Any version but the last one in `delivered` has been followed by a later one.
             return obj["metadata"]["resourceVersion"] in delivered[:-1]
 
         with contextlib.suppress(TimeoutError):
@@ -119,8 +139,10 @@ class WatchProbe:
 
     @contextlib.contextmanager
     def _recording(self, part: PartitionSet) -> Iterator[list[str]]:
-        key, delivered = object(), [part.resource_version]
-        self._recordings[key] = part.name, delivered
+        """Yield a list to which `note` appends the versions of the slice."""
+        key = object()
+        delivered = [part.resource_version]
+        self._recordings[key] = _Recording(part.name, delivered)
         try:
             yield delivered
         finally:
