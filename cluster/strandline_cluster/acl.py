@@ -147,6 +147,7 @@ IMPLIED_BY: Final[Mapping[Operation, frozenset[Operation]]] = {
     ),
     Operation.DESCRIBE_CONFIGS: frozenset({Operation.DESCRIBE_CONFIGS, Operation.ALTER_CONFIGS}),
 }
+"""For each operation that others imply, the operations whose Allow rules also allow it."""
 
 
 class AclRule(NamedTuple):
@@ -215,11 +216,17 @@ class AclFilter(NamedTuple):
             and self.permission in (ANY, rule.permission)
             and self.principal in (None, rule.principal)
             and self.pattern_type in (ANY, MATCH, rule.pattern_type)
-            and self._names(rule)
-            and (self.host in (None, rule.host) or (":" in rule.host and self.host == normal_host(rule.host)))
+            and self._matches_name(rule)
+            and self._matches_host(rule)
         )
 
-    def _names(self, rule: AclRule) -> bool:
+    def _matches_host(self, rule: AclRule) -> bool:
+        if self.host in (None, rule.host):
+            return True
+        is_ipv6 = ":" in rule.host  # only these addresses have several spellings
+        return is_ipv6 and self.host == normal_host(rule.host)
+
+    def _matches_name(self, rule: AclRule) -> bool:
         if self.resource_name in (None, rule.resource_name):
             return True
         if self.pattern_type != MATCH or self.resource_name is None:
@@ -269,25 +276,35 @@ def read_fail_closed(obj: object) -> list[AclRule]:
     name = _field(str, fields.get("resourceName"))
     principal = _field(lambda text: text if ":" in text else None, fields.get("principal"))
     operation = _field(Operation.parse, fields.get("operation"))
-    permission = _field(Permission.parse, fields.get("permission", "Allow" if fields else None))
+    # A rule without any field could have been a Deny rule, so the usual default does not apply to it.
+    default_permission = "Allow" if fields else None
+    permission = _field(Permission.parse, fields.get("permission", default_permission))
     pattern = _field(PatternType.parse, fields.get("patternType", "Literal"))
     host = _field(_checked_host, fields.get("host", WILDCARD))
     if kind and name and principal and operation and permission and pattern and host:
         return [AclRule(kind, name, principal, operation, permission, pattern, host)]
     if not (name and pattern):
         name, pattern = WILDCARD, PatternType.LITERAL
-    widest = (
-        principal or WILDCARD_PRINCIPAL,
-        operation or Operation.ALL,
-        Permission.DENY,
-        pattern,
-        host or WILDCARD,
-    )
-    denials = [AclRule(resource_type, name, *widest) for resource_type in ([kind] if kind else ResourceType)]
-    return [placeholder(rule) for rule in denials] if permission is Permission.ALLOW else denials
+    resource_types = [kind] if kind else list(ResourceType)
+    denials = [
+        AclRule(
+            resource_type=resource_type,
+            resource_name=name,
+            principal=principal or WILDCARD_PRINCIPAL,
+            operation=operation or Operation.ALL,
+            permission=Permission.DENY,
+            pattern_type=pattern,
+            host=host or WILDCARD,
+        )
+        for resource_type in resource_types
+    ]
+    if permission is Permission.ALLOW:
+        return [placeholder(rule) for rule in denials]
+    return denials
 
 
 def _field(parse: Callable[[str], _Field], value: object) -> _Field | None:
+    """Parse a field of a stored rule. Return None if it is missing or invalid."""
     try:
         return parse(value) if isinstance(value, str) else None
     except ValueError:

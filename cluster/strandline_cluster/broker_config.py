@@ -126,12 +126,12 @@ def validate(configs: Mapping[str, str], *, one_broker: bool) -> dict[str, str]:
     """
     static = sorted(configs.keys() - DYNAMIC_CONFIGS.keys())
     if static:
-        named = ", ".join(f"{name}{suggest(name, DYNAMIC_CONFIGS)}" for name in static)
-        raise InvalidTopicConfig(f"Cannot update these configs dynamically: {named}")
-    shared = sorted(configs.keys() & TOPIC_DEFAULTS.keys()) if one_broker else []
-    if shared:
+        names = ", ".join(f"{name}{suggest(name, DYNAMIC_CONFIGS)}" for name in static)
+        raise InvalidTopicConfig(f"Cannot update these configs dynamically: {names}")
+    cluster_wide_only = sorted(configs.keys() & TOPIC_DEFAULTS.keys()) if one_broker else []
+    if cluster_wide_only:
         raise InvalidTopicConfig(
-            f"These configs can only be set for all brokers: {', '.join(shared)}. "
+            f"These configs can only be set for all brokers: {', '.join(cluster_wide_only)}. "
             "Leave the broker id out to change the default."
         )
     return {name: _normalise(name, text) for name, text in configs.items()}
@@ -154,6 +154,7 @@ def _normalise(name: str, text: str) -> str:
     except InvalidTopicConfig as error:
         if name == definition.name:
             raise
+        # The message names the topic config, but the user wrote its broker-level name.
         raise InvalidTopicConfig(f"{name}: {error}") from error
 
 
@@ -162,8 +163,10 @@ def topic_defaults(state: ClusterState | None) -> dict[str, str]:
 
     Invalid values, which can only have been written without the admin API, are skipped.
     """
+    if state is None:
+        return {}
     defaults = {}
-    for name, text in (state.broker_configs.get(ALL_BROKERS, {}) if state is not None else {}).items():
+    for name, text in state.broker_configs.get(ALL_BROKERS, {}).items():
         topic_name = TOPIC_DEFAULTS.get(name)
         if topic_name is None:
             continue

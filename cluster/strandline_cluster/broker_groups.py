@@ -32,6 +32,7 @@ def choose_group(
 ) -> list[int]:
     """Return the group that has the most brokers of `near`, and among those the one with the fewest `replicas`."""
     ring = _ring(tuple(brokers))
+    # Repeat the start of the ring, so that the groups that wrap around are also consecutive.
     unrolled = [*ring, *ring[: GROUP_SIZE - 1]]
     overlaps = _group_sums(broker_id in near for broker_id in unrolled)
     loads = _group_sums(replicas.get(broker_id, 0) for broker_id in unrolled)
@@ -47,6 +48,7 @@ class SliceShares:
     """
 
     def __init__(self) -> None:
+        # Both are keyed by topic name and slice index: the replicas on each broker, and their sum.
         self._replicas: dict[tuple[str, int], Counter[int]] = defaultdict(Counter)
         self._totals: Counter[tuple[str, int]] = Counter()
 
@@ -64,12 +66,12 @@ class SliceShares:
 
     def rank(self, topic: str, partition: int, brokers: Sequence[int], *, strict: bool) -> list[int]:
         """Return the brokers that are short of a share, then those outside the slice, then, unless `strict`, the rest."""
-        held = self._replicas[topic, partition // SLICE_SIZE]
+        replicas_by_broker = self._replicas[topic, partition // SLICE_SIZE]
         short = [broker_id for broker_id in brokers if self.is_short(topic, partition, broker_id)]
-        others = [
-            broker_id for broker_id in brokers if broker_id not in short and not (strict and held[broker_id])
-        ]
-        return short + sorted(others, key=lambda broker_id: held[broker_id] > 0)
+        others = [broker_id for broker_id in brokers if broker_id not in short]
+        if strict:
+            others = [broker_id for broker_id in others if not replicas_by_broker[broker_id]]
+        return short + sorted(others, key=lambda broker_id: replicas_by_broker[broker_id] > 0)
 
 
 def _group_sums(values: Iterable[int]) -> list[int]:
@@ -80,17 +82,24 @@ def _group_sums(values: Iterable[int]) -> list[int]:
 
 @lru_cache(maxsize=8)
 def _ring(brokers: tuple[BrokerIdentity, ...]) -> tuple[int, ...]:
+    """Return the broker ids in the order of the ring."""
     racks: dict[str | None, dict[str | int, list[int]]] = defaultdict(lambda: defaultdict(list))
     for broker in sorted(brokers, key=lambda broker: broker.broker_id):
         racks[broker.rack][broker.node or broker.broker_id].append(broker.broker_id)
-    return tuple(_interleave([_interleave(list(nodes.values())) for nodes in racks.values()]))
+    brokers_by_rack = [_interleave(list(nodes.values())) for nodes in racks.values()]
+    return tuple(_interleave(brokers_by_rack))
 
 
 def _interleave(lists: Sequence[Sequence[int]]) -> list[int]:
-    """Merge lists so that the members of each are evenly spaced in the result."""
-    positions = (
-        ((index + (number + 0.5) / len(lists)) / len(members), member)
-        for number, members in enumerate(lists)
-        for index, member in enumerate(members)
-    )
-    return [member for _, member in sorted(positions)]
+    """Merge lists so that the members of each are evenly spaced in the result.
+
+    For example, `[1, 2, 3, 4]` and `[5, 6]` give `[1, 2, 5, 3, 4, 6]`.
+    """
+    positioned: list[tuple[float, int]] = []
+    for list_index, members in enumerate(lists):
+        # Each list is spread between 0 and 1. Its own offset makes lists of equal length alternate.
+        offset = (list_index + 0.5) / len(lists)
+        for index, member in enumerate(members):
+            position = (index + offset) / len(members)
+            positioned.append((position, member))
+    return [member for _, member in sorted(positioned)]

@@ -1,4 +1,8 @@
-"""What brokers have found out about a newer bucket, which is an annotation on ClusterState (design 11.7). Pure."""
+"""What brokers have found out about a newer bucket, which is an annotation on ClusterState (design 11.7). Pure.
+
+A bucket is *newer* if it has writes that the cluster's store does not know, for example because the store was restored from
+a backup or a clone of the cluster uses the same bucket. In a *takeover*, an administrator lets this cluster use it anyway.
+"""
 
 from __future__ import annotations
 
@@ -17,22 +21,20 @@ from strandline_cluster.patches import Patch
 
 
 class BucketConflict(NamedTuple):
-    """The annotation.
-
-    - `incident`: the name under which an administrator can accept a takeover, or empty if the bucket is not newer.
-    - `rejects_writes`: the bucket was already newer when the brokers started, so the volumes may be old too.
-    - `pending_epoch`: while an accepted takeover is unfinished, the leader epoch that every partition must reach.
-    - `takeover_epoch`: that epoch of the last finished takeover. Objects of lower epochs may be another cluster's.
-    - `contest`: the token of the last contest that this cluster has written. It outlasts its incident.
-    - `was_displaced`: the last finished takeover took the bucket back from a clone, whose deletions it undoes.
-    """
+    """The annotation."""
 
     incident: str = ""
+    """The name under which an administrator can accept a takeover, or empty if the bucket is not newer."""
     rejects_writes: bool = False
+    """Whether the bucket was already newer when the brokers started, so that the volumes may be old too."""
     pending_epoch: int = 0
+    """While an accepted takeover is unfinished, the leader epoch that every partition must reach."""
     takeover_epoch: int = 0
+    """That epoch of the last finished takeover. Objects of lower epochs may be another cluster's."""
     contest: str = ""
+    """The token of the last contest that this cluster has written. It outlasts its incident."""
     was_displaced: bool = False
+    """Whether the last finished takeover took the bucket back from a clone, whose deletions it undoes."""
 
 
 @lru_cache(maxsize=16)

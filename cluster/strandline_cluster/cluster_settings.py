@@ -43,7 +43,7 @@ _NEGLIGIBLE_DIVISOR = 100
 """A request is negligible if it needs at most 1/N of the free capacity."""
 
 
-def _setting(name: str, default: int, minimum: int, maximum: int, documentation: str) -> ConfigKey:
+def _setting(name: str, *, default: int, minimum: int, maximum: int, documentation: str) -> ConfigKey:
     return ConfigKey(name, ConfigType.INT, str(default), documentation, minimum=minimum, maximum=maximum)
 
 
@@ -52,82 +52,102 @@ CLUSTER_SETTINGS: Mapping[str, ConfigKey] = {
     for setting in (
         _setting(
             OFFSETS_PARTITIONS,
-            50,
-            1,
-            10_000,
-            "Partitions of __consumer_offsets; applies only when the Cluster is created.",
+            default=50,
+            minimum=1,
+            maximum=10_000,
+            documentation="Partitions of __consumer_offsets; applies only when the Cluster is created.",
         ),
         _setting(
             OFFSETS_REPLICATION_FACTOR,
-            3,
-            1,
-            32_767,
-            "Replicas of __consumer_offsets. Capped at the number of brokers, and raised as brokers are added.",
+            default=3,
+            minimum=1,
+            maximum=32_767,
+            documentation=(
+                "Replicas of __consumer_offsets. Capped at the number of brokers, and raised as brokers are added."
+            ),
         ),
         _setting(
             OFFSETS_SEGMENT_BYTES,
-            104_857_600,
-            1 << 20,
-            (1 << 31) - 1,
-            "Segment size of __consumer_offsets. Small segments speed up compaction and loading.",
+            default=104_857_600,
+            minimum=1 << 20,
+            maximum=(1 << 31) - 1,
+            documentation=(
+                "Segment size of __consumer_offsets. Small segments speed up compaction and loading."
+            ),
         ),
         _setting(
             TRANSACTIONS_PARTITIONS,
-            50,
-            1,
-            10_000,
-            "Partitions of __transaction_state; cannot change once a producer has used transactions.",
+            default=50,
+            minimum=1,
+            maximum=10_000,
+            documentation=(
+                "Partitions of __transaction_state; cannot change once a producer has used transactions."
+            ),
         ),
         _setting(
             TRANSACTIONS_REPLICATION_FACTOR,
-            3,
-            1,
-            32_767,
-            "Replicas of __transaction_state. Capped at the number of brokers, and raised as brokers are added.",
+            default=3,
+            minimum=1,
+            maximum=32_767,
+            documentation=(
+                "Replicas of __transaction_state. Capped at the number of brokers, and raised as brokers are added."
+            ),
         ),
         _setting(
             TRANSACTIONS_MIN_ISR,
-            2,
-            1,
-            32_767,
-            "In-sync replicas that must have the outcome of a transaction. Unset: `min.insync.replicas` if set, else 2 "
-            "with three or more replicas and 1 with fewer.",
+            default=2,
+            minimum=1,
+            maximum=32_767,
+            documentation=(
+                "In-sync replicas that must have the outcome of a transaction. Unset: `min.insync.replicas` if set, "
+                "else 2 with three or more replicas and 1 with fewer."
+            ),
         ),
         _setting(
             TRANSACTIONS_SEGMENT_BYTES,
-            104_857_600,
-            1 << 20,
-            (1 << 31) - 1,
-            "Segment size of __transaction_state. Small segments speed up compaction and loading.",
+            default=104_857_600,
+            minimum=1 << 20,
+            maximum=(1 << 31) - 1,
+            documentation=(
+                "Segment size of __transaction_state. Small segments speed up compaction and loading."
+            ),
         ),
         _setting(
             SHARE_STATE_PARTITIONS,
-            50,
-            1,
-            10_000,
-            "Partitions of __share_group_state; cannot change once a share group has been used.",
+            default=50,
+            minimum=1,
+            maximum=10_000,
+            documentation=(
+                "Partitions of __share_group_state; cannot change once a share group has been used."
+            ),
         ),
         _setting(
             SHARE_STATE_REPLICATION_FACTOR,
-            3,
-            1,
-            32_767,
-            "Replicas of __share_group_state. Capped at the number of brokers, and raised as brokers are added.",
+            default=3,
+            minimum=1,
+            maximum=32_767,
+            documentation=(
+                "Replicas of __share_group_state. Capped at the number of brokers, and raised as brokers are added."
+            ),
         ),
         _setting(
             SHARE_STATE_MIN_ISR,
-            2,
-            1,
-            32_767,
-            "In-sync replicas that must have a share group's acknowledgement. Unset: `min.insync.replicas` if set, else 2 "
-            "with three or more replicas and 1 with fewer.",
+            default=2,
+            minimum=1,
+            maximum=32_767,
+            documentation=(
+                "In-sync replicas that must have a share group's acknowledgement. Unset: `min.insync.replicas` if set, "
+                "else 2 with three or more replicas and 1 with fewer."
+            ),
         ),
         _setting(
             SHARE_STATE_SEGMENT_BYTES,
-            8 << 20,
-            1 << 20,
-            (1 << 31) - 1,
-            "Segment size of __share_group_state. Small segments speed up compaction and loading.",
+            default=8 << 20,
+            minimum=1 << 20,
+            maximum=(1 << 31) - 1,
+            documentation=(
+                "Segment size of __share_group_state. Small segments speed up compaction and loading."
+            ),
         ),
         ConfigKey(
             AUTO_LEADER_REBALANCE,
@@ -137,40 +157,48 @@ CLUSTER_SETTINGS: Mapping[str, ConfigKey] = {
         ),
         _setting(
             LEADER_IMBALANCE_CHECK_INTERVAL,
-            10,
-            1,
-            86_400,
-            "How long all brokers must be stable before leadership moves back to the preferred replicas.",
+            default=10,
+            minimum=1,
+            maximum=86_400,
+            documentation=(
+                "How long all brokers must be stable before leadership moves back to the preferred replicas."
+            ),
         ),
         _setting(
             LOAD_WINDOW,
-            900,
-            10,
-            86_400,
-            "How long a broker must be overloaded before `rebalance: Continuous` moves partitions. The next moves follow "
-            "after four times as long at the earliest.",
+            default=900,
+            minimum=10,
+            maximum=86_400,
+            documentation=(
+                "How long a broker must be overloaded before `rebalance: Continuous` moves partitions. The next moves "
+                "follow after four times as long at the earliest."
+            ),
         ),
         _setting(
             REASSIGNMENT_MAX_PARTITIONS,
-            20,
-            1,
-            10_000,
-            "Maximum number of partitions that are reassigned at once. Further reassignments are queued.",
+            default=20,
+            minimum=1,
+            maximum=10_000,
+            documentation=(
+                "Maximum number of partitions that are reassigned at once. Further reassignments are queued."
+            ),
         ),
         _setting(
             MAX_PARTITIONS,
-            DEFAULT_MAX_PARTITIONS,
-            1,
-            10_000_000,
-            "Maximum number of partitions in the cluster.",
+            default=DEFAULT_MAX_PARTITIONS,
+            minimum=1,
+            maximum=10_000_000,
+            documentation="Maximum number of partitions in the cluster.",
         ),
         _setting(
             MAX_BROKER_PARTITIONS,
-            DEFAULT_MAX_BROKER_PARTITIONS,
-            1,
-            1_000_000,
-            "Maximum average number of replicas per broker. A partition with the built-in default replication factor "
-            "counts as one replica.",
+            default=DEFAULT_MAX_BROKER_PARTITIONS,
+            minimum=1,
+            maximum=1_000_000,
+            documentation=(
+                "Maximum average number of replicas per broker. A partition with the built-in default replication factor "
+                "counts as one replica."
+            ),
         ),
         ConfigKey(
             AUTO_CREATE_TOPICS,
@@ -189,16 +217,17 @@ def validate(cluster_config: Mapping[str, str], *, tiering: bool) -> dict[str, s
     for name in MIRROR_SETTINGS:
         if name in cluster_config:
             raise InvalidTopicConfig(f"{name} has no cluster-wide default; set it on a Topic")
+    # A name that resembles no cluster setting is left to `topic_config.validate`, which suggests topic configs.
     for name in cluster_config.keys() - TOPIC_CONFIGS.keys() - CLUSTER_SETTINGS.keys():
         hint = suggest(name, CLUSTER_SETTINGS)
         if hint:
             raise InvalidTopicConfig(f"Unknown config name: {name}{hint}")
-    own = {
+    settings = {
         name: CLUSTER_SETTINGS[name].normalise(text)
         for name, text in cluster_config.items()
         if name in CLUSTER_SETTINGS
     }
-    return own | topic_config.validate(topic_defaults(cluster_config), tiering=tiering)
+    return settings | topic_config.validate(topic_defaults(cluster_config), tiering=tiering)
 
 
 def topic_defaults(cluster_config: Mapping[str, str]) -> dict[str, str]:
@@ -275,12 +304,20 @@ def count_replicas(part: PartitionSet) -> int:
     """Return the replicas that a slice counts toward `broker.max.partitions` once its reassignments are complete."""
     if part.default_factor is not None:
         return len(part.partitions) * part.default_factor.counted_replicas
+    if not part.partitions:
+        return 0
     # Assumes that all partitions of the slice have the same replication factor as the first.
-    return len(part.partitions) * len(target_of(part.partitions[0])) if part.partitions else 0
+    return len(part.partitions) * len(target_of(part.partitions[0]))
 
 
-def _counted(number: int, noun: str) -> str:
+def _with_noun(number: int, noun: str) -> str:
     return f"{number} {noun}" if number == 1 else f"{number} {noun}s"
+
+
+def _leaves_headroom(used: int, requested: int, limit: int) -> bool:
+    leaves_half_free = 2 * (used + requested) <= limit
+    is_negligible = _NEGLIGIBLE_DIVISOR * requested <= limit - used
+    return leaves_half_free or is_negligible
 
 
 class PartitionCapacity:
@@ -300,24 +337,24 @@ class PartitionCapacity:
 
     def has_headroom(self, partitions: int) -> bool:
         """Return whether these partitions leave half the capacity free or are negligible, at any replication factor."""
-        total = setting_or_default(self._config, MAX_PARTITIONS)
-        each = setting_or_default(self._config, MAX_BROKER_PARTITIONS)
-        return all(
-            2 * (used + requested) <= limit or _NEGLIGIBLE_DIVISOR * requested <= limit - used
-            for used, requested, limit in (
-                (self._partitions, partitions, total),
-                (self._replicas, partitions * self._broker_count, each * self._broker_count),
-            )
-        )
+        cluster_limit = setting_or_default(self._config, MAX_PARTITIONS)
+        broker_limit = setting_or_default(self._config, MAX_BROKER_PARTITIONS)
+        if not _leaves_headroom(self._partitions, partitions, cluster_limit):
+            return False
+        # At the highest possible replication factor, every broker has a replica of each partition.
+        most_replicas = partitions * self._broker_count
+        return _leaves_headroom(self._replicas, most_replicas, broker_limit * self._broker_count)
 
     def fits_hidden(self, partitions: int, replicas: int) -> bool:
         """Return whether this many hidden partitions and replicas are within their own limits (design section 6.3).
 
         These equal the limits on visible partitions, but are never below the defaults.
         """
-        total = max(setting_or_default(self._config, MAX_PARTITIONS), DEFAULT_MAX_PARTITIONS)
-        each = max(setting_or_default(self._config, MAX_BROKER_PARTITIONS), DEFAULT_MAX_BROKER_PARTITIONS)
-        return partitions <= total and replicas <= each * self._broker_count
+        cluster_limit = max(setting_or_default(self._config, MAX_PARTITIONS), DEFAULT_MAX_PARTITIONS)
+        broker_limit = max(
+            setting_or_default(self._config, MAX_BROKER_PARTITIONS), DEFAULT_MAX_BROKER_PARTITIONS
+        )
+        return partitions <= cluster_limit and replicas <= broker_limit * self._broker_count
 
     def count(self, partitions: int, factor: int) -> None:
         """Count partitions that were requested but do not exist yet."""
@@ -331,14 +368,14 @@ class PartitionCapacity:
     def take(self, partitions: int, factor: int) -> str:
         """Reserve new partitions with `factor` replicas each. Return "" on success, or an error message for the user."""
         # The messages omit current usage. They appear in Topic statuses, which would otherwise change with every new topic.
-        total = setting_or_default(self._config, MAX_PARTITIONS)
-        if self._partitions + partitions > total:
+        limit = setting_or_default(self._config, MAX_PARTITIONS)
+        if self._partitions + partitions > limit:
             return (
-                f"adding {_counted(partitions, 'partition')} would exceed the cluster's limit of {total}; request fewer, "
+                f"adding {_with_noun(partitions, 'partition')} would exceed the cluster's limit of {limit}; request fewer, "
                 f"delete topics, or raise {MAX_PARTITIONS} in spec.config of the Cluster"
             )
         rejection = self._replica_limit_error(
-            partitions * factor, f"{_counted(partitions, 'partition')} with {_counted(factor, 'replica')}"
+            partitions * factor, f"{_with_noun(partitions, 'partition')} with {_with_noun(factor, 'replica')}"
         )
         if rejection:
             return rejection
@@ -347,17 +384,17 @@ class PartitionCapacity:
 
     def reserve_replicas(self, replicas: int) -> str:
         """Reserve more replicas for existing partitions. Return "" on success, or an error message for the user."""
-        rejection = self._replica_limit_error(replicas, _counted(replicas, "replica"))
+        rejection = self._replica_limit_error(replicas, _with_noun(replicas, "replica"))
         if not rejection:
             self._replicas += replicas
         return rejection
 
     def _replica_limit_error(self, replicas: int, what: str) -> str:
-        each = setting_or_default(self._config, MAX_BROKER_PARTITIONS)
-        if self._replicas + replicas <= each * self._broker_count:
+        broker_limit = setting_or_default(self._config, MAX_BROKER_PARTITIONS)
+        if self._replicas + replicas <= broker_limit * self._broker_count:
             return ""
         return (
-            f"adding {what} would exceed the limit of {_counted(each, 'replica')} per broker on "
-            f"{_counted(self._broker_count, 'broker')}; request fewer, delete topics, add brokers, or raise "
+            f"adding {what} would exceed the limit of {_with_noun(broker_limit, 'replica')} per broker on "
+            f"{_with_noun(self._broker_count, 'broker')}; request fewer, delete topics, add brokers, or raise "
             f"{MAX_BROKER_PARTITIONS} in spec.config of the Cluster"
         )

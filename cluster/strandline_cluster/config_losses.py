@@ -1,4 +1,11 @@
-"""Describes what a change of a topic's settings gives up, and whether a restore forbids it (design 7.9). Pure."""
+"""Describes what a change of a topic's settings gives up, and whether a restore forbids it (design 7.9). Pure.
+
+A change is a *loss* if it deletes records earlier or lowers durability, for example a shorter `retention.ms`.
+
+A user may restore a cluster to an earlier time to undo such a change. The manifests may still have the wrong setting, and
+applying them would delete the restored records again. `held_retention` therefore keeps the restored settings until the user
+accepts the change with an annotation.
+"""
 
 from __future__ import annotations
 
@@ -45,9 +52,12 @@ def _retention_losses(before: Mapping[str, str], after: Mapping[str, str]) -> It
         yield "cleanup.policy", "records beyond retention.ms or retention.bytes are deleted"
     if "compact" in added:
         yield "cleanup.policy", "only the latest record of each key is kept"
-    for name in ("retention.ms", "retention.bytes") if "delete" in policies else ():
-        was, limit = int(before[name]), int(after[name])
-        if limit >= 0 and (was < 0 or limit < was):
+    if "delete" not in policies:
+        return  # the limits do not apply
+    for name in ("retention.ms", "retention.bytes"):
+        # A negative value means unlimited.
+        old_limit, new_limit = int(before[name]), int(after[name])
+        if new_limit >= 0 and (old_limit < 0 or new_limit < old_limit):
             yield name, "records beyond the new limit are deleted"
 
 
@@ -60,8 +70,10 @@ def held_retention(
 ) -> str | None:
     """Return a message if `config` would delete records that a restore to an earlier time has brought back."""
     as_of = state.restored_as_of if state is not None else ""
+    if not as_of or cluster is None:
+        return None
     # A topic whose id derives from its Topic was created after the restore.
-    if not as_of or cluster is None or stored.topic_id == derive_topic_id(topic.uid, topic.topic_name):
+    if stored.topic_id == derive_topic_id(topic.uid, topic.topic_name):
         return None
     if _accepts_retention(topic.meta, as_of) or _accepts_retention(cluster.meta, as_of):
         return None

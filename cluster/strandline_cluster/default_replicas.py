@@ -26,7 +26,8 @@ def default_factor(cluster: Cluster | None, broker_setting: int | None) -> Defau
 
     The Cluster's spec comes first, so a change applies at once and not only after the rolling restart.
     """
-    configured = (_declared_factor(cluster) if cluster is not None else None) or broker_setting
+    declared = _declared_factor(cluster) if cluster is not None else None
+    configured = declared if declared is not None else broker_setting
     if configured:
         return DefaultFactor(configured, is_built_in=False)
     return DefaultFactor(BUILT_IN_FACTOR, is_built_in=True)

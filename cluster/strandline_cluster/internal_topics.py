@@ -103,20 +103,22 @@ def share_group_state(cluster_config: Mapping[str, str], *, brokers: int) -> Int
 
 
 def _never_unclean(
-    cluster_config: Mapping[str, str], factor: int, segment_bytes: str, min_isr: str
+    cluster_config: Mapping[str, str], factor: int, segment_bytes_key: str, min_isr_key: str
 ) -> dict[str, str]:
-    config = _compacted(cluster_config, factor, segment_bytes)
-    if min_isr in cluster_config:
-        config[_MIN_ISR] = str(setting(cluster_config, min_isr))
+    """Return the config of `_compacted`, with its own minimum ISR setting and without unclean elections."""
+    config = _compacted(cluster_config, factor, segment_bytes_key)
+    if min_isr_key in cluster_config:
+        config[_MIN_ISR] = str(setting(cluster_config, min_isr_key))
     config["unclean.leader.election.enable"] = "false"
     return config
 
 
-def _compacted(cluster_config: Mapping[str, str], factor: int, segment_bytes: str) -> dict[str, str]:
+def _compacted(cluster_config: Mapping[str, str], factor: int, segment_bytes_key: str) -> dict[str, str]:
+    """Return the config of a compacted internal topic with `factor` replicas."""
     config = {
         "cleanup.policy": "compact",
         "compression.type": "producer",
-        "segment.bytes": str(setting(cluster_config, segment_bytes)),
+        "segment.bytes": str(setting(cluster_config, segment_bytes_key)),
     }
     if _MIN_ISR in cluster_config:
         config[_MIN_ISR] = TOPIC_CONFIGS[_MIN_ISR].normalise(cluster_config[_MIN_ISR])
@@ -136,6 +138,7 @@ def partition_for(key: str, partition_count: int) -> int:
 def share_partition_for(group_id: str, topic_id: UUID, partition: int, partition_count: int) -> int:
     """Return the partition of `__share_group_state` that stores a share partition."""
     encoded_id = base64.urlsafe_b64encode(topic_id.bytes).rstrip(b"=").decode()
+    # `__wrapped__` bypasses the cache of `partition_for`, because this function has its own.
     return partition_for.__wrapped__(f"{group_id}:{encoded_id}:{partition}", partition_count)
 
 
@@ -144,5 +147,7 @@ def java_hash(text: str) -> int:
     result = 0
     data = text.encode("utf-16-be", "surrogatepass")
     for index in range(0, len(data), 2):
-        result = (31 * result + (data[index] << 8 | data[index + 1])) & 0xFFFFFFFF
-    return result - (1 << 32) if result >> 31 else result
+        code_unit = data[index] << 8 | data[index + 1]
+        result = (31 * result + code_unit) & 0xFFFFFFFF
+    is_negative = result >= 1 << 31
+    return result - (1 << 32) if is_negative else result

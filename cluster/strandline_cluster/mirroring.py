@@ -1,9 +1,12 @@
 """The two topic settings of a mirrored topic (design section 6.8).
 
-    ordinary        following ──`mirror.promoted=true`──▶ promoted
+A mirrored topic is a copy of a topic in another cluster, its *source*. The *copier* is the process that copies the records.
+It stores its progress as the committed offsets of the groups that this module names.
+
+    following ──`mirror.promoted=true`──▶ promoted
 
 A topic that is created with `mirror.source` is *following*: it is readable, but only AppendMirrored writes to it. A
-*promoted* topic accepts producers. No other transition exists.
+*promoted* topic accepts producers. No other transition exists, so an ordinary topic never becomes a mirrored one.
 """
 
 from __future__ import annotations
@@ -65,10 +68,12 @@ def mirror_rejection(wanted: Mapping[str, str], stored: Mapping[str, str] | None
     """
     new, old = mirror_settings(wanted), mirror_settings(stored or {})
     source = old.get(MIRROR_SOURCE)
-    if stored is not None and new.get(MIRROR_SOURCE, source) != source:
+    changes_source = MIRROR_SOURCE in new and new[MIRROR_SOURCE] != source
+    if stored is not None and changes_source:
         current = f"this topic has {source}" if source else "this topic has none"
         return f"{MIRROR_SOURCE} can be set only when a topic is created, and {current}; use a new topic"
-    if MIRROR_PROMOTED in new and MIRROR_SOURCE not in new | old:
+    has_source = MIRROR_SOURCE in new or MIRROR_SOURCE in old
+    if MIRROR_PROMOTED in new and not has_source:
         return f"{MIRROR_PROMOTED} applies only to a topic that was created with {MIRROR_SOURCE}; remove it"
     if stored is None and new and format_version < FORMAT_6:
         return f"{MIRROR_SOURCE} needs format version {FORMAT_6}; finish the upgrade of all brokers first"

@@ -36,8 +36,7 @@ class Entity(NamedTuple):
 
     def labels(self) -> tuple[str, str]:
         """Return the user and client id as Kafka's tools display them. An unused field is empty."""
-        user, client_id = ("<default>" if name == DEFAULT else name or "" for name in self)
-        return user, client_id
+        return _label(self.user), _label(self.client_id)
 
 
 class Quota(NamedTuple):
@@ -59,6 +58,12 @@ class Quota(NamedTuple):
             **{key: name for key, name in names.items() if name is not None},
             **{_FIELDS[limit]: _plain(value) for limit, value in sorted(self.limits.items())},
         }
+
+
+def _label(name: str | None) -> str:
+    if name is None:
+        return ""
+    return "<default>" if name == DEFAULT else name
 
 
 def _limit(value: object) -> float:

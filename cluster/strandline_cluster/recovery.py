@@ -1,6 +1,8 @@
 """Questions about a recovery from an older store that brokers, the operator and the command line share. Pure.
 
-`model.recovery` defines the records and the terms.
+If the store is restored from a backup, the brokers' views are newer than the store. A broker that notices this *freezes*
+its view, and announces the frozen view in its Lease. The recovery then writes the newest view back to the store. It starts
+a new *era*, so that the announcements of earlier eras no longer apply. `model.recovery` defines the records.
 """
 
 from __future__ import annotations
@@ -66,7 +68,8 @@ def is_accepted(cluster: Cluster | None, incident: str) -> bool:
 def recovery_patch(state: ClusterState, new: Recovery) -> Patch:
     """Return the patch that replaces the recovery of `state`, unless another writer has changed the recovery."""
     if not state.has_annotations:
-        path, annotations = pointer("metadata", "annotations"), {ANNOTATION_RECOVERY: new.to_annotation()}
+        path = pointer("metadata", "annotations")
+        annotations = {ANNOTATION_RECOVERY: new.to_annotation()}
         return Patch([(path, None)], [{"op": "add", "path": path, "value": annotations}])
     path = pointer("metadata", "annotations", ANNOTATION_RECOVERY)
     operation = {"op": "add", "path": path, "value": new.to_annotation()}

@@ -23,26 +23,26 @@ def lifetime_ms(interval_ms: int) -> int:
 
 
 class PointState(NamedTuple):
-    """The annotation. Times are Unix milliseconds.
-
-    - `epoch`: the epoch of the last writer. A writer of a lower epoch must not change the annotation.
-    - `protects`: whether deletions wait for a point. It is false if there is no point, or only a withdrawn one.
-    - `interval_ms`: the interval of the newest point, or 0 if points are off. `since_ms` is when they were turned on.
-    - `name`, `taken_at_ms`: the newest point. They are empty if there is none, or if it is withdrawn or damaged.
-    - `uncovered_count`: the partitions that it does not cover, except those that opted out or follow a mirror's source.
-      `uncovered` describes them, and also the following ones.
-    - `problem`: why the last attempts have failed.
-    """
+    """The annotation. Times are Unix milliseconds."""
 
     epoch: int = 0
+    """The epoch of the last writer. A writer of a lower epoch must not change the annotation."""
     protects: bool = False
+    """Whether deletions wait for a point. It is false if there is no point, or only a withdrawn one."""
     interval_ms: int = 0
+    """The interval of the newest point, or 0 if points are off."""
     since_ms: int = 0
+    """When points were turned on."""
     name: tuple[int, ...] = ()
+    """The name of the newest point. It is empty if there is none, or if that point is withdrawn or damaged."""
     taken_at_ms: int = 0
+    """When the newest point was taken, or 0 if `name` is empty."""
     uncovered_count: int = 0
+    """The partitions that the point does not cover, except those that opted out or follow a mirror's source."""
     uncovered: tuple[str, ...] = ()
+    """Descriptions of those partitions, and also of the partitions that follow a mirror's source."""
     problem: str = ""
+    """Why the last attempts have failed."""
 
     def age_ms(self, now_ms: int) -> int:
         """Return the age of the newest point, or how long points have been on if there is none."""
@@ -55,8 +55,10 @@ class PointState(NamedTuple):
 
 @lru_cache(maxsize=16)
 def _parse(text: str) -> PointState:
+    if not text:
+        return PointState()
     # A malformed annotation may have hidden a point, so deletions wait until the writer has replaced it.
-    return parse_annotation(PointState(), text, malformed=PointState(protects=True)) if text else PointState()
+    return parse_annotation(PointState(), text, malformed=PointState(protects=True))
 
 
 def points_of(state: ClusterState | None) -> PointState:

@@ -70,7 +70,7 @@ class RestoreStatus(NamedTuple):
         """The JSON object. A malformed annotation reads as `Pending`, so that no partial restore is served."""
         try:
             fields: dict[str, Any] = json.loads(self.text)
-            RestorePhase(fields["phase"])
+            RestorePhase(fields["phase"])  # raises ValueError for an unknown phase
         except (ValueError, KeyError, TypeError):
             return {"phase": RestorePhase.PENDING.value}
         return fields
@@ -112,24 +112,31 @@ class BootstrapSpec(NamedTuple):
     @classmethod
     def of(cls, cluster_spec: Mapping[str, Any]) -> BootstrapSpec:
         """Read it from a Cluster's spec."""
-        given, tiering = cluster_spec.get("bootstrap") or {}, cluster_spec.get("tiering") or {}
+        given = cluster_spec.get("bootstrap") or {}
         source = given.get("source")
         if source is not None:
-            # The credentials of `spec.tiering` must never reach another server.
-            server = {**tiering, "provider": provider_of(tiering)}
-            is_same_server = all(source.get(name) in (None, server.get(name)) for name in _SERVER_FIELDS)
-            inherited = ("provider", "account", "bucket", *(_CONNECTION_FIELDS if is_same_server else ()))
-            source = {**{name: tiering[name] for name in inherited if name in tiering}, **source}
+            source = _with_inherited_fields(source, cluster_spec.get("tiering") or {})
         as_of = canonical_time(given.get("asOf", ""))
+        default_target = RecoveryTarget.POINT if as_of else RecoveryTarget.NEWEST
         return cls(
-            given.get("fromBucket", NEVER),
-            given.get("clusterId", "").lower(),
-            source,
-            frozenset(given.get("skipTopics") or ()),
-            RecoveryTarget(
-                given.get("recoveryTarget", RecoveryTarget.POINT if as_of else RecoveryTarget.NEWEST)
-            ),
-            given.get("allowGaps", False),
-            as_of,
-            given.get("replaces", "").lower(),
+            from_bucket=given.get("fromBucket", NEVER),
+            cluster_id=given.get("clusterId", "").lower(),
+            source=source,
+            skip_topics=frozenset(given.get("skipTopics") or ()),
+            recovery_target=RecoveryTarget(given.get("recoveryTarget", default_target)),
+            allows_gaps=given.get("allowGaps", False),
+            as_of=as_of,
+            replaces=given.get("replaces", "").lower(),
         )
+
+
+def _with_inherited_fields(source: Mapping[str, Any], tiering: Mapping[str, Any]) -> dict[str, Any]:
+    """Return `spec.bootstrap.source`, with the fields that it omits taken from `spec.tiering`."""
+    server = {**tiering, "provider": provider_of(tiering)}
+    is_same_server = all(source.get(name) in (None, server.get(name)) for name in _SERVER_FIELDS)
+    names = ["provider", "account", "bucket"]
+    # The credentials of `spec.tiering` must never reach another server.
+    if is_same_server:
+        names.extend(_CONNECTION_FIELDS)
+    inherited = {name: tiering[name] for name in names if name in tiering}
+    return {**inherited, **source}

@@ -27,30 +27,32 @@ class SuspensionPhase(StrEnum):
 
 
 class Suspension(NamedTuple):
-    """The annotation. Times are Unix milliseconds, and only decide when to act.
-
-    - `phase`, `since_ms`: the current phase and its start.
-    - `brokers`: the highest id of a broker that may hold data, plus one. All of these brokers start at the wake. It is 0
-      unless the brokers were stopped and have not all returned.
-    - `killed`: the incarnations that stopped without releasing their Leases. A new operator would take them for alive.
-    - `earlier_flush`: the id of the last flush before this suspension. Any later flush serves the suspension.
-    - `blocked_at_ms`, `pending`: since when that flush is blocked without progress, and the partitions left at that time.
-    - `unflushed`: why the brokers were stopped without a complete flush.
-    - `stopped_at_ms`, `woke_at_ms`: when the last stop began, and when a broker next ran. The latter is 0 until then.
-    - `carried_ms`: the delay of retention that was left from the suspension before the last one.
-    """
+    """The annotation. Times are Unix milliseconds, and only decide when to act."""
 
     phase: str = ""
     since_ms: int = 0
+    """When the current phase began."""
     brokers: int = 0
+    """The highest id of a broker that may hold data, plus one. All of these brokers start at the wake.
+
+    It is 0 unless the brokers were stopped and have not all returned.
+    """
     killed: tuple[str, ...] = ()
+    """The incarnations that stopped without releasing their Leases. A new operator would take them for alive."""
     earlier_flush: str = ""
+    """The id of the last flush before this suspension. Any later flush serves the suspension."""
     blocked_at_ms: int = 0
+    """Since when the suspension's flush is blocked without progress."""
     pending: int = 0
+    """The number of partitions that were not flushed at `blocked_at_ms`."""
     unflushed: str = ""
+    """Why the brokers were stopped without a complete flush."""
     stopped_at_ms: int = 0
+    """When the last stop began."""
     woke_at_ms: int = 0
+    """When a broker first ran after that stop, or 0 until then."""
     carried_ms: int = 0
+    """The delay of retention that was left from the suspension before the last one."""
 
     @property
     def is_stopped(self) -> bool:
@@ -59,8 +61,11 @@ class Suspension(NamedTuple):
 
     def stopped_ms(self, now_ms: int, *, after_ms: int = 0) -> int:
         """Return how long no broker ran in the last suspension. Time before `after_ms` does not count."""
+        if not self.stopped_at_ms:
+            return 0
+        start_ms = max(self.stopped_at_ms, after_ms)
         end_ms = self.woke_at_ms or now_ms
-        return max(0, end_ms - max(self.stopped_at_ms, after_ms)) if self.stopped_at_ms else 0
+        return max(0, end_ms - start_ms)
 
     def retention_delay_ms(self, now_ms: int, retention_ms: int = RETENTION_PAUSE_MS) -> int:
         """Return the time that does not count towards the age of records, so that consumers can read them after a wake.

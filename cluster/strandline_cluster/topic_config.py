@@ -41,6 +41,9 @@ _FLOAT = re.compile(r"[+-]?([0-9]+\.?[0-9]*|\.[0-9]+)([eE][+-]?[0-9]{1,4})?", re
 _THROTTLED_REPLICA = re.compile(r"[0-9]+:[0-9]+", re.ASCII)
 _WITH_UNIT = re.compile(r"([0-9]{1,18}(?:[.][0-9]{1,9})?)([a-z]+)", re.ASCII)
 _MAX_PARTS = 4
+# Special values of `local.retention.*`. The first is also valid for `retention.*`.
+_UNLIMITED = -1
+_SAME_AS_TOTAL = -2
 
 _HOUR_MS = 3_600_000
 _DAY_MS = 24 * _HOUR_MS
@@ -74,7 +77,8 @@ class Unit(Enum):
     @classmethod
     def of(cls, key: str) -> Unit:
         """Return the dimension of a key from its last word, as in `retention.ms` or `lease_duration_ms`."""
-        return {"ms": cls.TIME, "bytes": cls.SIZE}.get(re.split(r"[._]", key)[-1], cls.NOTHING)
+        last_word = re.split(r"[._]", key)[-1]
+        return {"ms": cls.TIME, "bytes": cls.SIZE}.get(last_word, cls.NOTHING)
 
 
 def parse_whole_number(text: str, unit: Unit = Unit.NOTHING) -> int:
@@ -89,14 +93,20 @@ def parse_whole_number(text: str, unit: Unit = Unit.NOTHING) -> int:
         if number.denominator == 1:
             return int(number)
     parts = _WITH_UNIT.findall(word)
-    known = all(suffix in unit.factors for _, suffix in parts)
+    is_fully_matched = "".join(digits + suffix for digits, suffix in parts) == word
+    if not is_fully_matched or not _are_valid_suffixes([suffix for _, suffix in parts], unit):
+        raise ValueError(f"write {unit.advice}")
+    return math.ceil(sum(Fraction(digits) * unit.factors[suffix] for digits, suffix in parts))
+
+
+def _are_valid_suffixes(suffixes: list[str], unit: Unit) -> bool:
+    """Whether a value may have these unit suffixes, such as `h` and `m` in `1h30m`."""
+    if not suffixes or any(suffix not in unit.factors for suffix in suffixes):
+        return False
+    if len(suffixes) == 1:
+        return True
     # As in Go and Kubernetes durations, days and weeks cannot be combined with other units.
-    several = (
-        unit is Unit.TIME and len(parts) <= _MAX_PARTS and not {"d", "w"}.intersection(s for _, s in parts)
-    )
-    if parts and known and (len(parts) == 1 or several) and "".join(a + b for a, b in parts) == word:
-        return math.ceil(sum(Fraction(number) * unit.factors[suffix] for number, suffix in parts))
-    raise ValueError(f"write {unit.advice}")
+    return unit is Unit.TIME and len(suffixes) <= _MAX_PARTS and {"d", "w"}.isdisjoint(suffixes)
 
 
 def config_strings(values: Mapping[str, Any] | None) -> dict[str, str]:
@@ -127,28 +137,29 @@ class ConfigType(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class TopicConfig:
-    """The definition of one topic config.
-
-    `default` is Kafka's default as a string. `broker_synonyms` are the broker-level keys that set the default for all
-    topics, most specific first. `supported` is False if a value is validated and reported but has no effect, and the
-    documentation then explains why. No topic config is sensitive. A `per_topic` config has no cluster-wide default, and
-    is described only where it is set. `pattern` is a regular expression for a string that is not empty, and advice.
-    """
+    """The definition of one topic config."""
 
     name: str
     type: ConfigType
     default: str
+    """Kafka's default as a string."""
     documentation: str
     broker_synonyms: tuple[str, ...] = ()
+    """The broker-level keys that set the default for all topics, most specific first."""
     minimum: float | None = None
     maximum: float | None = None
     also_valid: int | None = None
+    """A value that is accepted although it is outside `minimum` and `maximum`."""
     choices: tuple[str, ...] = ()
     supported: bool = True
+    """False if a value is validated and reported but has no effect. The documentation then explains why."""
     internal: bool = False
     sensitive: bool = False
+    """No topic config is sensitive."""
     per_topic: bool = False
+    """Whether the config has no cluster-wide default, and is described only where it is set."""
     pattern: tuple[str, str] | None = None
+    """A regular expression for a string that is not empty, and the advice to give if it does not match."""
 
     def parse(self, text: str) -> Value:
         """Return the typed value of `text`. Raises InvalidTopicConfig if the value is invalid."""
@@ -184,7 +195,8 @@ class TopicConfig:
             raise self.invalid_value(text, f"Value must be no more than {self.maximum}")
 
     def _check_choices(self, value: Value) -> None:
-        for item in value if isinstance(value, tuple) else (value,):
+        items = value if isinstance(value, tuple) else (value,)
+        for item in items:
             if item not in self.choices:
                 raise self.invalid_value(str(item), f"String must be one of: {', '.join(self.choices)}")
 
@@ -598,6 +610,7 @@ def suggest(name: str, known: Iterable[str]) -> str:
 
 
 def _letters(name: str) -> str:
+    """Return a key in lower case and without separators, so that its spellings compare as equal."""
     return name.strip().lower().translate(dict.fromkeys(map(ord, "._- ")))
 
 
@@ -631,7 +644,8 @@ def usable(
     try:
         return validate(configs, defaults=defaults, tiering=tiering)
     except InvalidTopicConfig:
-        kept: dict[str, str] = {}
+        pass  # add the configs one by one, to find the invalid ones
+    kept: dict[str, str] = {}
     for name, text in configs.items():
         try:
             kept = validate({**kept, name: text}, defaults=defaults, tiering=tiering)
@@ -657,8 +671,8 @@ def is_compacted(configs: Mapping[str, str]) -> bool:
 def _config(name: str) -> TopicConfig:
     config = TOPIC_CONFIGS.get(name)
     if config is None:
-        meant = _BROKER_NAMES.get(name)
-        hint = f" (did you mean {meant}?)" if meant else suggest(name, TOPIC_CONFIGS)
+        topic_level_name = _BROKER_NAMES.get(name)
+        hint = f" (did you mean {topic_level_name}?)" if topic_level_name else suggest(name, TOPIC_CONFIGS)
         raise InvalidTopicConfig(f"Unknown topic config name: {name}{hint}")
     return config
 
@@ -684,14 +698,15 @@ def _check_combinations(values: Mapping[str, str], *, tiering: bool) -> None:
 def _check_local_retention(values: Mapping[str, str], unit: str) -> None:
     name, total_name = f"local.retention.{unit}", f"retention.{unit}"
     local, total = int(values[name]), int(values[total_name])
-    if local == -2:
+    if local == _SAME_AS_TOTAL:
         return
     config = TOPIC_CONFIGS[name]
-    if total > -1 and local == -1:
+    is_total_limited = total > _UNLIMITED
+    if is_total_limited and local == _UNLIMITED:
         raise config.invalid_value(
             str(local), f"Value must not be -1 as {total_name} value is set as {total}."
         )
-    if total > -1 and local > total:
+    if is_total_limited and local > total:
         raise config.invalid_value(
             str(local), f"Value must not be more than {total_name} property value: {total}"
         )

@@ -82,7 +82,10 @@ class UserEntry:
 
     def encode(self) -> str:
         """Encode the entry as a value of a Secret's `data`."""
-        parts = {_NAME: self.name, **({_SOURCE: self.source} if self.source else {}), **self.credentials}
+        parts: dict[str, Any] = {_NAME: self.name}
+        if self.source:
+            parts[_SOURCE] = self.source
+        parts.update(self.credentials)
         return base64.b64encode(json.dumps(parts, separators=(",", ":")).encode()).decode()
 
     @classmethod
@@ -118,15 +121,15 @@ def new_credentials_secret(cluster: str) -> Object:
 
 def entries_of(data: Mapping[str, str]) -> dict[str, UserEntry]:
     """Return the users in a Secret's `data` by key. Malformed entries are logged and skipped."""
-    found = {}
+    entries = {}
     for key, text in data.items():
         if not key.startswith((USER_KEY_PREFIX, CLIENT_KEY_PREFIX)):
             continue
         try:
-            found[key] = UserEntry.decode(text)
+            entries[key] = UserEntry.decode(text)
         except ValueError as error:
             logger.error("entry %s of the users' credentials is ignored: %s", key, error)
-    return found
+    return entries
 
 
 def free_bytes(entries: Mapping[str, UserEntry]) -> int:
@@ -156,6 +159,7 @@ async def change_credentials(
     """
 
     async def attempt() -> str:
+        """Return the Secret's new version, or an empty string if there is nothing to write."""
         name = credentials_secret_name(cluster)
         try:
             obj = await store.get(SECRET, name)
@@ -178,24 +182,26 @@ async def change_credentials(
 
 
 def _operations(data: Mapping[str, str], changes: Mapping[str, UserEntry | None]) -> list[Operation]:
+    """Return the patch operations that apply `changes` to a Secret's `data`. Raises TooManyUsersError."""
     operations: list[Operation] = []
-    size = sum(map(len, data.values())) + sum(map(len, data))
-    grows = adds_user = False
+    total_bytes = sum(map(len, data.values())) + sum(map(len, data))
+    has_larger_entry = adds_user = False
     for key, entry in changes.items():
         path = pointer("data", key)
         if entry is None:
             if key in data:
                 operations.append({"op": "remove", "path": path})
-                size -= len(key) + len(data[key])
+                total_bytes -= len(key) + len(data[key])
             continue
         text = entry.encode()
         if data.get(key) != text:
             operations.append({"op": "add", "path": path, "value": text})
-            more = len(text) - len(data[key]) if key in data else len(key) + len(text)
-            size += more
-            grows |= more > 0
+            added_bytes = len(text) - len(data[key]) if key in data else len(key) + len(text)
+            total_bytes += added_bytes
+            has_larger_entry |= added_bytes > 0
             adds_user |= key not in data
-    if grows and size > MAX_BYTES + (0 if adds_user else _RESERVE_BYTES):
+    limit_bytes = MAX_BYTES if adds_user else MAX_BYTES + _RESERVE_BYTES
+    if has_larger_entry and total_bytes > limit_bytes:
         raise TooManyUsersError("the cluster has reached its limit of users; delete unused users")
     if operations and not data:
         # The Secret was emptied, and the API server omits an empty `data`.
@@ -209,9 +215,11 @@ async def announce_credentials(store: ClusterStore, cluster: str) -> None:
     `change_credentials` does not notify them if the response to its write is lost, or if the notification fails.
     """
     with contextlib.suppress(NotFound):
-        version = (await store.get(SECRET, credentials_secret_name(cluster)))["metadata"]["resourceVersion"]
-        metadata = (await store.get(CLUSTER_STATE, cluster_state_name(cluster)))["metadata"]
-        if (metadata.get("annotations") or {}).get(ANNOTATION_USERS_VERSION) != version:
+        secret = await store.get(SECRET, credentials_secret_name(cluster))
+        version = secret["metadata"]["resourceVersion"]
+        state = await store.get(CLUSTER_STATE, cluster_state_name(cluster))
+        annotations = state["metadata"].get("annotations") or {}
+        if annotations.get(ANNOTATION_USERS_VERSION) != version:
             await annotate_state(store, cluster, ANNOTATION_USERS_VERSION, version)
 
 
