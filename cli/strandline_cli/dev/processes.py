@@ -173,10 +173,13 @@ def make_process(options: DevOptions, broker_id: int, ports: tuple[int, int]) ->
 
 
 def given_setting(assignments: tuple[str, ...], name: str) -> str | None:
-    """Return the value that brokers get from `--config` or the environment, or None if neither has one."""
-    pairs = (assignment.partition("=") for assignment in assignments)
-    given = {normalize_key(key): value.strip() for key, _, value in pairs}
-    return given.get(name) or os.environ.get(f"STRANDLINE_{name.upper()}") or None
+    """Return the value that brokers get from `--config` or the environment, or None if it is missing or empty."""
+    value = os.environ.get(f"STRANDLINE_{name.upper()}")
+    for assignment in assignments:
+        key, _, text = assignment.partition("=")
+        if normalize_key(key) == name:
+            value = text.strip()  # Even an empty value overrides the environment, as it does in a broker.
+    return value or None
 
 
 def bucket_access(assignments: tuple[str, ...]) -> dict[str, Any]:

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from contextlib import AbstractAsyncContextManager
 from typing import Any
 
-from strandline_cli.dev.processes import DevOptions, bucket_access, given_setting, normalize_key
+from strandline_cli.dev.processes import DevOptions, bucket_access, given_setting
 from strandline_cli.restore.runner import Platform, open_source, run_restore
 from strandline_cli.restore.source import StalledError
 from strandline_cli.store.layout import LayoutError
@@ -35,10 +35,6 @@ async def restore(options: DevOptions, store: ClusterStore) -> None:
             source, credentials_directory=access.get("credentials_directory"), ca_file=access.get("ca_file")
         )
 
-    settings = {
-        normalize_key(key): value.strip()
-        for key, _, value in (one.partition("=") for one in options.assignments)
-    }
     try:
         encryption = Encryption.parse(
             options.bucket,
@@ -58,7 +54,7 @@ async def restore(options: DevOptions, store: ClusterStore) -> None:
         bucket,
         open_remote_source,
         now_ms=lambda: time.time_ns() // 1_000_000,
-        has_authorizer=bool(settings.get("authorizer_class_name")),
+        has_authorizer=given_setting(options.assignments, "authorizer_class_name") is not None,
     )
     try:
         await run_restore(platform, options.cluster)
