@@ -23,7 +23,7 @@ from strandline_tiered.file_sync import sync_file
 if TYPE_CHECKING:
     from strandline_cli.dev.processes import Stored
 
-_FORCE = "--force-bucket starts anyway, without the records that are only in the former bucket"
+_FORCE_HINT = "--force-bucket starts anyway, without the records that are only in the former bucket"
 
 
 def given_bucket(bucket: str | None, endpoint_url: str | None) -> BucketLocation | None:
@@ -35,7 +35,9 @@ def given_bucket(bucket: str | None, endpoint_url: str | None) -> BucketLocation
             raise click.UsageError(f"--bucket {error}") from error
     elif endpoint_url is not None:
         raise click.UsageError(f"--endpoint-url needs --bucket {URL_FORMS}")
-    return BucketLocation.of(bucket, endpoint_url) if bucket is not None else None
+    if bucket is None:
+        return None
+    return BucketLocation.of(bucket, endpoint_url)
 
 
 def recorded_bucket(layout: DataDir) -> BucketLocation | None:
@@ -73,7 +75,10 @@ def record_bucket(layout: DataDir, location: BucketLocation) -> None:
 
 
 def _relative_to(layout: DataDir, directory: Path) -> Path:
-    for root, path in ((layout.path, directory), (layout.path.resolve(), directory.resolve())):
+    """Return `directory` relative to the data directory if it is inside, and otherwise unchanged."""
+    as_given = (layout.path, directory)
+    without_links = (layout.path.resolve(), directory.resolve())
+    for root, path in (as_given, without_links):
         if path.is_relative_to(root):
             return path.relative_to(root)
     return directory
@@ -92,17 +97,18 @@ def choose_bucket(
     if known is not None and known.endpoint_url and given == BucketLocation(known.bucket):
         given = known  # The endpoint need not be repeated.
     chosen = given or known or default
-    if stored.cluster_id and not force:
+    must_verify = bool(stored.cluster_id) and not force
+    if must_verify:
         if chosen != known:
             _check_move(layout, recorded, chosen, stored.cluster_id, access)
         elif chosen != default and chosen.directory is not None and not os.path.lexists(chosen.directory):
             raise LayoutError(
                 f"the bucket of {layout.path} is {chosen}, which does not exist. Mount it, or name its new location with "
-                f"--bucket; {_FORCE}"
+                f"--bucket; {_FORCE_HINT}"
             )
     # Without a record, the default directory is used but not recorded. Its objects do not prove that it is the right
     # bucket, because an earlier version also wrote there when --bucket was forgotten.
-    if stored.cluster_id and given is None and known is None and not force:
+    if must_verify and given is None and known is None:
         click.echo(
             f"{layout.path} has no record of its bucket, so {chosen} is used; start once with --bucket to confirm that "
             "or to name the right one",
@@ -132,18 +138,20 @@ def _check_move(
     cluster_id: str,
     access: Mapping[str, Any],
 ) -> None:
+    """Raise LayoutError unless `new` can replace `old`, which is None if the data directory has no record."""
     import asyncio
     from uuid import UUID
 
     from strandline_tiered.bucket_move import move_problem
 
     problem = asyncio.run(move_problem(old, new, UUID(cluster_id), **access))
-    if problem and old is None:
+    if not problem:
+        return
+    if old is None:
         raise LayoutError(
-            f"{problem}. Name the bucket that {layout.path} was used with: --bucket BUCKET; {_FORCE}"
+            f"{problem}. Name the bucket that {layout.path} was used with: --bucket BUCKET; {_FORCE_HINT}"
         )
-    if problem:
-        raise LayoutError(
-            f"the bucket of {layout.path} is {old}, and {problem}. Start without --bucket, or copy the whole bucket to "
-            f"the new location first; {_FORCE}"
-        )
+    raise LayoutError(
+        f"the bucket of {layout.path} is {old}, and {problem}. Start without --bucket, or copy the whole bucket to "
+        f"the new location first; {_FORCE_HINT}"
+    )

@@ -38,14 +38,16 @@ class DevConsole:
             self._listener = address.listen(self._port, or_any=True)
             url = address.url_of(self._listener, self._token)
             path.unlink(missing_ok=True)
-            with open(
-                os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w", encoding="utf-8"
-            ) as file:
+            # The URL contains the token, so only the owner may read the file.
+            descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+            with open(descriptor, "w", encoding="utf-8") as file:
                 file.write(f"{url}\n")
         except OSError as error:
             return f"warning: the console is not available ({error}); start it with: strandline console"
-        # Output that is not a terminal usually ends up in a log.
-        return f"browse records at {url if sys.stderr.isatty() else f'the URL in {path}'}"
+        if sys.stderr.isatty():
+            return f"browse records at {url}"
+        # Output that is not a terminal usually ends up in a log, which must not contain the token.
+        return f"browse records at the URL in {path}"
 
     async def run(self) -> None:
         """Start the console whenever a connection is waiting and no console is running, until cancelled."""
@@ -88,7 +90,8 @@ class DevConsole:
 
 
 async def _wait_for_connection(listener: socket.socket) -> None:
-    loop, waiting = asyncio.get_running_loop(), asyncio.Event()
+    loop = asyncio.get_running_loop()
+    waiting = asyncio.Event()
     loop.add_reader(listener, waiting.set)
     try:
         await waiting.wait()

@@ -4,16 +4,25 @@ from __future__ import annotations
 
 import re
 from pathlib import Path
+from typing import NamedTuple
 
 from strandline_cli.store.layout import LayoutError
 from strandline_cluster.model import CLUSTER
 from strandline_cluster.validation.manifests import MAX_FILE_BYTES, FolderContent, load_path
 
-# For each field that must not be ignored: the keys that suggest it, and the consequence of ignoring it. Either key is
-# enough, because the other one may be the misspelled one.
+
+class _VitalField(NamedTuple):
+    """A field of the Cluster's spec that must not be ignored just because its manifest is invalid."""
+
+    key_pattern: bytes
+    """Matches the field's key or a key inside it. Either is enough, because the other may be misspelled."""
+    consequence: str
+    """What the cluster would do without the field."""
+
+
 _VITAL_FIELDS = {
-    "bootstrap": (rb"bootstrap|from[_-]?bucket", "start empty"),
-    "authorization": (rb"authori[sz]ation|super[_-]?users", "let every client do everything"),
+    "bootstrap": _VitalField(rb"bootstrap|from[_-]?bucket", "start empty"),
+    "authorization": _VitalField(rb"authori[sz]ation|super[_-]?users", "let every client do everything"),
 }
 
 
@@ -24,7 +33,7 @@ def declared_brokers(manifests: Path) -> int | None:
     start empty, ignore the corrected manifest, and add itself to the bucket as a second candidate for the next restore.
     """
     content = load_path(manifests)
-    cluster = next((one for one in content.documents if one.key.kind == CLUSTER), None)
+    cluster = next((document for document in content.documents if document.key.kind == CLUSTER), None)
     for field in _VITAL_FIELDS:
         if cluster is None or field not in cluster.given:
             _reject_invalid_request(manifests, content, field)
@@ -37,27 +46,33 @@ def require_no_authorization(manifests: Path, content: FolderContent) -> None:
     """Raise LayoutError if the manifests request authorization. Call this if applying them has not enabled it."""
     _reject_invalid_request(manifests, content, "authorization")
     for document in content.documents:
-        if document.key[0] == CLUSTER and "authorization" in document.given:
+        if document.key.kind == CLUSTER and "authorization" in document.given:
             raise _not_started(
-                f"{document.file}: Cluster {document.key[1]} was rejected or replaced", "authorization"
+                f"{document.file}: Cluster {document.key.name} was rejected or replaced", "authorization"
             )
 
 
 def _reject_invalid_request(manifests: Path, content: FolderContent, field: str) -> None:
-    pattern = re.compile(rb"(%b)[\"']?\s*:" % _VITAL_FIELDS[field][0], re.IGNORECASE)
+    """Raise LayoutError if a file with an invalid manifest seems to set `field`.
+
+    Such a file may not even be YAML, so its text is searched for the field's keys.
+    """
+    pattern = re.compile(rb"(%b)[\"']?\s*:" % _VITAL_FIELDS[field].key_pattern, re.IGNORECASE)
     # A User has `authorization` too, but its rejection grants nothing.
     problems = [
         problem for problem in content.problems if not problem.object_name.startswith(("User ", "Topic "))
     ]
-    if files := {
-        file for file in {problem.file for problem in problems} if _mentions(manifests / file, pattern)
-    }:
-        raise _not_started("\n".join(str(problem) for problem in problems if problem.file in files), field)
+    invalid_files = {problem.file for problem in problems}
+    requesting_files = {file for file in invalid_files if _mentions(manifests / file, pattern)}
+    if requesting_files:
+        causes = [str(problem) for problem in problems if problem.file in requesting_files]
+        raise _not_started("\n".join(causes), field)
 
 
 def _not_started(cause: str, field: str) -> LayoutError:
+    consequence = _VITAL_FIELDS[field].consequence
     return LayoutError(
-        f"{cause}\nThe cluster was not started, because it would ignore spec.{field} and {_VITAL_FIELDS[field][1]}. "
+        f"{cause}\nThe cluster was not started, because it would ignore spec.{field} and {consequence}. "
         "Correct the manifest, and run the command again"
     )
 

@@ -17,6 +17,7 @@ import time
 from collections.abc import AsyncIterator, Callable, Container, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
+from typing import NamedTuple
 
 from strandline_cli.dev.loss_guard import LossGuard
 from strandline_cli.store.apply_plan import ANNOTATION_SOURCE, Applied, ApplyPlanner, ObjectChange
@@ -51,8 +52,19 @@ POLL_INTERVAL_S = 1.0
 # The pause between polls is at least this multiple of the time that a poll takes.
 POLL_PAUSE_FACTOR = 20
 POLLS_BEFORE_PRUNING = 2
-# Path, modification time, size and inode of each file in a directory.
-Signature = tuple[tuple[str, int, int, int], ...]
+
+
+class _FileVersion(NamedTuple):
+    """The attributes of a file that show whether it has changed."""
+
+    path: str
+    modified_ns: int
+    size: int
+    inode: int
+
+
+# The versions of all manifest files in a directory.
+Signature = tuple[_FileVersion, ...]
 
 
 class FolderSync:
@@ -81,14 +93,17 @@ class FolderSync:
         self._loss_guard = loss_guard
         # The manifests that were held back. `strandline apply` may have stored them since, so a revert must be applied too.
         self._held_back: set[ManifestKey] = set()
+        # The directory at the last complete poll. It is None before the first poll, and after a StoreError.
         self._signature: Signature | None = None
-        self._known: FileCache = {}
+        self._file_cache: FileCache = {}
         self._poll_duration_s = 0.0
         # The last applied version of each object, for detecting changes.
         self._applied: dict[ManifestKey, Document] = {}
         # The namespace of each applied object; an empty string is the Cluster's.
         self._namespaces: dict[ManifestKey, str] = {}
-        self._missing: dict[ManifestKey, int] = {}
+        # For each applied object whose manifest is gone, the number of consecutive polls that have missed it.
+        self._missing_polls: dict[ManifestKey, int] = {}
+        # The lines that `_report_once` has printed since the directory last changed.
         self._reported: set[str] = set()
         self.content = FolderContent()
         """The manifests and problems that the last poll has read."""
@@ -111,48 +126,56 @@ class FolderSync:
         if signature is None:
             self._report_once(f"{self._path} is missing; nothing is changed until it exists again")
             return []
-        if signature == self._signature and not self._missing:
+        if signature == self._signature and not self._missing_polls:
             return []
         # Parsing thousands of files would block the controller, which shares this event loop.
         try:
-            content = await asyncio.to_thread(load_path, self._path, self._known)
+            content = await asyncio.to_thread(load_path, self._path, self._file_cache)
         except FileNotFoundError:
             return []  # The directory was removed during this poll.
         self.content = content
-        if self._signature is None:
+        is_full_sync = self._signature is None
+        if is_full_sync:
             for line in content.skipped():
                 self._report(line)
         if signature != self._signature:
             self._reported.clear()
+        self._report_problems(content)
+        await label_namespaces(self._store, content)
+        applied_topics = await self._apply(content)
+        await self._prune(content)
+        if is_full_sync:
+            declared_topics = {
+                document.key.name for document in content.documents if document.key.kind == TOPIC
+            }
+            await self._report_leftovers(declared_topics)
+        self._signature = signature
+        return applied_topics
+
+    def _report_problems(self, content: FolderContent) -> None:
         for problem in content.problems:
             self._report_once(f"rejected: {problem}")
-        for file in sorted(content.unclear & {document.file for document in self._applied.values()}):
+        applied_files = {document.file for document in self._applied.values()}
+        for file in sorted(content.unclear & applied_files):
             self._report_once(
                 f"{file} contains no manifest now; its objects are kept until the file is removed"
             )
-        await label_namespaces(self._store, content)
-        present = await self._apply(content)
-        await self._prune(content)
-        if self._signature is None:
-            await self._report_leftovers(
-                {document.key.name for document in content.documents if document.key.kind == TOPIC}
-            )
-        self._signature = signature
-        return present
 
     async def _apply(self, content: FolderContent) -> list[str]:
-        due = {document.key: document for document in content.documents if self._is_due(document)}
-        self._held_back &= due.keys()
-        marked = [self._with_overrides(document) for document in due.values()]
-        async for document, change in self._write(marked, content):
-            self._applied[document.key] = due.pop(document.key)
+        """Apply the new and changed manifests. Return the up-to-date Topics in the Cluster's namespace."""
+        pending = {document.key: document for document in content.documents if self._is_due(document)}
+        self._held_back &= pending.keys()
+        documents = [self._with_overrides(document) for document in pending.values()]
+        async for document, change in self._write(documents, content):
+            self._applied[document.key] = pending.pop(document.key)
             self._namespaces[document.key] = change.namespace
             self._held_back.discard(document.key)
             if change.outcome is not Applied.UNCHANGED:
                 self._report(f"{label_of(document)} {change.outcome}")
-        present = {document.key: document for document in content.documents if document.key not in due}
-        self._applied |= present
-        return [key.name for key in present if key.kind == TOPIC and not self._namespaces[key]]
+        # The manifests that are still pending were rejected, deferred or held back.
+        up_to_date = {document.key: document for document in content.documents if document.key not in pending}
+        self._applied |= up_to_date
+        return [key.name for key in up_to_date if key.kind == TOPIC and not self._namespaces[key]]
 
     def _is_due(self, document: Document) -> bool:
         before = self._applied.get(document.key)
@@ -171,20 +194,13 @@ class FolderSync:
         is_cluster_rejected = any(
             document.key.kind == CLUSTER and document.key not in accepted for document in documents
         )
-        if is_cluster_rejected or (content.problems and not clusters):
-            planned = [
-                (document, change) for document, change in planned if not self._defer(document, change)
-            ]
+        may_cluster_be_invalid = bool(content.problems) and not clusters
+        if is_cluster_rejected or may_cluster_be_invalid:
+            planned = self._without_dependent_topics(planned)
         for rejection in rejections:
             self._report_once(f"rejected: {rejection}")
         for document, change in planned:
-            for warning in change.warnings:
-                self._report(f"warning: {label_of(document)}: {warning}")
-            for sentence in change.retention_notes():
-                self._report(f"note: {label_of(document)}: {sentence}")
-            # As on Kubernetes, the manifest is still applied, because it may also enable authorization.
-            if problem := planner.scale_down_problem(change):
-                self._report(f"warning: {label_of(document)}: no broker is removed yet, because {problem}")
+            self._report_warnings(planner, document, change)
         async for document, result in write_each(planner, planned):
             if isinstance(result, StoreError):
                 raise result
@@ -192,6 +208,16 @@ class FolderSync:
                 self._report_once(f"rejected: {result}")
             else:
                 yield document, result
+
+    def _report_warnings(self, planner: ApplyPlanner, document: Document, change: ObjectChange) -> None:
+        for warning in change.warnings:
+            self._report(f"warning: {label_of(document)}: {warning}")
+        for sentence in change.retention_notes():
+            self._report(f"note: {label_of(document)}: {sentence}")
+        # As on Kubernetes, the manifest is still applied, because it may also enable authorization.
+        problem = planner.scale_down_problem(change)
+        if problem:
+            self._report(f"warning: {label_of(document)}: no broker is removed yet, because {problem}")
 
     async def _without_losses(self, planner: ApplyPlanner, planned: list[Planned]) -> list[Planned]:
         """Return the changes that the guard lets pass, and report the others."""
@@ -207,72 +233,76 @@ class FolderSync:
             self._report_once(line)
         return [(document, change) for document, change in planned if document.key not in held_back.keys]
 
-    def _defer(self, document: Document, change: ObjectChange) -> bool:
-        """Report and return whether a Topic must wait for a rejected manifest, which may be the Cluster's.
-
-        The Cluster may make a new Topic's namespace a tenant, or have the default for a setting that a Topic gives up.
-        """
-        kind, _, namespace = document.key
-        if kind != TOPIC:
-            return False
-        if change.old is None:
-            must_wait = bool(namespace) and not change.namespace
-        else:
-            unset = Topic.from_object(change.old).config.keys() - Topic.from_object(change.new).config.keys()
-            must_wait = bool(unset and change.warnings)
-        if must_wait:
-            self._report_once(f"{label_of(document)} waits until the rejected manifests are corrected")
-        return must_wait
+    def _without_dependent_topics(self, planned: list[Planned]) -> list[Planned]:
+        """Return the changes that are safe while the Cluster's manifest is rejected, and report the others."""
+        independent: list[Planned] = []
+        for document, change in planned:
+            if _depends_on_cluster(document, change):
+                self._report_once(f"{label_of(document)} waits until the rejected manifests are corrected")
+            else:
+                independent.append((document, change))
+        return independent
 
     def _with_overrides(self, document: Document) -> Document:
         """Return the document with its source annotation and the command line's overrides."""
         marked = _with_source(document)
-        if document.key.kind == CLUSTER and self._config:
+        if document.key.kind != CLUSTER:
+            return marked
+        if self._config:
             spec = marked.object["spec"]
             config = {**(spec.get("config") or {}), **self._config}
             marked = replace(marked, object={**marked.object, "spec": {**spec, "config": config}})
-        if document.key.kind == CLUSTER and not self._replicas_changed(
-            self._applied.get(document.key), document
-        ):
-            return replace(marked, given=marked.given - {_REPLICAS})
-        return marked
+        if self._replicas_changed(self._applied.get(document.key), document):
+            return marked
+        # The cluster keeps its size, which a command may have changed.
+        return replace(marked, given=marked.given - {_REPLICAS})
 
     def _replicas_changed(self, before: Document | None, document: Document) -> bool:
         if before is None:
             return not self._keep_replicas
-        was, now = (
-            (_REPLICAS in version.given, version.object["spec"][_REPLICAS]) for version in (before, document)
-        )
-        return was != now
+        was_given = _REPLICAS in before.given
+        is_given = _REPLICAS in document.given
+        has_new_value = before.object["spec"][_REPLICAS] != document.object["spec"][_REPLICAS]
+        return bool(has_new_value or was_given != is_given)
 
-    async def _prune(self, content: FolderContent) -> None:
+    def _count_missing(self, content: FolderContent) -> None:
+        """Count one more poll for each applied object whose manifest is certainly gone, and reset the other counts."""
         declared = {document.key for document in content.documents}
         self._forget_former_keys(declared)
         # A rejected edit of a namespace changes the manifest's key, but must not delete its object.
         rejected = {(key.kind, key.name) for key in declared - self._applied.keys()}
         declared.update(key for key in self._applied if (key.kind, key.name) in rejected)
-        self._missing = {
-            key: self._missing.get(key, 0) + 1
-            for key, document in self._applied.items()
-            if key not in declared and not content.bad_files and document.file not in content.unclear
-        }
-        topic_names = _topic_names(content) if self._missing else set()
-        for key, polls in list(self._missing.items()):
+        missing_polls: dict[ManifestKey, int] = {}
+        for key, document in self._applied.items():
+            may_still_exist = bool(content.bad_files) or document.file in content.unclear
+            if key not in declared and not may_still_exist:
+                missing_polls[key] = self._missing_polls.get(key, 0) + 1
+        self._missing_polls = missing_polls
+
+    async def _prune(self, content: FolderContent) -> None:
+        """Delete the objects whose manifests have been missing for long enough. The Cluster is never deleted."""
+        self._count_missing(content)
+        topic_names = _topic_names(content) if self._missing_polls else set()
+        for key, polls in list(self._missing_polls.items()):
             if polls < POLLS_BEFORE_PRUNING:
                 continue
-            kind, name = key.kind, key.path
+            label = f"{key.kind.lower()}/{key.path}"
             store = store_in(self._store, self._namespaces[key])
-            if kind == CLUSTER:
-                self._report(
-                    f"{kind.lower()}/{name} is no longer in {self._path}; the running cluster is unchanged"
-                )
-            elif await _delete(store, kind, key.name, still_declared=topic_names):
-                self._report(f"{kind.lower()}/{name} deleted: its manifest was removed")
+            if key.kind == CLUSTER:
+                self._report(f"{label} is no longer in {self._path}; the running cluster is unchanged")
+            else:
+                was_deleted = await _delete(store, key.kind, key.name, still_declared=topic_names)
+                if was_deleted:
+                    self._report(f"{label} deleted: its manifest was removed")
             # This comes last, so that the next poll retries after a StoreError.
-            del self._missing[key], self._applied[key], self._namespaces[key]
+            del self._missing_polls[key], self._applied[key], self._namespaces[key]
 
     def _forget_former_keys(self, declared: set[ManifestKey]) -> None:
-        """Forget each key whose object is now declared under another key. Without tenants, namespaces share objects."""
+        """Forget each key whose object is now declared under another key, so that the object is not pruned.
+
+        A namespace that is not a tenant has no objects of its own. If a manifest moves between two such namespaces, its
+        key changes although it still describes the same stored object.
+        """
         stored_as = {key: key._replace(namespace=namespace) for key, namespace in self._namespaces.items()}
         declared_objects = {stored_as[key] for key in declared & stored_as.keys()}
         for key in stored_as.keys() - declared:
@@ -280,6 +310,7 @@ class FolderSync:
                 del self._applied[key], self._namespaces[key]
 
     async def _report_leftovers(self, declared: set[str]) -> None:
+        """Report the Topics whose manifests were removed while this process was not running."""
         objects, _ = await self._store.list(TOPIC)
         for obj in objects:
             metadata = obj["metadata"]
@@ -293,6 +324,20 @@ class FolderSync:
         if text not in self._reported:
             self._reported.add(text)
             self._report(text)
+
+
+def _depends_on_cluster(document: Document, change: ObjectChange) -> bool:
+    """Return whether a change of a Topic could have another effect once the Cluster's manifest is applied."""
+    if document.key.kind != TOPIC:
+        return False
+    if change.old is None:
+        # The Topic would be created in the Cluster's namespace, but the Cluster may make its own namespace a tenant.
+        return bool(document.key.namespace) and not change.namespace
+    # The Cluster may have the default for a setting that the Topic gives up.
+    old_settings = Topic.from_object(change.old).config.keys()
+    new_settings = Topic.from_object(change.new).config.keys()
+    removed_settings = old_settings - new_settings
+    return bool(removed_settings and change.warnings)
 
 
 def _with_source(document: Document) -> Document:
@@ -328,11 +373,11 @@ def _signature_of(path: Path) -> Signature | None:
     """Return a value that changes when any manifest file changes, or None if the directory is missing."""
     if not path.is_dir():
         return None
-    found = []
+    versions = []
     try:
         files = manifest_files(path)
     except ManifestError as error:
-        return ((str(error), 0, 0, 0),)  # `load_path` reports this error.
+        return (_FileVersion(str(error), 0, 0, 0),)  # A new error counts as a change. `load_path` reports it.
     except FileNotFoundError:
         return None
     for file in files:
@@ -340,5 +385,5 @@ def _signature_of(path: Path) -> Signature | None:
             stat = file.stat()
         except OSError:
             continue
-        found.append((str(file), stat.st_mtime_ns, stat.st_size, stat.st_ino))
-    return tuple(found)
+        versions.append(_FileVersion(str(file), stat.st_mtime_ns, stat.st_size, stat.st_ino))
+    return tuple(versions)

@@ -109,6 +109,11 @@ class DevOptions:
     """The sockets that keep each broker's ports bound: see `choose_ports`."""
 
     @property
+    def plaintext_host(self) -> str:
+        """The host on which the PLAINTEXT listener accepts connections."""
+        return self.host if self.kafka_host is None else self.kafka_host
+
+    @property
     def tiering(self) -> dict[str, str]:
         """The Cluster's `spec.tiering`. A directory bucket has only a placeholder name."""
         if not is_bucket_url(self.bucket):
@@ -126,13 +131,12 @@ def make_next_process(options: DevOptions, broker_id: int) -> BrokerProcess:
     """Return an additional broker process, without starting it. Raises LayoutError if its ports are in use."""
     if broker_id < len(options.ports):  # Its ports are still reserved, and its clients know them.
         return make_process(options, broker_id, options.ports[broker_id])
-    kafka_host = options.host if options.kafka_host is None else options.kafka_host
     kafka_port = options.port if options.kafka_port is None else options.kafka_port
     (ports,) = choose_ports(
         options.host,
         options.port,
         1,
-        (kafka_host, kafka_port),
+        (options.plaintext_host, kafka_port),
         first=broker_id,
         reserved=options.reserved_ports,
     )
@@ -141,33 +145,36 @@ def make_next_process(options: DevOptions, broker_id: int) -> BrokerProcess:
 
 def make_process(options: DevOptions, broker_id: int, ports: tuple[int, int]) -> BrokerProcess:
     """Return a broker process, without starting it. `ports` is (Kafka port, HTTP port)."""
-    kafka, http = ports
+    kafka_port, http_port = ports
     # The user's environment and --config override the defaults.
     environment = {**DEV_DEFAULTS, **os.environ, SUPERVISOR_VARIABLE: str(os.getpid())}
-    kafka_host = options.host if options.kafka_host is None else options.kafka_host
     directory = options.data_dir.broker_dir(broker_id)
-    more = "".join(f",{listener_of(listener, broker_id)}" for listener in options.listeners)
-    address = f"{_bracketed(options.advertise)}:{kafka}"
+    extra_listeners = "".join(f",{listener_of(listener, broker_id)}" for listener in options.listeners)
+    bound_address = f"{_bracketed(options.plaintext_host)}:{kafka_port}"
+    address = f"{_bracketed(options.advertise)}:{kafka_port}"
     assignments = [
         f"broker_id={broker_id}",
         f"cluster_name={options.cluster}",
         f"data_dir={directory / 'data'}",
         f"store=sqlite:{options.data_dir.store_file}",
-        f"listeners=PLAINTEXT://{_bracketed(kafka_host)}:{kafka}{more},{INTERNAL_LISTENER}://127.0.0.1:0",
-        f"advertised_listeners=PLAINTEXT://{address}{more}",
+        f"listeners=PLAINTEXT://{bound_address}{extra_listeners},{INTERNAL_LISTENER}://127.0.0.1:0",
+        f"advertised_listeners=PLAINTEXT://{address}{extra_listeners}",
         f"inter_broker_listener_name={INTERNAL_LISTENER}",
         f"inter_broker_token_file={options.data_dir.token_file}",
         f"http_host={options.host or '0.0.0.0'}",  # noqa: S104 - the user's choice
-        f"http_port={http}",
+        f"http_port={http_port}",
         f"flush={options.flush}",
         f"tiering_bucket={options.bucket}",
         # `choose_bucket` has checked the bucket. A broker would mistake a copied data directory for an outdated bucket.
         "tiering_force_bucket=true",
         *NO_DISK_PRESSURE,
-        *([f"tiering_endpoint_url={options.endpoint_url}"] if options.endpoint_url else []),
-        *([f"rack={options.racks[broker_id % len(options.racks)]}"] if options.racks else []),
-        *broker_settings(options.assignments),
     ]
+    if options.endpoint_url:
+        assignments.append(f"tiering_endpoint_url={options.endpoint_url}")
+    if options.racks:
+        rack = options.racks[broker_id % len(options.racks)]
+        assignments.append(f"rack={rack}")
+    assignments += broker_settings(options.assignments)
     command = broker_command(assignments)
     return BrokerProcess(broker_id, command, options.data_dir, environment, address)
 
@@ -184,16 +191,20 @@ def given_setting(assignments: tuple[str, ...], name: str) -> str | None:
 
 def bucket_access(assignments: tuple[str, ...]) -> dict[str, Any]:
     """Return the arguments of `open_bucket` with which brokers reach the bucket."""
-    access: dict[str, Any] = {
-        name: given_setting(assignments, f"tiering_{name}")
-        for name in ("region", "ca_file", "credentials_directory", "path_style")
+    path_style = given_setting(assignments, "tiering_path_style") or ""
+    return {
+        "region": given_setting(assignments, "tiering_region"),
+        "ca_file": given_setting(assignments, "tiering_ca_file"),
+        "credentials_directory": given_setting(assignments, "tiering_credentials_directory"),
+        "path_style": {"true": True, "false": False}.get(path_style.lower()),
     }
-    return access | {"path_style": {"true": True, "false": False}.get(str(access["path_style"]).lower())}
 
 
 def racks_of(text: str) -> tuple[str, ...]:
     """Parse `--racks`. Raises UsageError for an empty rack name."""
-    racks = tuple(rack.strip() for rack in text.split(",")) if text.strip() else ()
+    if not text.strip():
+        return ()
+    racks = tuple(rack.strip() for rack in text.split(","))
     if "" in racks:
         raise click.UsageError(f"--racks {text}: a rack name is empty")
     return racks
@@ -209,12 +220,13 @@ def broker_settings(assignments: tuple[str, ...]) -> list[str]:
     """Return the `key=value` assignments that are broker settings rather than topic defaults."""
     if not assignments:
         return []
-    topics = topic_defaults(assignments)
-    return [
-        a
-        for a in assignments
-        if normalize_key(a.partition("=")[0]) not in {normalize_key(key) for key in topics}
-    ]
+    topic_keys = {normalize_key(key) for key in topic_defaults(assignments)}
+    settings = []
+    for assignment in assignments:
+        key, _, _ = assignment.partition("=")
+        if normalize_key(key) not in topic_keys:
+            settings.append(assignment)
+    return settings
 
 
 def topic_defaults(assignments: tuple[str, ...]) -> dict[str, str]:
@@ -224,31 +236,35 @@ def topic_defaults(assignments: tuple[str, ...]) -> dict[str, str]:
     from strandline_cluster.cluster_settings import CLUSTER_SETTINGS
     from strandline_cluster.topic_config import TOPIC_CONFIGS
 
-    known = {normalize_key(name): name for name in (*TOPIC_CONFIGS, *CLUSTER_SETTINGS)}
-    pairs = (assignment.partition("=") for assignment in assignments)
-    return {known[normalize_key(key)]: value for key, _, value in pairs if normalize_key(key) in known}
+    official_names = {normalize_key(name): name for name in (*TOPIC_CONFIGS, *CLUSTER_SETTINGS)}
+    defaults = {}
+    for assignment in assignments:
+        key, _, value = assignment.partition("=")
+        name = official_names.get(normalize_key(key))
+        if name is not None:
+            defaults[name] = value
+    return defaults
 
 
 class Stored(NamedTuple):
-    """The stored state of a cluster, read before any broker starts.
-
-    `brokers` is the number of brokers to start. `incarnations` come from the Leases and are known to have exited. They
-    must be read before the first broker starts, because a running incarnation that was listed here could never become a
-    leader.
-
-    `cluster_id` is empty until the cluster has partitions. `tiering` is the Cluster's `spec.tiering`.
-    `scale_down_problem` explains why the requested number of brokers is too low; the cluster then keeps its size.
-    No broker starts if the cluster is `suspended`.
-    """
+    """The stored state of a cluster, read before any broker starts."""
 
     cluster: str
+    """The Cluster's name."""
     brokers: int
+    """The number of brokers to start."""
     incarnations: dict[int, str]
+    """The incarnation in each broker's Lease, which is known to have exited. The Leases must be read before the first
+    broker starts, because a running incarnation that was listed here could never become a leader."""
     cluster_id: str = ""
+    """Empty until the cluster has partitions."""
     tiering: Mapping[str, str] = MappingProxyType({})
+    """The Cluster's `spec.tiering`."""
     scale_down_problem: str = ""
+    """Why the requested number of brokers is too low, if it is. The cluster then keeps its size."""
     scale_down_warning: str = ""
     suspended: bool = False
+    """Whether the cluster is suspended. No broker starts then."""
 
 
 def read_stored(layout: DataDir, wanted: int | None) -> Stored:
@@ -277,27 +293,37 @@ def read_stored(layout: DataDir, wanted: int | None) -> Stored:
         store = SqliteStore(layout.store_file)
         try:
             world = await read_world(store, await store.cluster_name(CLUSTER_NAME))
-            leases = read_leases((await store.list(LEASE))[0])
+            lease_objects, _ = await store.list(LEASE)
+            leases = read_leases(lease_objects)
         finally:
             await store.close()
-        cluster, problem, warning = world.cluster, "", ""
-        if cluster is not None and wanted:
-            problem = scale_down_problem(world, replace(cluster, replicas=wanted))
-            warning = scale_down_warning(world, replace(cluster, replicas=wanted))
-        kept = cluster.replicas if cluster is not None else DEFAULT_BROKERS
+
+        replicas = DEFAULT_BROKERS
+        tiering: Mapping[str, str] = {}
+        problem = warning = ""
+        if world.cluster is not None:
+            replicas = world.cluster.replicas
+            tiering = world.cluster.spec.get("tiering") or {}
+            if wanted:
+                resized = replace(world.cluster, replicas=wanted)
+                problem = scale_down_problem(world, resized)
+                warning = scale_down_warning(world, resized)
+        if wanted and not problem:
+            replicas = wanted
+
+        known_ids = [lease.broker_id for lease in leases]
         # A restore places replicas on brokers that have no Lease yet.
-        known = 1 + max(
-            (*(lease.broker_id for lease in leases), *brokers_with_replicas(world.sets)), default=-1
-        )
+        known_ids.extend(brokers_with_replicas(world.sets))
+        known_count = max(known_ids, default=-1) + 1
         return Stored(
-            world.cluster_name,
-            member_count(world.state, wanted if wanted and not problem else kept, known),
-            {lease.broker_id: lease.incarnation for lease in leases},
-            world.state.cluster_id if world.state is not None and world.sets else "",
-            (cluster.spec.get("tiering") if cluster is not None else None) or {},
-            problem,
-            warning,
-            suspension_of(world.state).is_stopped,
+            cluster=world.cluster_name,
+            brokers=member_count(world.state, replicas, known_count),
+            incarnations={lease.broker_id: lease.incarnation for lease in leases},
+            cluster_id=world.state.cluster_id if world.state is not None and world.sets else "",
+            tiering=tiering,
+            scale_down_problem=problem,
+            scale_down_warning=warning,
+            suspended=suspension_of(world.state).is_stopped,
         )
 
     try:
@@ -324,11 +350,12 @@ class Restarts:
         self.failures = 0
 
     def delay_s(self, ran_s: float) -> float:
-        """Return the restart delay for a process that exited after running for `ran_s`."""
+        """Count the exit of a process that ran for `ran_s`, and return the delay before its restart."""
         self.failures = 1 if ran_s >= STABLE_AFTER_S else self.failures + 1
         if self.failures == 1:
             return 0.0
-        return min(LONGEST_DELAY_S, FIRST_DELAY_S * 2.0 ** min(self.failures - 2, 16))
+        doublings = min(self.failures - 2, 16)  # The limit prevents an overflow.
+        return min(LONGEST_DELAY_S, FIRST_DELAY_S * 2.0**doublings)
 
 
 class BrokerProcess:
@@ -413,7 +440,7 @@ class Supervisor:
         self._on_exit = on_exit
         self._on_gone = on_gone
         self._stopping = False
-        self._timers: dict[int, asyncio.TimerHandle] = {}
+        self._restart_timers: dict[int, asyncio.TimerHandle] = {}
         self._all_exited = loop.create_future()
         for process in self.processes:
             if process.pid is not None:
@@ -428,7 +455,7 @@ class Supervisor:
             self._forget(process)
         elif restart:
             delay_s = process.restarts.delay_s(ran_s)
-            self._timers[process.broker_id] = self._loop.call_later(delay_s, self._restart, process)
+            self._restart_timers[process.broker_id] = self._loop.call_later(delay_s, self._restart, process)
         self._check_all_exited()
 
     def add(self, process: BrokerProcess) -> None:
@@ -442,7 +469,8 @@ class Supervisor:
             return
         process.ending = True
         if process.pid is None:
-            if (timer := self._timers.pop(process.broker_id, None)) is not None:
+            timer = self._restart_timers.pop(process.broker_id, None)
+            if timer is not None:
                 timer.cancel()
             self._forget(process)
             return
@@ -454,7 +482,7 @@ class Supervisor:
         self._on_gone(process)
 
     def _restart(self, process: BrokerProcess) -> None:
-        self._timers.pop(process.broker_id, None)
+        self._restart_timers.pop(process.broker_id, None)
         if self._stopping:
             return
         try:
@@ -465,13 +493,13 @@ class Supervisor:
             logger.error(
                 "broker %d cannot be started, retrying in %.1f s: %s", process.broker_id, delay_s, error
             )
-            self._timers[process.broker_id] = self._loop.call_later(delay_s, self._restart, process)
+            self._restart_timers[process.broker_id] = self._loop.call_later(delay_s, self._restart, process)
             return
         self._loop.add_reader(process.exit_fd, self._handle_exit, process)
 
     def _check_all_exited(self) -> None:
-        idle = all(process.pid is None for process in self.processes)
-        if self._stopping and idle and not self._all_exited.done():
+        have_all_exited = all(process.pid is None for process in self.processes)
+        if self._stopping and have_all_exited and not self._all_exited.done():
             self._all_exited.set_result(None)
 
     async def stop(self, deadline_s: float) -> list[int]:
@@ -492,9 +520,9 @@ class Supervisor:
     def begin_stop(self) -> None:
         """Send SIGTERM to all processes and restart none from now on."""
         self._stopping = True
-        for timer in self._timers.values():
+        for timer in self._restart_timers.values():
             timer.cancel()
-        self._timers.clear()
+        self._restart_timers.clear()
         for process in self.processes:
             process.signal(signal.SIGTERM)
         self._check_all_exited()

@@ -29,7 +29,8 @@ def recover_empty_partitions(layout: DataDir) -> None:
     async def run() -> None:
         store = SqliteStore(layout.store_file)
         try:
-            for obj in (await store.list(PARTITION_SET))[0]:
+            objects, _ = await store.list(PARTITION_SET)
+            for obj in objects:
                 if ANNOTATION_RESTORED_FROM in (obj["metadata"].get("annotations") or {}):
                     await _recover(store, layout, PartitionSet.from_object(obj))
         finally:
@@ -41,16 +42,18 @@ def recover_empty_partitions(layout: DataDir) -> None:
         raise LayoutError(f"the restored partitions in {layout.path} cannot be checked: {error}") from error
 
 
-async def _recover(store: SqliteStore, layout: DataDir, slice_: PartitionSet) -> None:
-    changes = {
-        number: _as_restored(state)
-        for number, state in enumerate(slice_.partitions, slice_.first_partition)
-        if not (state.recovering or is_reassigning(state))
-        and _is_empty(layout, slice_.topic_name, number, state)
-    }
+async def _recover(store: SqliteStore, layout: DataDir, partition_set: PartitionSet) -> None:
+    changes = {}
+    for number, state in enumerate(partition_set.partitions, partition_set.first_partition):
+        if state.recovering or is_reassigning(state):
+            continue
+        if _is_empty(layout, partition_set.topic_name, number, state):
+            changes[number] = _as_restored(state)
     if changes:
-        tests, operations = patch_partitions(slice_, changes)
-        await store.patch_if(PARTITION_SET, slice_.name, uid=slice_.uid, tests=tests, operations=operations)
+        tests, operations = patch_partitions(partition_set, changes)
+        await store.patch_if(
+            PARTITION_SET, partition_set.name, uid=partition_set.uid, tests=tests, operations=operations
+        )
 
 
 def _as_restored(state: PartitionState) -> PartitionState:
@@ -68,7 +71,10 @@ def _is_empty(layout: DataDir, topic: str, partition: int, state: PartitionState
     volumes = {broker_id: layout.broker_dir(broker_id) / "data" for broker_id in layout.broker_ids()}
     if not all(broker_id in volumes and volumes[broker_id].is_dir() for broker_id in state.replicas):
         return False
-    logs = (volume / log_directory(topic, partition) for volume in volumes.values())
-    return not any(
-        int(segment.stem) or segment.stat().st_size for log in logs for segment in log.glob("*.log")
-    )
+    for volume in volumes.values():
+        log = volume / log_directory(topic, partition)
+        for segment in log.glob("*.log"):
+            base_offset = int(segment.stem)
+            if base_offset != 0 or segment.stat().st_size > 0:
+                return False
+    return True

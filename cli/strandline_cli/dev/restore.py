@@ -21,7 +21,8 @@ from strandline_tiered.open_store import open_bucket
 async def restore(options: DevOptions, store: ClusterStore) -> None:
     """Return when the cluster no longer waits for a restore. The brokers wait for the same. Raises LayoutError."""
     access = bucket_access(options.assignments)
-    if (volume := options.data_dir.any_broker_volume()) is not None:
+    volume = options.data_dir.any_broker_volume()
+    if volume is not None:
         raise LayoutError(
             f"{volume} has the data of an earlier cluster, which may be newer than the bucket. Use a new --data-dir"
         )

@@ -46,7 +46,8 @@ async def former_cluster(
     `authenticates_clients` is True if this start has a listener with SASL or TLS.
     """
     name = world.cluster_name
-    if (deleted := read_deleted_cluster(layout)) is not None:
+    deleted = read_deleted_cluster(layout)
+    if deleted is not None:
         return _from_copy(deleted, f"Cluster {name} was deleted, and is created again with its settings")
     saved = _newest_copy(layout, name)
     # A damaged copy may have had authorization.
@@ -70,7 +71,8 @@ async def former_cluster(
     else:
         former = _from_copy(saved, f"Cluster {name} was missing, and is created again from the brokers' copy")
     # Without the defaults of a deleted Cluster, Kafka's retention would apply to its topics.
-    if config := inherited_defaults(world) | (former.spec.get("config") or {}):
+    config = inherited_defaults(world) | (former.spec.get("config") or {})
+    if config:
         former.spec["config"] = config
     return former
 
@@ -80,7 +82,10 @@ async def _has_identities(store: ClusterStore, world: World) -> bool:
     if world.state is not None and (world.state.needs_authorization or recorded_tenants(world.state)):
         return True
     users, _ = await store.list(USER)
-    return bool(users or entries_of(await read_credentials(store, world.cluster_name)))
+    if users:
+        return True
+    credentials = await read_credentials(store, world.cluster_name)
+    return bool(entries_of(credentials))
 
 
 def _from_copy(cluster: Cluster, message: str) -> FormerCluster:
@@ -91,14 +96,16 @@ def _from_copy(cluster: Cluster, message: str) -> FormerCluster:
 
 def _newest_copy(layout: DataDir, name: str) -> Cluster | None:
     """Return the newest Cluster that a broker has saved with its view. Missing and damaged files are skipped."""
-    copies: list[tuple[tuple[int, int], Cluster]] = []
+    newest: Cluster | None = None
+    newest_version: tuple[int, int] | None = None
     for broker_id in layout.broker_ids():
         view = ClusterCache(name, broker_id)
         with contextlib.suppress(OSError, *MALFORMED):
             view.from_bytes((layout.broker_dir(broker_id) / "data" / STATE_FILE).read_bytes())
-            if view.state is not None and (cluster := view.last_cluster) is not None:
-                copies.append(((view.state.recovery.era, int(cluster.meta.resource_version)), cluster))
-    if not copies:
-        return None
-    _, newest = max(copies, key=lambda copy: copy[0])
+            cluster = view.last_cluster
+            if view.state is None or cluster is None:
+                continue
+            version = (view.state.recovery.era, int(cluster.meta.resource_version))
+            if newest_version is None or version > newest_version:
+                newest, newest_version = cluster, version
     return newest

@@ -109,17 +109,20 @@ class DevSession:
         self, options: DevOptions, processes: Sequence[BrokerProcess], former: Mapping[int, str]
     ) -> None:
         self._options = options
-        self._former = dict(former)
+        # The incarnation that each broker had before this run. A Lease with that incarnation is outdated.
+        self._former_incarnations = dict(former)
         self._loop = asyncio.get_running_loop()
         self._end = asyncio.Event()
         self._failure: str | None = None
+        # Whether the first `ready` line has been printed.
         self._ready = False
         # The brokers that were running at the last `ready` line.
-        self._announced: list[int] = []
+        self._announced_ids: list[int] = []
         # Why the last start of a new broker failed.
         self._start_error = ""
         # Set when the number of brokers may have to change.
-        self._scale = asyncio.Event()
+        self._scaling_due = asyncio.Event()
+        # The number of quick exits in a row of each broker, until the cluster is first ready.
         self._failed_starts: dict[int, int] = {}
         self._background = Tasks(self._loop)
         self.store = SqliteStore(options.data_dir.store_file)
@@ -156,13 +159,14 @@ class DevSession:
             await self._ensure_cluster()
             # The controller decides about a restore in its first pass, so it must see the Cluster's manifest.
             applied = await self._apply_manifests()
-            self.controller.expect_restarts(self._former)
+            self.controller.expect_restarts(self._former_incarnations)
             for run in self._controller_tasks.values():
                 self._background.keep(run)
             self._background.keep(self._follow_replicas)
             self._background.keep(self._reject_outsiders)
-            tasks.append(asyncio.create_task(self._get_ready(applied), name="get-ready"))
-            tasks[0].add_done_callback(self._task_ended)
+            getting_ready = asyncio.create_task(self._get_ready(applied), name="get-ready")
+            getting_ready.add_done_callback(self._task_ended)
+            tasks.append(getting_ready)
             await self._end.wait()
         except LayoutError as error:
             self._failure = str(error)
@@ -207,7 +211,8 @@ class DevSession:
             await asyncio.sleep(EXITED_POLL_S)
             exited = {process.broker_id for process in self.supervisor.processes if process.pid is None}
             with contextlib.suppress(StoreError):  # The next round retries.
-                for lease in summary.read_leases((await self.store.list(LEASE))[0]):
+                lease_objects, _ = await self.store.list(LEASE)
+                for lease in summary.read_leases(lease_objects):
                     if lease.broker_id in exited and lease.held and lease.state is BrokerPhase.RUNNING:
                         drain = {"op": "add", "path": state, "value": BrokerPhase.DRAINING.value}
                         await self.store.patch_if(
@@ -236,8 +241,9 @@ class DevSession:
     async def _ensure_cluster(self) -> None:
         """Create or update the Cluster object. Command-line options take precedence."""
         name = self._options.cluster
-        brokers = self._options.brokers
-        given = {"flush": self._options.flush, **({"replicas": brokers} if brokers is not None else {})}
+        given: dict[str, Any] = {"flush": self._options.flush}
+        if self._options.brokers is not None:
+            given["replicas"] = self._options.brokers
         defaults = topic_defaults(self._options.assignments)
         for warning in ambiguous_settings(defaults):
             self.note(f"warning: {warning}")
@@ -280,7 +286,8 @@ class DevSession:
         spec: dict[str, Any] = {"kafkaAdmin": "All", "deletionPolicy": "Retain"}
         annotations: dict[str, str] = {}
         world = await read_world(self.store, name)
-        has_acls = bool((await self.store.list(ACCESS_RULES))[0])
+        access_rules, _ = await self.store.list(ACCESS_RULES)
+        has_acls = bool(access_rules)
         if world.state is not None or has_acls or self._options.data_dir.deleted_cluster_file.exists():
             # Imported lazily, because the broker's modules are slow to import.
             from strandline_cli.dev.saved_cluster import former_cluster
@@ -310,18 +317,20 @@ class DevSession:
         from strandline_cli.dev.folder_sync import FolderSync
         from strandline_cli.dev.loss_guard import LossGuard
 
+        loss_guard = None
+        if is_interactive():
+            loss_guard = LossGuard(self._options.data_dir.path, self._options.manifests)
         folder = FolderSync(
             self._options.manifests,
             self.store,
             self._say,
             keep_replicas=self._options.brokers is not None,
             config=topic_defaults(self._options.assignments),
-            loss_guard=LossGuard(self._options.data_dir.path, self._options.manifests)
-            if is_interactive()
-            else None,
+            loss_guard=loss_guard,
         )
         applied = await folder.sync()
-        if not (await self.store.get(CLUSTER, self._options.cluster))["spec"].get("authorization"):
+        cluster = await self.store.get(CLUSTER, self._options.cluster)
+        if not cluster["spec"].get("authorization"):
             require_no_authorization(self._options.manifests, folder.content)
         self._background.keep(folder.follow)
         return applied
@@ -355,7 +364,7 @@ class DevSession:
             self._background.keep(live_table)
         while True:
             await view.wait_until(
-                lambda view: self._all_brokers_run(view) and self._broker_ids() != self._announced
+                lambda view: self._all_brokers_run(view) and self._broker_ids() != self._announced_ids
             )
             self._announce_ready()
 
@@ -371,34 +380,36 @@ class DevSession:
             in_background(view.wait_until(self._is_stalled)) as stalled,
         ):
             await asyncio.wait((serving, stalled), return_when=asyncio.FIRST_COMPLETED)
-        for line in awaited_actions(incidents_of(view.cluster.status if view.cluster is not None else {})):
+        status = view.cluster.status if view.cluster is not None else {}
+        for line in awaited_actions(incidents_of(status)):
             self.note(f"warning: {printable(line)}")
 
     def _is_stalled(self, view: ClusterView) -> bool:
         """Return whether all brokers have started, and cannot serve before an administrator chooses a history."""
+        recovery = recovery_of(view.state)
+        if not recovery.is_frozen:
+            return False
         status = view.cluster.status if view.cluster is not None else {}
+        stalled = summary.condition(status, "Stalled")
+        if stalled.get("status") != "True" or recovery.incident not in stalled.get("message", ""):
+            return False
         started = {
             lease.broker_id
             for lease in view.leases.values()
-            if lease.held and lease.incarnation != self._former.get(lease.broker_id)
+            if lease.held and lease.incarnation != self._former_incarnations.get(lease.broker_id)
         }
-        return (
-            recovery_of(view.state).is_frozen
-            and summary.condition(status, "Stalled").get("status") == "True"
-            and recovery_of(view.state).incident in summary.condition(status, "Stalled").get("message", "")
-            and started.issuperset(self._broker_ids())
-        )
+        return started.issuperset(self._broker_ids())
 
     def _announce_ready(self) -> None:
         leases = self.controller.view.leases
         page = http_endpoint(leases[min(leases)], INTERNAL_LISTENER) if leases else None
         if page is not None:
             host = f"[{page.host}]" if ":" in page.host else page.host
-            # Programs read the first line of standard output.
+            # This line goes to standard error, because programs expect `ready` first on standard output.
             click.echo(f"see the cluster at http://{host}:{page.port}/", err=True)
         click.echo(f"ready bootstrap={self.bootstrap}")
         sys.stdout.flush()
-        self._announced = self._broker_ids()
+        self._announced_ids = self._broker_ids()
 
     async def _keep_reserves(self) -> None:
         """Keep disk space in reserve, because freeing a full disk requires writes to the store."""
@@ -412,19 +423,22 @@ class DevSession:
 
     def _all_brokers_run(self, view: ClusterView) -> bool:
         """Return whether all desired brokers serve and, after the first `ready`, all surplus brokers are gone."""
-        if view.cluster is None or (self._ready and len(self.supervisor.processes) > view.cluster.replicas):
+        if view.cluster is None:
+            return False
+        has_surplus_brokers = len(self.supervisor.processes) > view.cluster.replicas
+        if self._ready and has_surplus_brokers:
             return False
         if view.cluster.suspended or suspension_of(view.state).is_stopped:
             return False
-        leases = view.leases
-        return all(
-            (lease := leases.get(broker_id)) is not None
-            and lease.held
-            and lease.state is BrokerPhase.RUNNING
-            and lease.incarnation != self._former.get(broker_id)
-            and lease.http is not None  # Its HTTP port is open too.
-            for broker_id in range(view.cluster.replicas)
-        )
+        return all(self._is_serving(view, broker_id) for broker_id in range(view.cluster.replicas))
+
+    def _is_serving(self, view: ClusterView, broker_id: int) -> bool:
+        """Return whether a process of this run holds the broker's Lease, serves clients and has opened its HTTP port."""
+        lease = view.leases.get(broker_id)
+        if lease is None or not lease.held:
+            return False
+        is_from_this_run = lease.incarnation != self._former_incarnations.get(broker_id)
+        return is_from_this_run and lease.state is BrokerPhase.RUNNING and lease.http is not None
 
     @property
     def bootstrap(self) -> str:
@@ -444,18 +458,18 @@ class DevSession:
 
         def changed(change: Change) -> None:
             if change.kind in (CLUSTER, CLUSTER_STATE) or is_store_older(view.state, view.leases):
-                self._scale.set()
+                self._scaling_due.set()
 
         stop_listening = view.on_change(changed)
         try:
             while True:
                 # Only the ClusterState shows which brokers are leaving.
                 await view.wait_fresh()
-                self._scale.clear()
+                self._scaling_due.clear()
                 wait_s = self._scale_processes(view)
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(wait_s):
-                        await self._scale.wait()
+                        await self._scaling_due.wait()
         finally:
             stop_listening()
 
@@ -466,32 +480,40 @@ class DevSession:
         processes = self.supervisor.processes
         is_stopped = suspension_of(view.state).is_stopped and not is_store_older(view.state, view.leases)
         if is_stopped:
-            self._announced = []  # The wake prints another `ready` line.
+            self._announced_ids = []  # The wake prints another `ready` line.
         for process in reversed(processes[:]):
             if is_stopped or may_remove(view.state, process.broker_id):
                 self.supervisor.end(process, STOP_DEADLINE_S)
-        problem = ""
-        count = broker_count(view.state, view.cluster.replicas, len(processes), view.leases)
-        # Brokers exit in any order, so the ids have gaps until the last one has exited.
-        for broker_id in () if any(one.ending for one in processes) else range(len(processes), count):
+        wanted_count = broker_count(view.state, view.cluster.replicas, len(processes), view.leases)
+        problem = self._start_brokers(wanted_count)
+        self._report_processes(problem)
+        return START_RETRY_S if problem else None
+
+    def _start_brokers(self, wanted_count: int) -> str:
+        """Start brokers until there are `wanted_count`. Return why one cannot be started, or an empty string."""
+        processes = self.supervisor.processes
+        if any(process.ending for process in processes):
+            # Brokers exit in any order, so the ids have gaps until the last one has exited.
+            return ""
+        for broker_id in range(len(processes), wanted_count):
             try:
                 process = make_next_process(self._options, broker_id)
             except LayoutError as error:
-                problem = f"broker {broker_id} cannot be started and will be retried: {error}"
-                break
+                return f"broker {broker_id} cannot be started and will be retried: {error}"
             self._say(f"starting broker {broker_id} on {process.address}")
             self.supervisor.add(process)
+        return ""
+
+    def _report_processes(self, problem: str) -> None:
+        """Tell the controller which brokers exist and whether one failed to start. Print a new problem once."""
         self.controller.report_present(self._broker_ids())
-        problems = (
-            (Problem(Reason.WAITING_FOR_BROKERS, problem, Effect.BLOCKED, Listing.OWN_CONDITION),)
-            if problem
-            else ()
-        )
+        problems: tuple[Problem, ...] = ()
+        if problem:
+            problems = (Problem(Reason.WAITING_FOR_BROKERS, problem, Effect.BLOCKED, Listing.OWN_CONDITION),)
         self.controller.report_platform(self.bootstrap, problems)
         if problem and problem != self._start_error:
             self._say(f"warning: {problem}")
         self._start_error = problem
-        return START_RETRY_S if problem else None
 
     def _broker_gone(self, process: BrokerProcess) -> None:
         folder = self._options.data_dir.broker_dir(process.broker_id)
@@ -499,7 +521,7 @@ class DevSession:
             self.note(
                 f"broker {process.broker_id} has left the cluster; {folder} has no partitions and may be deleted"
             )
-        self._scale.set()
+        self._scaling_due.set()
 
     def _broker_ended(self, process: BrokerProcess, code: int, ran_s: float) -> bool:
         """Handle the exit of a broker, and return whether to restart it."""
@@ -513,9 +535,12 @@ class DevSession:
         if process.ending:
             return False
         if not self._ready:
-            quick = self._failed_starts.get(process.broker_id, 0) + 1 if ran_s < STABLE_AFTER_S else 0
-            self._failed_starts[process.broker_id] = quick
-            if self._is_staying(process) and (code == _USAGE_ERROR or quick >= MAX_FAILED_STARTS):
+            failed_starts = 0
+            if ran_s < STABLE_AFTER_S:
+                failed_starts = self._failed_starts.get(process.broker_id, 0) + 1
+            self._failed_starts[process.broker_id] = failed_starts
+            is_hopeless = code == _USAGE_ERROR or failed_starts >= MAX_FAILED_STARTS
+            if is_hopeless and self._is_staying(process):
                 log = self._options.data_dir.log_file(process.broker_id)
                 tail = self._options.data_dir.log_tail(process.broker_id)
                 self._fail(f"broker {process.broker_id} does not start ({how}); the end of {log}:\n{tail}")
@@ -527,17 +552,19 @@ class DevSession:
         self._say(f"{'warning: ' if notice.warning else ''}{notice.reason}: {notice.message}")
 
     def _say(self, text: str) -> None:
+        """Print through the current `note`. Callbacks use this method, because the live table replaces `note`."""
         self.note(text)
 
 
 def _protocols_of(assignments: Iterable[str]) -> dict[str, str]:
     """Return the listeners' security protocols from `--config`. The brokers report an invalid value."""
-    key = "listener_security_protocol_map"
-    texts = [
-        text for name, _, text in (one.partition("=") for one in assignments) if normalize_key(name) == key
-    ]
+    protocol_map = ""
+    for assignment in assignments:
+        key, _, value = assignment.partition("=")
+        if normalize_key(key) == "listener_security_protocol_map":
+            protocol_map = value
     try:
-        return parse_protocol_map(texts[-1] if texts else "")
+        return parse_protocol_map(protocol_map)
     except ValueError:
         return {}
 
@@ -597,8 +624,8 @@ def render(controller: Controller) -> RenderableType:
     from rich.text import Text
 
     view = controller.view
-    slices = list(view.partition_sets())
-    leads = summary.leads(slices)
+    partition_sets = list(view.partition_sets())
+    leads = summary.leads(partition_sets)
     marks = summary.broker_marks(view.cluster, view.state)
     brokers = [
         summary.broker_row(
@@ -610,30 +637,44 @@ def render(controller: Controller) -> RenderableType:
         )
         for broker_id in sorted(view.leases)
     ]
-    rows = sorted(_topic_rows(view, slices), key=lambda row: (row[1] == "True", row[0]))
+    rows = sorted(_topic_rows(view, partition_sets), key=_unready_first)
     parts: list[RenderableType] = [
         _table(summary.BROKER_COLUMNS, brokers),
         _table(_TOPIC_COLUMNS, rows[:_MAX_TOPICS]),
     ]
     hidden = rows[_MAX_TOPICS:]
     if hidden:
-        waiting = sum(row[1] != "True" for row in hidden)
+        waiting = sum(not _is_ready(row) for row in hidden)
         state = f"{waiting} of them not ready" if waiting else "all ready"
         parts.append(Text(f"and {len(hidden)} more topics, {state} (strandline topics shows them)"))
     parts += [
-        Text(summary.rebalance_line(one, slices)) for one in view.rebalances() if summary.is_active(one)
+        Text(summary.rebalance_line(rebalance, partition_sets))
+        for rebalance in view.rebalances()
+        if summary.is_active(rebalance)
     ]
     status = view.cluster.status if view.cluster is not None else {}
-    if bucket := summary.bucket_line(status):
+    bucket = summary.bucket_line(status)
+    if bucket:
         parts.append(Text(bucket))
         parts += [Text(line, style="red") for line in summary.bucket_problems(status)]
     return Group(*parts)
 
 
-def _topic_rows(view: ClusterView, slices: Sequence[PartitionSet]) -> Iterator[summary.Row]:
-    found = {topic.topic_name: topic.status or summary.UNSEEN for topic in view.topic_objects()}
-    retained = {obj["metadata"]["name"]: obj["status"] for obj in summary.retained_topics(slices, found)}
-    for name, status in {**found, **retained}.items():
+def _is_ready(topic_row: summary.Row) -> bool:
+    return topic_row[_TOPIC_COLUMNS.index("READY")] == "True"
+
+
+def _unready_first(topic_row: summary.Row) -> tuple[bool, str]:
+    """Return a sort key that keeps the topics with problems visible when the table is cut off."""
+    return _is_ready(topic_row), topic_row[_TOPIC_COLUMNS.index("TOPIC")]
+
+
+def _topic_rows(view: ClusterView, partition_sets: Sequence[PartitionSet]) -> Iterator[summary.Row]:
+    statuses = {topic.topic_name: topic.status or summary.UNSEEN for topic in view.topic_objects()}
+    retained = {
+        obj["metadata"]["name"]: obj["status"] for obj in summary.retained_topics(partition_sets, statuses)
+    }
+    for name, status in {**statuses, **retained}.items():
         yield (
             name,
             summary.condition(status, "Ready").get("status", "Unknown"),

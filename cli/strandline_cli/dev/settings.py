@@ -12,7 +12,8 @@ from collections.abc import Sequence
 from strandline_cli.dev.processes import normalize_key
 from strandline_cli.store.layout import DataDir
 
-_EFFECTS = {
+# The protective settings, and what happens without each.
+_EFFECTS_OF_OMISSION = {
     "authorizer_class_name": "ACLs are not enforced unless the Cluster has spec.authorization",
     "ssl_client_auth": "clients need no certificate",
     "offsets_retention_minutes": "committed offsets expire after the default time",
@@ -28,7 +29,9 @@ _EFFECTS = {
 def omitted_settings(layout: DataDir, assignments: Sequence[str]) -> list[str]:
     """Return a warning for each protective setting that this start omits, and record those that it has."""
     given = {normalize_key(assignment.partition("=")[0]) for assignment in assignments}
-    current = [name for name in _EFFECTS if name in given or f"STRANDLINE_{name.upper()}" in os.environ]
+    current = [
+        name for name in _EFFECTS_OF_OMISSION if name in given or f"STRANDLINE_{name.upper()}" in os.environ
+    ]
     try:
         last = json.loads(layout.settings_file.read_bytes()) if layout.settings_file.exists() else []
         if last != current:
@@ -42,6 +45,6 @@ def omitted_settings(layout: DataDir, assignments: Sequence[str]) -> list[str]:
         ]
     return [
         f"the last start had --config {name} and this one does not, so {effect}"
-        for name, effect in _EFFECTS.items()
+        for name, effect in _EFFECTS_OF_OMISSION.items()
         if name in last and name not in current
     ]
