@@ -15,7 +15,7 @@ import struct
 from collections.abc import Callable
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 import fastavro
@@ -44,20 +44,23 @@ _LAST_BRANCHES: Final = {"bytes": 2, "fixed": 2, "double": 3, "float": 4}
 def _or_stored_value(read: Callable[..., Any]) -> Callable[..., Any]:
     """Show a value that Python's type cannot hold, such as the largest long as a timestamp, as it is stored."""
 
-    def run(data: Any, *schemas: Any) -> Any:
+    def read_or_keep(data: Any, *schemas: Any) -> Any:
         try:
             return read(data, *schemas)
         except (OverflowError, ValueError):
             return data
 
-    return run
+    return read_or_keep
 
 
 def _shorten_float(value: float, *_: Any) -> float:
     """Return the shortest number that is stored as the same 32 bits: 19.99 instead of 19.989999771118164."""
     stored = struct.pack("<f", value)
-    candidates = (float(f"{value:.{digits}g}") for digits in range(6, 10))
-    return next((number for number in candidates if struct.pack("<f", number) == stored), value)
+    for digits in range(6, 10):
+        rounded = float(f"{value:.{digits}g}")
+        if struct.pack("<f", rounded) == stored:
+            return rounded
+    return value
 
 
 def _read_decimal(data: bytes, schema: Any, *_: Any) -> Decimal:
@@ -72,6 +75,7 @@ def _read_time(units: int, schema: Any, *_: Any) -> time | int:
     return moment.time() if moment.date() == date.min else units
 
 
+# fastavro converts logical types with the functions in this global table, whose keys are `<type>-<logical type>`.
 # These values are shown as they are stored. fastavro would change the spelling of a UUID.
 for _name in ("string-uuid", "fixed-uuid", "long-timestamp-nanos", "long-local-timestamp-nanos"):
     LOGICAL_READERS.pop(_name, None)
@@ -90,7 +94,7 @@ class _Choices(list[Any]):
         return list.__getitem__(self, index)
 
     def __len__(self) -> int:
-        """Compiled code adds the length to a negative index before it calls `__getitem__`."""
+        """Return 0, because fastavro's compiled code adds the length to a negative index before it calls `__getitem__`."""
         return 0
 
 
@@ -100,9 +104,10 @@ def _with_choices(schema: Any) -> Any:
         return _Choices(map(_with_choices, schema))
     if isinstance(schema, str):
         return schema
-    copy = schema | {
-        key: _with_choices(schema[key]) for key in schema.keys() & {"items", "values", "symbols"}
-    }
+    copy = dict(schema)
+    for key in ("items", "values", "symbols"):
+        if key in schema:
+            copy[key] = _with_choices(schema[key])
     if "fields" in schema:
         copy["fields"] = [field | {"type": _with_choices(field["type"])} for field in schema["fields"]]
     return copy
@@ -117,22 +122,27 @@ def read_value(data: bytes, wrapper: Any, *, names_records: bool) -> Any:
         )
     except (EOFError, IndexError):
         raise SchemaError("the data is truncated, or was written with another schema") from None
-    if extra := len(data) - stream.tell():
+    extra = len(data) - stream.tell()
+    if extra:
         raise SchemaError(f"{extra} {'byte follows' if extra == 1 else 'bytes follow'} the end of the data")
     return record["value"]
 
 
 class Avro:
-    """See `Format`."""
+    """A compiled Avro schema, which implements `Format`."""
 
     def __init__(self, schema: Schema) -> None:
         parser = Parser()
         for _, text in schema.references:
             parser.parse(text)
         self.wrapper = parser.parse(schema.text)
+        """A record whose only field has the schema; see `Parser.parse`."""
         self.named = parser.named
-        self.root: Any = self.resolve(self.wrapper["fields"][0]["type"])
-        self._read_schema = self.wrapper_for_reading(self.wrapper["fields"][0]["type"])
+        """The records, enums and fixed types by their full names."""
+        wrapped_type = self.wrapper["fields"][0]["type"]
+        self.root: Any = self.resolve(wrapped_type)
+        """The definition of the schema's outermost type."""
+        self._read_schema = self.wrapper_for_reading(wrapped_type)
 
     def wrapper_for_reading(self, root: Any) -> Any:
         """Return the schema with which `read_value` reads the type `root`, and rejects negative indexes."""
@@ -193,29 +203,28 @@ class Avro:
 
     def _convert_record(self, value: dict[str, Any], schema: Any, path: str, *, is_default: bool) -> Any:
         fields = {field["name"]: field for field in schema["fields"]}
-        for name in value.keys() - fields.keys():
+        unknown_names = value.keys() - fields.keys()
+        if unknown_names:
+            name = next(iter(unknown_names))
             raise mismatch(path, f"{_describe(schema)} has no field {name!r}; it has {', '.join(fields)}")
         record = {}
         for name, field in fields.items():
-            if name not in value and DEFAULT not in field:
+            field_path = f"{path}.{name}"
+            if name in value:
+                record[name] = self._convert(value[name], field["type"], field_path, is_default=is_default)
+            elif DEFAULT in field:
+                default = exact_json.loads(json.dumps(field[DEFAULT]).encode())
+                record[name] = self._convert(default, field["type"], field_path, is_default=True)
+            else:
                 raise mismatch(path, f"the field {name!r} is missing, and has no default")
-            given = value[name] if name in value else exact_json.loads(json.dumps(field[DEFAULT]).encode())
-            record[name] = self._convert(
-                given, field["type"], f"{path}.{name}", is_default=is_default or name not in value
-            )
         return record
 
     def _convert_union(self, value: Any, union: list[Any], path: str, *, is_default: bool) -> tuple[str, Any]:
+        """Return the name of the first branch that accepts the value, and the converted value."""
         branches = {
             shown_name(branch.get("name", branch["type"])): branch for branch in map(self.resolve, union)
         }
-        attempts = [(name, value) for name in branches if (name == "null") == (value is None)]
-        if not is_default:
-            attempts.sort(key=lambda attempt: _branch_rank(branches[attempt[0]], value))
-        if isinstance(value, dict) and len(value) == 1 and value.keys() <= branches.keys():
-            # A map may have a key such as "string", but hardly one that is the name of a type in the same union.
-            (wrapped,) = value.items()
-            attempts.insert(0 if "name" in branches[wrapped[0]] else len(attempts), wrapped)
+        attempts = _union_attempts(branches, value, is_default=is_default)
         errors = []
         for name, given in attempts:
             try:
@@ -223,9 +232,41 @@ class Avro:
                 return branch.get("name", name), self._convert(given, branch, path, is_default=is_default)
             except SchemaError as error:
                 errors.append(error)
-        if len(errors) == 1 or (errors and attempts[0][1] is not value):
+        # A branch's own error is more precise, if it is clear which branch the user meant.
+        names_a_branch = bool(attempts) and attempts[0].value is not value
+        if len(attempts) == 1 or names_a_branch:
             raise errors[0]
         raise unexpected(path, " or ".join(branches), value)
+
+
+class _Attempt(NamedTuple):
+    """A way to read JSON as a value of a union."""
+
+    branch_name: str
+    value: Any
+    """The JSON itself, or its content if it is taken for a wrapper."""
+
+
+def _union_attempts(branches: dict[str, Any], value: Any, *, is_default: bool) -> list[_Attempt]:
+    """Return the ways to read `value` as one of the branches, in the order in which to try them."""
+    if value is None:
+        names = [name for name in branches if name == "null"]
+    else:
+        names = [name for name in branches if name != "null"]
+    if not is_default:
+        names.sort(key=lambda name: _branch_rank(branches[name], value))
+    attempts = [_Attempt(name, value) for name in names]
+
+    may_be_wrapper = isinstance(value, dict) and len(value) == 1 and value.keys() <= branches.keys()
+    if not may_be_wrapper:
+        return attempts
+    key, content = next(iter(value.items()))
+    unwrapped = _Attempt(key, content)
+    # A map may have a key such as "string", but hardly one that is the name of a record in the same union.
+    is_named_type = "name" in branches[key]
+    if is_named_type:
+        return [unwrapped, *attempts]
+    return [*attempts, unwrapped]
 
 
 def _branch_rank(branch: Any, value: Any) -> int:
@@ -237,30 +278,65 @@ def _branch_rank(branch: Any, value: Any) -> int:
 
 def _scalar(value: Any, schema: Any, *, is_default: bool) -> Any:
     """Convert a value of a type without children. Raises ValueError or ArithmeticError."""
-    kind, logical = schema["type"], schema.get("logicalType")
-    digits = value.text if isinstance(value, Number) else None
-    if (kind == "null" and value is None) or (kind == "boolean" and isinstance(value, bool)):
+    kind = schema["type"]
+    if kind == "null" and value is None:
+        return None
+    if kind == "boolean" and isinstance(value, bool):
         return value
-    if isinstance(value, str) and (kind == "string" or (kind == "enum" and value in schema["symbols"])):
-        if logical == "uuid" and not is_default:
-            UUID(value)
+    if kind == "enum" and isinstance(value, str) and value in schema["symbols"]:
         return value
-    if kind in _BITS and (digits or (logical and isinstance(value, str) and not value.isdigit())):
-        number = int(digits) if digits else _time_units(value, logical)
-        if -(1 << _BITS[kind] - 1) <= number < 1 << _BITS[kind] - 1:
-            return number
-    if kind in ("float", "double") and (digits or value in _NOT_FINITE):
-        return to_float(digits or value, is_single=kind == "float")
-    if logical == "decimal" and not is_default:
-        return _decimal(digits or value, schema)
-    if kind in ("bytes", "fixed") and isinstance(value, str):
-        if is_default:
-            data = value.encode("latin-1")
-        else:
-            data = UUID(value).bytes if logical == "uuid" and "-" in value else from_base64(value)
-        if len(data) == schema.get("size", len(data)):
-            return data
+    if kind == "string" and isinstance(value, str):
+        if schema.get("logicalType") == "uuid" and not is_default:
+            UUID(value)  # Raises ValueError for other text.
+        return value
+    if kind in _BITS:
+        return _integer(value, schema)
+    if kind in ("float", "double"):
+        return _floating_point(value, is_single=kind == "float")
+    if kind in ("bytes", "fixed"):
+        return _binary(value, schema, is_default=is_default)
     raise ValueError(kind)
+
+
+def _integer(value: Any, schema: Any) -> int:
+    """Convert a number, or the ISO 8601 text of a date or time, to an int or a long."""
+    logical = schema.get("logicalType")
+    if isinstance(value, Number):
+        number = int(value.text)
+    elif logical and isinstance(value, str) and not value.isdigit():
+        number = _time_units(value, logical)
+    else:
+        raise ValueError(value)
+    limit = 1 << (_BITS[schema["type"]] - 1)
+    if not -limit <= number < limit:
+        raise ValueError(value)
+    return number
+
+
+def _floating_point(value: Any, *, is_single: bool) -> float:
+    if isinstance(value, Number):
+        return to_float(value.text, is_single=is_single)
+    if value in _NOT_FINITE:
+        return to_float(value, is_single=is_single)
+    raise ValueError(value)
+
+
+def _binary(value: Any, schema: Any, *, is_default: bool) -> bytes:
+    """Convert Base64, a decimal or a UUID to a value of the type `bytes` or `fixed`."""
+    logical = schema.get("logicalType")
+    if logical == "decimal" and not is_default:
+        return _decimal(value.text if isinstance(value, Number) else value, schema)
+    if type(value) is not str:
+        raise ValueError(value)
+    if is_default:
+        data = value.encode("latin-1")
+    elif logical == "uuid" and "-" in value:
+        data = UUID(value).bytes
+    else:
+        data = from_base64(value)
+    if "size" in schema and len(data) != schema["size"]:
+        raise ValueError(value)
+    return data
 
 
 def _time_units(text: str, logical: str) -> int:
@@ -268,15 +344,23 @@ def _time_units(text: str, logical: str) -> int:
     if logical == "date":
         return (date.fromisoformat(text) - _EPOCH.date()).days
     kind, _, unit = logical.rpartition("-")
-    match = _ISO_TIME.fullmatch(f"1970-01-01T{text.removeprefix('T')}" if kind == "time" else text)
+    # A time of day is read as a time on the first day of the epoch.
+    date_and_time = f"1970-01-01T{text.removeprefix('T')}" if kind == "time" else text
+    match = _ISO_TIME.fullmatch(date_and_time)
     if match is None:
         raise ValueError(text)
-    zone, fraction = (match["zone"] or "").strip().upper(), (match["fraction"] or "").rstrip("0")
-    moment, places = datetime.fromisoformat(match["whole"] + zone), _FRACTION_DIGITS[unit]
-    needs_zone = kind == "timestamp"
-    if len(fraction) > places or bool(zone) != needs_zone or bool(moment.tzinfo) != needs_zone:
+    zone = (match["zone"] or "").strip().upper()
+    fraction = (match["fraction"] or "").rstrip("0")
+    moment = datetime.fromisoformat(match["whole"] + zone)
+    places = _FRACTION_DIGITS[unit]
+    if len(fraction) > places:
         raise ValueError(text)
-    seconds = (moment.replace(tzinfo=moment.tzinfo or UTC) - _EPOCH) // timedelta(seconds=1)
+    needs_zone = kind == "timestamp"
+    if bool(zone) != needs_zone or bool(moment.tzinfo) != needs_zone:
+        raise ValueError(text)
+    if moment.tzinfo is None:
+        moment = moment.replace(tzinfo=UTC)
+    seconds = (moment - _EPOCH) // timedelta(seconds=1)
     return int(seconds * 10**places) + int(fraction.ljust(places, "0"))
 
 
@@ -288,8 +372,10 @@ def _decimal(digits: Any, schema: Any) -> bytes:
     unscaled, remainder = divmod(numerator * 10 ** schema.get("scale", 0), denominator)
     if remainder or len(str(abs(unscaled))) > schema.get("precision", math.inf):
         raise ValueError(digits)
-    size = (unscaled + (unscaled < 0)).bit_length() // 8 + 1
-    return int(unscaled).to_bytes(schema.get("size", size), signed=True)
+    # Two's complement holds one more negative number than positive ones: -128 needs as many bits as 127.
+    magnitude = -unscaled - 1 if unscaled < 0 else unscaled
+    shortest_size = magnitude.bit_length() // 8 + 1
+    return int(unscaled).to_bytes(schema.get("size", shortest_size), signed=True)
 
 
 def _describe(schema: Any) -> str:
@@ -299,9 +385,8 @@ def _describe(schema: Any) -> str:
     if logical == "decimal":
         return f"a decimal with precision {schema.get('precision', 'unlimited')} and scale {schema.get('scale', 0)}"
     if kind in _BITS and logical:
-        return (
-            f"{logical} as a number or in ISO 8601{' with a zone' if logical.startswith('timestamp') else ''}"
-        )
+        zone = " with a zone" if logical.startswith("timestamp") else ""
+        return f"{logical} as a number or in ISO 8601{zone}"
     if kind in ("bytes", "fixed"):
         return f"{schema.get('size', '')} bytes in Base64".strip()
     return shown_name(schema.get("name") or logical or kind)
@@ -314,7 +399,7 @@ def to_json(value: Any) -> Any:
             return {name: to_json(item) for name, item in value.items()}
         case list():
             return [to_json(item) for item in value]
-        case tuple():
+        case tuple():  # A record in a union is a pair of its name and its fields.
             return {shown_name(value[0]): to_json(value[1])}
         case bytes():
             return base64.b64encode(value).decode()

@@ -58,8 +58,10 @@ class Parser:
         if kind in _PRIMITIVES:
             logical = _logical_type(schema)
             return {"type": kind, **logical} if logical else kind
-        if child := {"array": "items", "map": "values"}.get(kind):
-            return {"type": kind, child: self._reduce(schema[child], namespace)}
+        if kind == "array":
+            return {"type": kind, "items": self._reduce(schema["items"], namespace)}
+        if kind == "map":
+            return {"type": kind, "values": self._reduce(schema["values"], namespace)}
         if kind in ("record", "error", "enum", "fixed") and "name" in schema:
             return self._reduce_definition(schema, namespace)
         # As in Java, a short name that the enclosing namespace lacks may mean a type without a namespace.
@@ -77,14 +79,11 @@ class Parser:
         if schema["type"] == "fixed":
             return reduced | {"size": schema["size"], **_logical_type(schema)}
         fields = []
+        record_namespace, _, _ = name.rpartition(".")
         for field in schema.get("fields", ()):
             default = {DEFAULT: field["default"]} if "default" in field else {}
             fields.append(
-                {
-                    "name": field["name"],
-                    "type": self._reduce(field["type"], name.rpartition(".")[0]),
-                    **default,
-                }
+                {"name": field["name"], "type": self._reduce(field["type"], record_namespace), **default}
             )
         return reduced | {"fields": fields}
 
@@ -107,15 +106,26 @@ def _logical_type(schema: dict[str, Any]) -> dict[str, Any]:
     is_binary_uuid = kind == "fixed" and logical == "uuid" and schema["size"] == 16
     if is_binary_uuid or logical in _LOGICAL_TYPES.get(kind, ()):
         return {"logicalType": logical}
-    if (kind, logical, schema.get("size")) in (("fixed", "duration", 12), ("bytes", "big-decimal", None)):
+    is_duration = kind == "fixed" and logical == "duration" and schema.get("size") == 12
+    is_big_decimal = kind == "bytes" and logical == "big-decimal" and schema.get("size") is None
+    if is_duration or is_big_decimal:
         return {COLUMN_TYPE: logical}
-    if logical != "decimal" or kind not in ("bytes", "fixed"):
-        return {}
+    if logical == "decimal" and kind in ("bytes", "fixed"):
+        return _decimal_type(schema)
+    return {}
+
+
+def _decimal_type(schema: dict[str, Any]) -> dict[str, Any]:
+    """Return the attributes of a decimal, or none if its precision or scale is invalid."""
     precision, scale = schema.get("precision"), schema.get("scale", 0)
     if type(scale) is not int or scale < 0:
         return {}
     if not precision:
-        return {"logicalType": logical, "scale": scale}  # the scale alone determines the value
-    max_digits = math.log10(2) * (8 * schema["size"] - 1) if kind == "fixed" else math.inf
-    is_valid = type(precision) is int and scale <= precision <= max_digits
-    return {"logicalType": logical, "scale": scale, "precision": precision} if is_valid else {}
+        return {"logicalType": "decimal", "scale": scale}  # the scale alone determines the value
+    max_digits = math.inf
+    if schema["type"] == "fixed":
+        value_bits = 8 * schema["size"] - 1  # One bit is the sign.
+        max_digits = math.log10(2) * value_bits
+    if type(precision) is not int or not scale <= precision <= max_digits:
+        return {}
+    return {"logicalType": "decimal", "scale": scale, "precision": precision}

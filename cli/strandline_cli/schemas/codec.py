@@ -33,6 +33,13 @@ class _Lookup(NamedTuple):
     subject: str
 
 
+class _Failure(NamedTuple):
+    """A failed lookup, which is not repeated before the monotonic time `retry_at`."""
+
+    reason: str
+    retry_at: float
+
+
 class Decoded(NamedTuple):
     """A key or value as JSON."""
 
@@ -45,8 +52,8 @@ def schema_id_of(data: bytes) -> int | None:
     """Return the schema id that the data may begin with. Registries assign only positive ids."""
     if len(data) < HEADER_BYTES or data[0] != 0:
         return None
-    found = int.from_bytes(data[1:HEADER_BYTES], signed=True)
-    return found if found > 0 else None
+    schema_id = int.from_bytes(data[1:HEADER_BYTES], signed=True)
+    return schema_id if schema_id > 0 else None
 
 
 class Codec:
@@ -57,8 +64,8 @@ class Codec:
         self._lock = threading.Lock()
         self._worker = Worker()
         self._schemas: dict[_Lookup, Schema] = {}
-        # The reason and the time of the next attempt. None stands for the whole registry.
-        self._failures: dict[_Lookup | None, tuple[str, float]] = {}
+        # The key None has a failure of the whole registry, which applies to every lookup.
+        self._failures: dict[_Lookup | None, _Failure] = {}
 
     def __enter__(self) -> Self:
         return self
@@ -80,7 +87,10 @@ class Codec:
                 text, name = self._worker.call(RECORD_CPU_S, "decode", handle, data[HEADER_BYTES:])
             except SchemaError as error:
                 raise type(error)(f"schema {schema_id} cannot decode it: {error}") from None
-        return Decoded(text, {"id": schema_id, "type": schema.type, **({"name": name} if name else {})})
+        description: dict[str, Any] = {"id": schema_id, "type": schema.type}
+        if name:
+            description["name"] = name
+        return Decoded(text, description)
 
     def prepare(self, schema: Schema) -> None:
         """Compile a schema, so that its errors are not blamed on the first record."""
@@ -96,10 +106,11 @@ class Codec:
         return b"\0" + schema.id.to_bytes(4) + data
 
     def _look_up(self, lookup: _Lookup) -> Schema:
+        """Fetch, compile and cache a schema. A recent failure is raised again without a request."""
         for scope in (None, lookup):
-            reason, retry_at = self._failures.get(scope, ("", 0.0))
-            if reason and time.monotonic() < retry_at:
-                raise SchemaError(reason)
+            failure = self._failures.get(scope)
+            if failure is not None and time.monotonic() < failure.retry_at:
+                raise SchemaError(failure.reason)
         if len(self._failures) >= _MAX_FAILURES:
             self._failures.clear()
         try:
@@ -107,10 +118,11 @@ class Codec:
             self._worker.load(schema)
         except SchemaError as error:
             scope = None if isinstance(error, UnavailableError) else lookup
-            self._failures[scope] = str(error), time.monotonic() + _RETRY_S
+            self._failures[scope] = _Failure(str(error), time.monotonic() + _RETRY_S)
             raise
         if len(self._schemas) >= _MAX_SCHEMAS:
-            del self._schemas[next(iter(self._schemas))]
+            oldest = next(iter(self._schemas))
+            del self._schemas[oldest]
         self._schemas[lookup] = schema
         return schema
 
@@ -125,6 +137,7 @@ class Worker:
 
     def __init__(self) -> None:
         self._process: subprocess.Popen[bytes] | None = None
+        # The handle of each schema that the current process has compiled.
         self._loaded: dict[Schema, int] = {}
 
     def load(self, schema: Schema) -> int:
@@ -132,7 +145,7 @@ class Worker:
         if schema in self._loaded:
             return self._loaded[schema]
         if len(self._loaded) >= _MAX_SCHEMAS:
-            self.stop()
+            self.stop()  # The worker cannot unload a schema, so a new process takes its place.
         handle = len(self._loaded)
         # A worker that is killed cannot remove a directory of its own.
         with tempfile.TemporaryDirectory(prefix="strandline-schema-") as scratch:
@@ -178,7 +191,7 @@ class Worker:
         return result
 
     def stop(self) -> None:
-        """End the process, if it is running."""
+        """Stop the process, if it is running."""
         process, self._process = self._process, None
         self._loaded.clear()
         if process is not None:

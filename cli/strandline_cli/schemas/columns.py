@@ -110,13 +110,16 @@ class ColumnDecoder:
         groups, rejected = catalog.group(sample)
         if catalog.versions or groups:
             registered = RegisteredColumns(catalog, self._worker, groups, json_shape)
-            self.type, self._decode_typed = arrow_type(registered.shape), registered.decode
+            self.type = arrow_type(registered.shape)
+            self._decode_typed = registered.decode
             return
         # Keys are often numbers, which may begin like a schema id. For values, the registry is probably the wrong one.
         has_ids = [schema_id_of(data) is not None for data in sample.to_pylist()]
-        if part == "value" and has_ids and sum(has_ids) > len(has_ids) / 2:
+        do_most_have_ids = sum(has_ids) > len(has_ids) / 2
+        if part == "value" and do_most_have_ids:
+            first_reason = rejected.reasons[has_ids.index(True)]
             raise SchemaError(
-                f"{registry.url} has no schema for the values of {topic} ({rejected.reasons[has_ids.index(True)]}); "
+                f"{registry.url} has no schema for the values of {topic} ({first_reason}); "
                 "check the URL, or read the values as bytes"
             )
 
@@ -170,7 +173,9 @@ def _first_records(sample: Sample) -> pa.Array:
     records: list[bytes] = []
     size = 0
     for column in sample():
-        for data in _to_binary(column).drop_null()[: SAMPLE_RECORDS - len(records)].to_pylist():
+        missing_count = SAMPLE_RECORDS - len(records)
+        candidates = _to_binary(column).drop_null()[:missing_count]
+        for data in candidates.to_pylist():
             if len(data) <= MAX_RECORD_BYTES and size < SAMPLE_BYTES:
                 records.append(data)
                 size += len(data)

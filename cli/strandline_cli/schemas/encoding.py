@@ -29,8 +29,9 @@ class Subject(NamedTuple):
 
     def encode(self, text: bytes, decoded_as: Any = None) -> bytes:
         """Encode JSON. `decoded_as` is the schema that `consume --json` printed with it. Raises SchemaError."""
-        original = decoded_as.get("name") if isinstance(decoded_as, dict) else None
-        message = self.message or (original if isinstance(original, str) else "")
+        message = self.message
+        if not message and isinstance(decoded_as, dict) and isinstance(decoded_as.get("name"), str):
+            message = decoded_as["name"]
         try:
             return self.codec.encode(self.schema, text, message)
         except SchemaError as error:
@@ -77,18 +78,27 @@ class Encoder(NamedTuple):
         try:
             return self.key_subject.encode(text)
         except SchemaError:
+            # Text that looks like an object or an array was meant as JSON, so its error is reported.
             if text.lstrip().startswith((b"{", b"[")):
                 raise
         return self.key_subject.encode(as_string)
 
     def field(self, name: str, value: Any, text: bytes, decoded_as: Any) -> bytes | None:
         """Encode the field `key` or `value` of a `--json` line. `text` is what it would be without an encoding."""
-        if subject := self.key_subject if name == "key" else self.value_subject:
-            return subject.encode(exact_json.dumps(value), decoded_as)
-        if decoded_as is not None and (name == "value" or self.key_type in (None, key_types.TEXT)):
-            option = "--key-subject or --key-type" if name == "key" else "--schema-registry and --subject"
-            raise SchemaError(f"has a decoded {name}; encode it with {option}")
-        return self.key(text) if name == "key" else text
+        if name == "key":
+            return self._key_field(value, text, decoded_as)
+        if self.value_subject is not None:
+            return self.value_subject.encode(exact_json.dumps(value), decoded_as)
+        if decoded_as is not None:
+            raise SchemaError("has a decoded value; encode it with --schema-registry and --subject")
+        return text
+
+    def _key_field(self, key: Any, text: bytes, decoded_as: Any) -> bytes | None:
+        if self.key_subject is not None:
+            return self.key_subject.encode(exact_json.dumps(key), decoded_as)
+        if decoded_as is not None and self.key_type in (None, key_types.TEXT):
+            raise SchemaError("has a decoded key; encode it with --key-subject or --key-type")
+        return self.key(text)
 
 
 def encoder_options(command: Command) -> Command:
@@ -108,7 +118,7 @@ def encoder_options(command: Command) -> Command:
         if key_subject is not None and key_type is not None:
             raise click.UsageError("--key-subject and --key-type cannot be combined; remove one of them")
         if codec is None:
-            if (subject, schema_version, message, key_subject) != (None,) * 4:
+            if any(given is not None for given in (subject, schema_version, message, key_subject)):
                 raise click.UsageError(
                     "--subject, --schema-version, --message and --key-subject need --schema-registry URL"
                 )
@@ -146,7 +156,8 @@ def _warn_of_other_context(chosen: Subject, topic_subject: str) -> None:
         return
     # Consumers cannot decode wrongly with a schema that they do not find.
     with contextlib.suppress(SchemaError):
-        if chosen.codec.registry.by_id(chosen.schema.id, topic_subject) != chosen.schema:
+        schema_for_consumers = chosen.codec.registry.by_id(chosen.schema.id, topic_subject)
+        if schema_for_consumers != chosen.schema:
             warn(
                 f"id {chosen.schema.id} means another schema for {topic_subject} than for {chosen.name}; consumers must "
                 "select that subject's context, with /contexts/NAME at the end of the registry's URL"

@@ -10,6 +10,7 @@ import re
 import sys
 from typing import Any, Final
 
+# One token of a pattern: an escape with its argument, a quotation, the start of a named group, or any other character.
 _TOKEN: Final = re.compile(
     r"\\[pPux]\{[^}]*}|\\[pPc][A-Za-z]|\\k<\w+>|\\Q.*?\\E|\\.|\(\?<(?=\w)|.", re.DOTALL
 )
@@ -29,6 +30,7 @@ _CATEGORIES: Final = {
     "Symbol": "S",
     "Separator": "Z",
 }
+# The values of these keywords are data, in which "pattern" is not a keyword.
 _DATA_KEYWORDS: Final = ("const", "default", "enum", "examples")
 # The members of these keywords have names that the author chose.
 _NAMING_KEYWORDS: Final = ("$defs", "definitions", "dependencies", "dependentSchemas", "properties")
@@ -67,36 +69,50 @@ def translate_patterns(schema: Any) -> Any:
 
 def _translate(original: str) -> str:
     """Translate the constructs that Python lacks. An unknown one stays, and fails when a value needs the pattern."""
-    pieces: list[str] = []
-    in_class = follows_set = False
     # Python accepts flags only at the very beginning, but `^(?i)` is common in Java.
-    for piece in _TOKEN.findall(re.sub(r"\A\^(\(\?[is]+\))", r"\1^", original)):
-        is_set = re.match(r"\\[pPdDsSwW]", piece) is not None
-        if in_class and is_set and pieces[-1] == "-":
-            pieces[-1] = r"\-"  # as in `[+-\d]`
-        if re.match(r"\\[pP].", piece) and (
-            ranges := _ranges(piece[2:].strip("{}"), is_negated=piece[1] == "P")
-        ):
-            piece = ranges if in_class else f"[{ranges}]"
-        elif re.fullmatch(r"\\[ux]\{[0-9A-Fa-f]+}", piece):
-            piece = rf"\U{piece[3:-1]:0>8}"
-        elif re.fullmatch(r"\\c.", piece):
-            piece = rf"\x{ord(piece[2]) % 32:02x}"
-        elif piece.startswith(r"\k<"):
-            piece = f"(?P={piece[3:-1]})"
-        elif re.match(r"\\Q.", piece):
-            piece = re.escape(piece[2:-2])
-        elif in_class and follows_set and piece == "-":
-            piece = r"\-"  # as in `[\w-.]`, which Python reads as a range
-        elif piece in ("[", "]"):
-            in_class = piece == "["
-        elif not in_class:
-            piece = _SPELLINGS.get(piece, piece)
-        follows_set = is_set
-        pieces.append(piece)
+    flags_first = re.sub(r"\A\^(\(\?[is]+\))", r"\1^", original)
+    tokens: list[str] = _TOKEN.findall(flags_first)
+    pieces: list[str] = []
+    in_class = False
+    for index, token in enumerate(tokens):
+        if token in ("[", "]"):
+            in_class = token == "["  # noqa: S105 - not a password
+            pieces.append(token)
+        elif in_class and _is_hyphen_beside_set(tokens, index):
+            pieces.append(r"\-")
+        else:
+            pieces.append(_translate_token(token, in_class=in_class))
     pattern = _Pattern("".join(pieces))
     pattern.original = original
     return pattern
+
+
+def _is_hyphen_beside_set(tokens: list[str], index: int) -> bool:
+    r"""Return whether a token in a class is a literal hyphen that Python would read as a range: `[\w-.]` or `[+-\d]`."""
+    if tokens[index] != "-":
+        return False
+    neighbours = tokens[index - 1 : index + 2]
+    return any(re.match(r"\\[pPdDsSwW]", neighbour) for neighbour in neighbours)
+
+
+def _translate_token(token: str, *, in_class: bool) -> str:
+    """Return Python's spelling of a token. `in_class` is whether the token is between square brackets."""
+    if re.match(r"\\[pP].", token):  # a Unicode class, such as \p{Lu}
+        ranges = _ranges(token[2:].strip("{}"), is_negated=token[1] == "P")
+        if not ranges:
+            return token
+        return ranges if in_class else f"[{ranges}]"
+    if re.fullmatch(r"\\[ux]\{[0-9A-Fa-f]+}", token):  # a code point, such as \u{1F600}
+        return rf"\U{token[3:-1]:0>8}"
+    if re.fullmatch(r"\\c.", token):  # a control character, such as \cJ
+        return rf"\x{ord(token[2]) % 32:02x}"
+    if token.startswith(r"\k<"):  # a reference to a named group
+        return f"(?P={token[3:-1]})"
+    if re.match(r"\\Q.", token):  # literal text between \Q and \E
+        return re.escape(token[2:-2])
+    if in_class:
+        return token
+    return _SPELLINGS.get(token, token)
 
 
 @functools.lru_cache(maxsize=100)
@@ -109,11 +125,17 @@ def _ranges(name: str, *, is_negated: bool) -> str:
     else:
         name = _PROPERTY_PREFIX.sub("", name)
         members = rf"\p{{{_CATEGORIES.get(name, name)}}}"
+    negation = "^" if is_negated else ""
     try:
-        runs = re2.findall(f"[{'^' * is_negated}{members}]+".encode(), _all_characters())
+        # All characters are in order, so each run of consecutive matches is one range.
+        runs = re2.findall(f"[{negation}{members}]+".encode(), _all_characters())
     except re2.error:
         return ""
-    return "".join(rf"\U{ord(run[0]):08x}-\U{ord(run[-1]):08x}" for run in map(bytes.decode, runs))
+    ranges = []
+    for run in runs:
+        characters = run.decode()
+        ranges.append(rf"\U{ord(characters[0]):08x}-\U{ord(characters[-1]):08x}")
+    return "".join(ranges)
 
 
 @functools.cache

@@ -18,7 +18,7 @@ _MAX_QUOTIENT_DIGITS: Final = 1000
 
 
 class JsonSchema:
-    """See `Format`."""
+    """A JSON Schema, which implements `Format`. Its validator is built when the first value is encoded."""
 
     def __init__(self, schema: Schema) -> None:
         self._schema = schema
@@ -61,13 +61,15 @@ class JsonSchema:
 
         root = translate_patterns(_loads(self._schema.text))
         base = resource(root).id() or ""
+        resources = []
+        for name, text in self._schema.references:
+            # A `$ref` may use the reference's name as it is, or resolved against the root's `$id`.
+            reference = resource(translate_patterns(_loads(text)))
+            resources += [(name, reference), (urljoin(base, name), reference)]
         # A registry without a `retrieve` function never opens a URL or a file.
-        registry: Registry[Any] = Registry().with_resources(
-            (uri, resource(translate_patterns(_loads(text))))
-            for name, text in self._schema.references
-            for uri in {name, urljoin(base, name)}
-        )
-        return validators.validator_for(root, default=Draft7Validator)(root, registry=registry)
+        registry: Registry[Any] = Registry().with_resources(resources)
+        validator_class = validators.validator_for(root, default=Draft7Validator)
+        return validator_class(root, registry=registry)
 
 
 def _compact(text: bytes, *, unique_names: bool = False) -> bytes:

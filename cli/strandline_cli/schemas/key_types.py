@@ -25,7 +25,8 @@ def to_bytes(text: str, key_type: str | None) -> bytes:
         except ValueError:
             raise ValueError(f"the key {text[:80]!r} is not a UUID") from None
     limit = 1 << (8 * _BYTES[key_type] - 1)
-    if not re.fullmatch(r"[+-]?[0-9]{1,19}", text.strip()) or not -limit <= int(text) < limit:
+    is_integer = re.fullmatch(r"[+-]?[0-9]{1,19}", text.strip()) is not None
+    if not is_integer or not -limit <= int(text) < limit:
         raise ValueError(f"the key {text[:80]!r} is not a whole number from {-limit} to {limit - 1}")
     return int(text).to_bytes(_BYTES[key_type], signed=True)
 
@@ -34,4 +35,6 @@ def to_json(key: bytes, key_type: str) -> bytes:
     """Return a key of a binary type as a JSON number or string. Raises ValueError."""
     if len(key) != _BYTES[key_type]:
         raise ValueError(f"the type {key_type} has {_BYTES[key_type]} bytes, but this key has {len(key)}")
-    return (f'"{UUID(bytes=key)}"' if key_type == _UUID else str(int.from_bytes(key, signed=True))).encode()
+    if key_type == _UUID:
+        return f'"{UUID(bytes=key)}"'.encode()
+    return str(int.from_bytes(key, signed=True)).encode()

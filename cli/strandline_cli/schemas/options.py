@@ -70,7 +70,8 @@ def open_registry(text: str, properties: Path | None) -> Registry:
         tls = _tls_context(values) if url.startswith("https:") else None
     except ValueError as error:
         raise click.ClickException(f"{properties}: {error}") from None
-    if authorization and tls is None and not _LOOPBACK.fullmatch(urlsplit(url).hostname or ""):
+    is_loopback = _LOOPBACK.fullmatch(urlsplit(url).hostname or "") is not None
+    if authorization and tls is None and not is_loopback:
         warn(f"the password for {url} is sent without encryption; use https")
     registry = Registry(url, authorization, tls)
     try:
@@ -88,13 +89,9 @@ def _parse_url(text: str) -> str:
         )
     try:
         url = urlsplit(text if "://" in text else f"http://{text}")
-        if (
-            url.scheme in ("http", "https")
-            and url.hostname
-            and url.port != 0
-            and not re.search(r"[\s,?#]", text)
-        ):
-            url.hostname.encode("idna")
+        is_plain_url = re.search(r"[\s,?#]", text) is None  # not a list, and without a query or a fragment
+        if url.scheme in ("http", "https") and url.hostname and url.port != 0 and is_plain_url:
+            url.hostname.encode("idna")  # Raises ValueError for an invalid host name.
             return f"{url.scheme}://{url.netloc}{url.path.rstrip('/')}"
     except ValueError:
         pass
@@ -117,7 +114,9 @@ def _read_settings(path: Path) -> dict[str, str]:
 
 
 def _authorization(values: dict[str, str]) -> str | None:
-    if not (user_info := values.get(_USER_INFO)):
+    """Return the Authorization header, or None without credentials. Raises ValueError."""
+    user_info = values.get(_USER_INFO)
+    if not user_info:
         return None
     if ":" not in user_info:
         raise ValueError(f"{_USER_INFO} must be USER:PASSWORD")
@@ -135,7 +134,8 @@ def _tls_context(values: dict[str, str]) -> ssl.SSLContext:
     except OSError as error:
         raise ValueError(f"ssl.ca.location: {error.strerror}; name a PEM file with certificates") from None
     try:
-        if chain := security.read_pem(values, "ssl.certificate"):
+        chain = security.read_pem(values, "ssl.certificate")
+        if chain:
             key = security.read_pem(values, "ssl.key") or chain
             security.load_certificate(context, chain, key, values.get("ssl.key.password"))
     except (OSError, ValueError) as error:

@@ -1,4 +1,9 @@
-"""Compiles a Protobuf schema. Registries serve `.proto` text, and not all of them can serve descriptors instead."""
+"""Compiles a Protobuf schema. Registries serve `.proto` text, and not all of them can serve descriptors instead.
+
+Registries accept schemas that protoc and the Python runtime reject. So `proto_text` first reduces the text and adds a
+unique suffix to each name, protoc compiles the result, and this module removes the suffixes from the descriptors.
+A *scope* is the descriptor of a file or of a message. Both can declare messages, enums and extensions.
+"""
 
 from __future__ import annotations
 
@@ -38,10 +43,10 @@ def compile_files(schema: Schema, scratch: Path) -> list[Any]:
     try:
         files = _run_protoc(sources, scratch)
     except SchemaError as error:
-        cause = (
-            f"; the import {missing[0]!r} is not a relative file name among its references" if missing else ""
-        )
-        raise SchemaError(proto_text.SUFFIX.sub("", str(error)).rstrip(".") + cause) from None
+        message = _without_suffix(str(error)).rstrip(".")
+        if missing:
+            message += f"; the import {missing[0]!r} is not a relative file name among its references"
+        raise SchemaError(message) from None
     for _, scope in _scopes(files):
         _restore_names(scope)
     return files
@@ -50,26 +55,37 @@ def compile_files(schema: Schema, scratch: Path) -> list[Any]:
 def adapt_to_runtime(files: list[Any]) -> None:
     """Change the descriptors so that a pool accepts them. This changes which messages have an index."""
     scopes = list(_scopes(files))
-    taken = {name for name, _ in scopes}
-    taken |= {f"{name}.{enum.name}" for name, scope in scopes for enum in scope.enum_type}
-    moved = {}
-    for name, scope in scopes:
+    for _, scope in scopes:
+        # `proto_text` has put this marker in the place of the option `map_entry`. A file's options lack the attribute.
         if getattr(scope.options, "no_standard_descriptor_accessor", False):
             scope.options.map_entry = True
-        for enum in list(scope.enum_type):
-            # Java scopes a value by its enum, but this runtime scopes it by the enum's parent. An enum whose values
-            # collide there gets a parent of its own.
-            values = {f"{name}.{value.name}" for value in enum.value}
-            if values & taken:
-                parent = _children(scope).add(name=f"{enum.name}_Scope", enum_type=[enum])
-                parent.enum_type[0].name = parent.name
-                moved[f"{name}.{enum.name}"] = f"{name}.{parent.name}.{parent.name}"
-                scope.enum_type.remove(enum)
-            taken |= values
+    new_names = _move_colliding_enums(scopes)
     for _, scope in scopes:
         for field in _fields(scope):
-            if field.type_name in moved:
-                field.type_name = moved[field.type_name]
+            if field.type_name in new_names:
+                field.type_name = new_names[field.type_name]
+
+
+def _move_colliding_enums(scopes: list[tuple[str, Any]]) -> dict[str, str]:
+    """Wrap each enum whose values collide with other names in a message. Return the new full names by the old ones.
+
+    Java scopes a value by its enum, but this runtime scopes it by the enum's parent.
+    """
+    used_names = set()
+    for prefix, scope in scopes:
+        used_names.add(prefix)
+        used_names.update(f"{prefix}.{enum.name}" for enum in scope.enum_type)
+    new_names = {}
+    for prefix, scope in scopes:
+        for enum in list(scope.enum_type):
+            value_names = {f"{prefix}.{value.name}" for value in enum.value}
+            if value_names & used_names:
+                parent = _children(scope).add(name=f"{enum.name}_Scope", enum_type=[enum])
+                parent.enum_type[0].name = parent.name
+                new_names[f"{prefix}.{enum.name}"] = f"{prefix}.{parent.name}.{parent.name}"
+                scope.enum_type.remove(enum)
+            used_names |= value_names
+    return new_names
 
 
 def _scopes(files: list[Any]) -> Iterator[tuple[str, Any]]:
@@ -89,38 +105,46 @@ def _fields(scope: Any) -> list[Any]:
     return [*getattr(scope, "field", ()), *scope.extension]
 
 
+def _without_suffix(text: str) -> str:
+    return proto_text.SUFFIX.sub("", text)
+
+
 def _restore_names(scope: Any) -> None:
     """Remove the suffixes. A field loses a JSON name that could also mean another field."""
     for enum in scope.enum_type:
         for value in enum.value:
-            value.name = proto_text.SUFFIX.sub("", value.name)
+            value.name = _without_suffix(value.name)
     spellings: Counter[str] = Counter()
     for field in _fields(scope):
-        field.name, field.json_name = (
-            proto_text.SUFFIX.sub("", name) for name in (field.name, field.json_name)
-        )
+        field.name = _without_suffix(field.name)
+        field.json_name = _without_suffix(field.json_name)
         spellings.update({field.name, field.json_name})
     for field in _fields(scope):
         if spellings[field.json_name] > 1:
             field.json_name = field.name
     # The name of a oneof appears only in error messages, so it keeps its suffix if a field has the same name.
     for oneof in getattr(scope, "oneof_decl", ()):
-        if (name := proto_text.SUFFIX.sub("", oneof.name)) not in spellings:
+        name = _without_suffix(oneof.name)
+        if name not in spellings:
             oneof.name = name
             spellings[name] += 1
 
 
 def _sources(schema: Schema) -> tuple[dict[str, str], list[str]]:
     """Return the text of each file, so that protoc has no reason to look for one elsewhere, and the missing imports."""
-    references = {name: text for name, text in schema.references if _FILE_NAME.fullmatch(name)} | {
-        _ROOT: schema.text
-    }
+    references = {name: text for name, text in schema.references if _FILE_NAME.fullmatch(name)}
+    references[_ROOT] = schema.text
 
     def text_of(name: str) -> str | None:
         return references[name] if name in references else _built_in(name)
 
+    def is_available(name: str) -> bool:
+        return text_of(name) is not None
+
     sources: dict[str, str] = {}
-    missing, pending, numbers = [], [_ROOT], itertools.count()
+    missing = []
+    pending = [_ROOT]
+    suffix_numbers = itertools.count()
     while pending:
         name = pending.pop()
         if name in sources:
@@ -128,13 +152,14 @@ def _sources(schema: Schema) -> tuple[dict[str, str], list[str]]:
         if name == _DESCRIPTOR:
             # protoc interprets options with this file, so its names must stay.
             sources[name] = _built_in(name) or ""
-        elif (text := text_of(name)) is None:
+            continue
+        text = text_of(name)
+        if text is None:
             missing.append(name)
         else:
-            sources[name], imports = proto_text.reduce(
-                text, lambda other: text_of(other) is not None, numbers
-            )
-            pending += imports
+            reduced = proto_text.reduce(text, is_available, suffix_numbers)
+            sources[name] = reduced.text
+            pending += reduced.imports
     return sources, missing
 
 
@@ -153,6 +178,7 @@ def _run_protoc(sources: dict[str, str], scratch: Path) -> list[Any]:
     for name, text in sources.items():
         (folder / name).parent.mkdir(parents=True, exist_ok=True)
         (folder / name).write_text(text, "utf-8")
+    # protoc runs in this process, and writes its errors directly to file descriptor 2.
     stderr = os.dup(2)
     try:
         with log.open("wb") as file:
@@ -164,8 +190,8 @@ def _run_protoc(sources: dict[str, str], scratch: Path) -> list[Any]:
         os.dup2(stderr, 2)
         os.close(stderr)
     if status:
-        errors = re.findall(r"(?m)^\S+:\d+:\d+: (?!warning).*", text := log.read_text("utf-8", "replace"))
-        raise SchemaError(
-            (errors[0] if errors else text).replace(f"{folder}/", "").replace(f"{_ROOT}:", "line ")
-        )
+        log_text = log.read_text("utf-8", "replace")
+        errors = re.findall(r"(?m)^\S+:\d+:\d+: (?!warning).*", log_text)
+        message = errors[0] if errors else log_text
+        raise SchemaError(message.replace(f"{folder}/", "").replace(f"{_ROOT}:", "line "))
     return list(descriptor_pb2.FileDescriptorSet.FromString(output.read_bytes()).file)

@@ -2,6 +2,11 @@
 
 Options, services, reserved names and unavailable imports are removed. Each field, oneof and enum value gets a unique
 suffix, because protoc rejects names that would collide in generated code. Line numbers stay, for protoc's messages.
+
+    string id = 1 [deprecated = true];    becomes    string idZq0Zq = 1 ;
+
+The text is split into tokens, and the tokens into statements. Reducing a statement gives one replacement for each of its
+tokens, which is written at that token's position. An empty replacement removes the token.
 """
 
 from __future__ import annotations
@@ -12,6 +17,7 @@ from typing import Final, NamedTuple
 
 SUFFIX: Final = re.compile(r"Zq\d+Zq")
 """The suffix of a name. It has no underscore, so it is the same in the field's JSON name."""
+# A comment, a string, a word, or any other visible character.
 _TOKEN: Final = re.compile(
     r"""//[^\n]*|/\*.*?\*/|"(?:[^"\\\n]|\\.)*"|'(?:[^'\\\n]|\\.)*'|\w+|\S""", re.DOTALL
 )
@@ -44,21 +50,29 @@ def reduce(text: str, is_available: Callable[[str], bool], numbers: Iterator[int
             # Adjacent strings form one name.
             name = "".join(token[1:-1] for token in statement if token[0] in "\"'")
             is_kept = name not in imports and "option" not in statement and is_available(name)
-            edited += statement if is_kept else [""] * len(statement)
+            edited += statement if is_kept else _removed(statement)
             imports.append(name)
         else:
             edited += _reduce_statement(statement, numbers)
-    pieces, position = [], 0
-    for match, token in zip(matches, edited, strict=True):
-        pieces += [re.sub(r"[^\n]", " ", text[position : match.start()]), token.ljust(len(match[0]))]
+    return Reduced(_replace_tokens(text, matches, edited), imports)
+
+
+def _replace_tokens(text: str, matches: list[re.Match[str]], replacements: list[str]) -> str:
+    """Return the text with its tokens replaced and its comments blanked. Every token stays on its line."""
+    pieces = []
+    position = 0
+    for match, replacement in zip(matches, replacements, strict=True):
+        gap = text[position : match.start()]
+        pieces.append(re.sub(r"[^\n]", " ", gap))
+        pieces.append(replacement.ljust(len(match[0])))
         position = match.end()
-    return Reduced("".join(pieces), imports)
+    return "".join(pieces)
 
 
 def _statements(tokens: list[str]) -> Iterator[list[str]]:
     """Split tokens after each `;`, `{` and `}`. Option values, and blocks that are removed, are not split."""
     statement: list[str] = []
-    depth = 0
+    depth = 0  # The number of open brackets and braces within the current statement.
     for token in tokens:
         statement.append(token)
         opens_block = token == "{" and not depth and statement[0] != "option"  # noqa: S105 - not a password
@@ -76,34 +90,66 @@ def _is_unneeded_block(statement: list[str]) -> bool:
     return is_service or _OPTIONS_EXTENSION.match("".join(statement[:8])) is not None
 
 
+def _removed(tokens: list[str]) -> list[str]:
+    return [""] * len(tokens)
+
+
+def _next_suffix(numbers: Iterator[int]) -> str:
+    return f"Zq{next(numbers)}Zq"
+
+
 def _reduce_statement(statement: list[str], numbers: Iterator[int]) -> list[str]:
     """Return one replacement for each token."""
-    keyword, removed = statement[0], [""] * len(statement)
-    # After an option with a value in braces, `;` is a statement of its own, which protoc rejects in a oneof.
-    if keyword == ";" or _is_unneeded_block(statement) or (keyword == "reserved" and "=" not in statement):
-        return removed
+    keyword = statement[0]
+    if keyword == ";":
+        # After an option with a value in braces, `;` is a statement of its own, which protoc rejects in a oneof.
+        return _removed(statement)
+    if _is_unneeded_block(statement):
+        return _removed(statement)
+    # An enum value may have the name of a keyword, as in `reserved = 1;` or `option = 2;`.
+    if keyword == "reserved" and "=" not in statement:
+        return _removed(statement)
     if keyword == "option" and statement[1:2] != ["="]:
-        if statement[1:3] == ["map_entry", "="]:
-            return [keyword, _MAP_MARKER, *statement[2:]]
-        if not _NEEDED_OPTION.match("".join(statement[1:])):
-            return removed
-        return [*statement[:-1], "};"] if statement[-1] == "}" else statement
-    if statement[:2] == ["edition", "="] and re.fullmatch(
-        r"""["'](?!2023)\d+["'];""", "".join(statement[2:])
-    ):
+        return _reduce_option(statement)
+    if _is_edition_after_2023(statement):
         return [*statement[:-1], f"; {_ANY_NAMING_STYLE}"]
     if keyword == "oneof" and statement[2:] == ["{"]:
-        return [keyword, f"{statement[1]}Zq{next(numbers)}Zq", "{"]
-    start = statement.index("[") if "[" in statement else len(statement)
-    head, tail = statement[:start], statement[start:]
+        return [keyword, statement[1] + _next_suffix(numbers), "{"]
+    return _reduce_declaration(statement, numbers)
+
+
+def _is_edition_after_2023(statement: list[str]) -> bool:
+    if statement[:2] != ["edition", "="]:
+        return False
+    return re.fullmatch(r"""["'](?!2023)\d+["'];""", "".join(statement[2:])) is not None
+
+
+def _reduce_option(statement: list[str]) -> list[str]:
+    """Reduce a statement of the form `option name = value;`."""
+    if statement[1:3] == ["map_entry", "="]:
+        return ["option", _MAP_MARKER, *statement[2:]]
+    if not _NEEDED_OPTION.match("".join(statement[1:])):
+        return _removed(statement)
+    if statement[-1] == "}":
+        return [*statement[:-1], "};"]  # The original `;` is a statement of its own, and is removed.
+    return statement
+
+
+def _reduce_declaration(statement: list[str], numbers: Iterator[int]) -> list[str]:
+    """Add a suffix to the name in `... name = number [options];`, and reduce the options. Other statements stay."""
+    bracket = statement.index("[") if "[" in statement else len(statement)
+    head, tail = statement[:bracket], statement[bracket:]
     if "=" in head[1:-1] and statement[-1] == ";":
         equals = head.index("=", 1)
         # `syntax` and `edition` have a string, and declarations have a number.
-        if head[equals + 1][0] not in "\"'":
-            head[equals - 1] += f"Zq{next(numbers)}Zq"
-    if tail[-2:-1] == ["]"]:
-        tail = [_needed_options(tail[1:-2]), *[""] * (len(tail) - 2), tail[-1]]
-    return head + tail
+        is_string = head[equals + 1].startswith(('"', "'"))
+        if not is_string:
+            head[equals - 1] += _next_suffix(numbers)
+    has_options = tail[-2:-1] == ["]"]
+    if not has_options:
+        return head + tail
+    # The opening bracket is replaced by all options that are kept, and the tokens up to the last one are removed.
+    return [*head, _needed_options(tail[1:-2]), *_removed(tail[1:-1]), tail[-1]]
 
 
 def _needed_options(tokens: list[str]) -> str:

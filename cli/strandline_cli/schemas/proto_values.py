@@ -63,17 +63,25 @@ def checked_message(value: Any, descriptor: Any, path: str) -> Any:
         raise unexpected(path, f"{name} as a JSON object", value)
     if name == _ANY and value:
         return _checked_any(value, descriptor.file.pool, path)
+    return _checked_members(value, descriptor, path)
+
+
+def _checked_members(value: dict[str, Any], descriptor: Any, path: str) -> dict[str, Any]:
+    """Check the members of an ordinary message. A field has two spellings, and may appear with only one of them."""
+    name = descriptor.full_name
     fields = _fields_by_spelling(descriptor)
     checked: dict[str, Any] = {}
-    spellings: dict[int, str] = {}
+    key_by_number: dict[int, str] = {}
     for key, member in value.items():
         if key not in fields:
             raise mismatch(
                 path, f"{name} has no field {key!r}; it has {', '.join(descriptor.fields_by_name)}"
             )
-        if (earlier := spellings.setdefault(fields[key].number, key)) != key:
-            raise mismatch(path, f"{earlier!r} and {key!r} are the same field")
-        checked[key] = None if member is None else _checked_field(member, fields[key], f"{path}.{key}")
+        field = fields[key]
+        if field.number in key_by_number:
+            raise mismatch(path, f"{key_by_number[field.number]!r} and {key!r} are the same field")
+        key_by_number[field.number] = key
+        checked[key] = None if member is None else _checked_field(member, field, f"{path}.{key}")
     return checked
 
 
@@ -94,10 +102,11 @@ def _checked_any(value: dict[str, Any], pool: Any, path: str) -> dict[str, Any]:
         descriptor = pool.FindMessageTypeByName(str(url).rpartition("/")[2])
     except KeyError:
         raise unexpected(f"{path}.@type", "a message of the schema or its imports", url) from None
-    if (
-        descriptor.full_name not in (_ANY, *_JSON_TYPES, *_TEXT_TYPES)
-        and descriptor.file.name != _WRAPPERS_FILE
-    ):
+    # A well-known type with its own JSON form is under the key "value". Other messages have their fields beside "@type".
+    has_own_form = (
+        descriptor.full_name in (_ANY, *_JSON_TYPES, *_TEXT_TYPES) or descriptor.file.name == _WRAPPERS_FILE
+    )
+    if not has_own_form:
         return {"@type": url, **checked_message(members, descriptor, path)}
     if members.keys() != {"value"}:
         raise unexpected(path, 'exactly "@type" and "value"', value)
@@ -158,12 +167,11 @@ def _scalar(value: Any, field: Any) -> Any:
         if field.type == field.TYPE_STRING or (field.enum_type and value in field.enum_type.values_by_name):
             return value
         if field.type == field.TYPE_BYTES:
-            # The mapping allows both alphabets, with or without padding. The `base64` command adds line breaks.
-            text = value.translate(str.maketrans("-_", "+/", "\r\n")).rstrip("=")
-            return base64.urlsafe_b64encode(from_base64(text + "=" * (-len(text) % 4))).decode()
+            return _normalized_base64(value)
     digits = value.text if isinstance(value, Number) else value
     if isinstance(digits, str) and field.cpp_type in _INTEGERS:
-        exact, allowed = Decimal(digits), _INTEGERS[field.cpp_type]
+        exact = Decimal(digits)
+        allowed = _INTEGERS[field.cpp_type]
         if allowed.start <= exact < allowed.stop and exact == int(exact):
             return int(exact)
     if isinstance(digits, str) and field.type in (field.TYPE_FLOAT, field.TYPE_DOUBLE):
@@ -172,9 +180,20 @@ def _scalar(value: Any, field: Any) -> Any:
     raise ValueError(field.name)
 
 
+def _normalized_base64(text: str) -> str:
+    """Return Base64 in the URL-safe alphabet, with padding. Raises ValueError.
+
+    The JSON mapping allows both alphabets, with or without padding. The `base64` command adds line breaks.
+    """
+    standard = text.translate(str.maketrans("-_", "+/", "\r\n")).rstrip("=")
+    padding = "=" * (-len(standard) % 4)
+    return base64.urlsafe_b64encode(from_base64(standard + padding)).decode()
+
+
 def _describe(field: Any) -> str:
     if field.enum_type:
         return f"one of {', '.join(field.enum_type.values_by_name)}"
-    if (allowed := _INTEGERS.get(field.cpp_type)) is not None:
+    if field.cpp_type in _INTEGERS:
+        allowed = _INTEGERS[field.cpp_type]
         return f"an integer from {allowed.start} to {allowed.stop - 1}"
     return _EXPECTED[field.type]

@@ -18,20 +18,22 @@ from strandline_cli.schemas.model import Schema, SchemaError
 from strandline_cli.schemas.proto_compiler import adapt_to_runtime, compile_files
 from strandline_cli.schemas.proto_values import checked_message
 
+_FIRST_MESSAGE = (0,)
+
 
 class Protobuf:
-    """See `Format`."""
+    """A compiled Protobuf schema, which implements `Format`."""
 
     def __init__(self, schema: Schema, scratch: Path) -> None:
         self._pool = descriptor_pool.DescriptorPool()
         files = compile_files(schema, scratch)
         root = files[-1]
-        self._names = dict(_messages(root.message_type, root.package))
-        self.message_names = list(self._names.values())
+        self._name_by_path = dict(_messages(root.message_type, root.package))
+        self.message_names = list(self._name_by_path.values())
         """The full names of the messages, in the order of the text."""
         # Other clients take the indexes from a descriptor, in which the entry type of each map is a nested message.
         compiled = _messages(root.message_type, root.package, counts_maps=True)
-        self._readable = dict(compiled) | self._names
+        self._name_by_readable_path = dict(compiled) | self._name_by_path
         adapt_to_runtime(files)
         for file in files:
             self._pool.Add(file)
@@ -40,58 +42,66 @@ class Protobuf:
         """See `Format.decode`."""
         name, serialized = self.split(data)
         message = self.message_class(name).FromString(serialized)
-        found = self.to_json(message)
+        document = self.to_json(message)
         # Almost any bytes parse as unknown fields, so a damaged record would otherwise look like one with defaults.
         size = message.ByteSize()
         message.DiscardUnknownFields()
-        if unknown_bytes := size - message.ByteSize():
-            found["@unknownFieldBytes"] = unknown_bytes
-        return exact_json.dumps(found), name
+        unknown_bytes = size - message.ByteSize()
+        if unknown_bytes:
+            document["@unknownFieldBytes"] = unknown_bytes
+        return exact_json.dumps(document), name
 
     def split(self, data: bytes) -> tuple[str, bytes]:
         """Return the full name of the message that the indexes select, and the data after them."""
         stream = io.BytesIO(data)
-        path = tuple(_read_index(stream) for _ in range(_read_index(stream))) or (0,)
-        if (name := self._readable.get(path)) is None:
+        count = _read_index(stream)
+        path = tuple(_read_index(stream) for _ in range(count)) if count else _FIRST_MESSAGE
+        name = self._name_by_readable_path.get(path)
+        if name is None:
             raise SchemaError(f"the schema has no message with the indexes {list(path)}")
         return name, stream.read()
 
     def to_json(self, message: Any) -> Any:
         """Return a message as a value for `exact_json.dumps`."""
-        found = json_format.MessageToDict(
+        document = json_format.MessageToDict(
             message,
             always_print_fields_with_no_presence=True,
             preserving_proto_field_name=True,
             descriptor_pool=self._pool,
         )
-        return _in_schema_order(found, message.DESCRIPTOR)
+        return _in_schema_order(document, message.DESCRIPTOR)
 
     def encode(self, text: bytes, message: str) -> bytes:
         """See `Format.encode`."""
-        paths = [path for path, name in self._names.items() if name == message] or [
-            path for path, name in self._names.items() if name.endswith(f".{message}")
-        ]
-        if message and len(paths) != 1:
-            raise SchemaError(f"--message must be one of {', '.join(self._names.values())}")
-        path = paths[0] if message else (0,)
-        if path not in self._names:
+        path = self._path_of(message) if message else _FIRST_MESSAGE
+        if path not in self._name_by_path:
             raise SchemaError("the schema has no message")
-        parsed = self.message_class(self._names[path])()
+        parsed = self.message_class(self._name_by_path[path])()
         value = checked_message(exact_json.loads(text, unique_names=True), parsed.DESCRIPTOR, "")
         json_format.ParseDict(value, parsed, descriptor_pool=self._pool)
-        indexes = (0,) if path == (0,) else (len(path), *path)
+        indexes = (0,) if path == _FIRST_MESSAGE else (len(path), *path)
         return b"".join(map(_index_bytes, indexes)) + bytes(parsed.SerializeToString())
+
+    def _path_of(self, message: str) -> tuple[int, ...]:
+        """Return the indexes of the message with this full name, or else of the only one whose name ends with it."""
+        paths = [path for path, name in self._name_by_path.items() if name == message]
+        if not paths:
+            paths = [path for path, name in self._name_by_path.items() if name.endswith(f".{message}")]
+        if len(paths) != 1:
+            raise SchemaError(f"--message must be one of {', '.join(self._name_by_path.values())}")
+        return paths[0]
 
     def message_class(self, name: str) -> Any:
         """Return the class of the message with this full name."""
         return message_factory.GetMessageClass(self._pool.FindMessageTypeByName(name))
 
 
-def _in_schema_order(found: Any, descriptor: Any) -> Any:
+def _in_schema_order(document: Any, descriptor: Any) -> Any:
     """Sort the top-level fields, because the library puts those with default values last."""
-    if not isinstance(found, dict):
-        return found
-    return {field.name: found[field.name] for field in descriptor.fields if field.name in found} | found
+    if not isinstance(document, dict):
+        return document
+    in_order = {field.name: document[field.name] for field in descriptor.fields if field.name in document}
+    return in_order | document
 
 
 def _messages(
@@ -111,20 +121,24 @@ def _messages(
 
 
 def _read_index(stream: io.BytesIO) -> int:
+    """Read a zigzag varint of at most five bytes. Raises SchemaError if it is truncated, too long or negative."""
     value = 0
     for shift in range(0, 35, 7):
-        if not (byte := stream.read(1)):
+        byte = stream.read(1)
+        if not byte:
             break
         value |= (byte[0] & 0x7F) << shift
-        if byte[0] < 0x80:
-            if value & 1:
+        if byte[0] < 0x80:  # the last byte
+            if value & 1:  # a negative number
                 break
             return value >> 1
     raise SchemaError("the message indexes after the schema id are invalid")
 
 
 def _index_bytes(index: int) -> bytes:
-    value, data = index << 1, bytearray()
+    """Return an index as a zigzag varint."""
+    value = index << 1
+    data = bytearray()
     while value >= 0x80:
         data.append(value & 0x7F | 0x80)
         value >>= 7

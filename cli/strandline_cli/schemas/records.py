@@ -31,7 +31,9 @@ class Part(NamedTuple):
         """The JSON, or else the stored bytes. A decoded string has no quotes, so that it looks like a text key."""
         if self.json is None:
             return self.data
-        return str(exact_json.loads(self.json)).encode() if self.json.startswith(b'"') else self.json
+        if self.json.startswith(b'"'):
+            return str(exact_json.loads(self.json)).encode()
+        return self.json
 
 
 class Decoder:
@@ -57,16 +59,13 @@ class Decoder:
 
     def key(self, data: bytes | None) -> Part:
         """Decode a key. Most topics with a schema have text keys, so text is not a failure."""
-        if (
-            data is None
-            or not self.is_active
-            or self.key_type == key_types.TEXT
-            or (self.key_type is None and is_text(data))
-        ):
+        if data is None or not self.is_active or self.key_type == key_types.TEXT:
             return Part(data)
         if self.key_type is None:
+            if is_text(data):
+                return Part(data)
             part = self._decode(data, f"{self._topic}-key")
-            if part.error and len(data) in (4, 8, 16):
+            if part.error and len(data) in (4, 8, 16):  # the sizes of an int, a long and a UUID
                 return part._replace(error=f"{part.error}; if it is a number or a UUID, choose its key type")
             return part
         try:
@@ -93,11 +92,14 @@ class Decoder:
 
     def has_key(self, data: bytes | None, wanted: bytes) -> bool:
         """Return whether a key is `wanted`, either as it is stored or as its schema decodes it."""
-        if data == wanted or self._codec is None or self.key_type is not None:
-            return data == wanted
+        if data == wanted:
+            return True
+        if self._codec is None or self.key_type is not None:
+            return False  # The key has no schema that could decode it.
         part = self.key(data)
         if part.json is None:
-            self.key_failure = self.key_failure or part.error
+            if not self.key_failure:
+                self.key_failure = part.error
             return False
         try:
             return part.shown == wanted or bool(exact_json.loads(part.json) == exact_json.loads(wanted))
@@ -114,12 +116,12 @@ def is_text(data: bytes) -> bool:
 
 
 def json_line(
-    message: Message, key: Part, value: Part, headers: Sequence[tuple[str, bytes | None]], **more: str
+    message: Message, key: Part, value: Part, headers: Sequence[tuple[str, bytes | None]], **extra_fields: str
 ) -> bytes:
     """Return a record as JSON that `produce --json` reads back. What was not decoded is preserved byte for byte."""
     import orjson
 
-    found = {
+    fields = {
         "topic": message.topic(),
         "partition": message.partition(),
         "offset": message.offset(),
@@ -127,9 +129,9 @@ def json_line(
         **_json_fields("key", key),
         **_json_fields("value", value),
         "headers": [{"key": name, **_json_fields("value", Part(data))} for name, data in headers],
-        **more,
+        **extra_fields,
     }
-    return escape_json(orjson.dumps(found).decode()).encode()
+    return escape_json(orjson.dumps(fields).decode()).encode()
 
 
 def _json_fields(name: str, part: Part) -> dict[str, Any]:

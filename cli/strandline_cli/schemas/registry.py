@@ -22,7 +22,7 @@ MAX_VERSIONS: Final = 1_000
 TIMEOUT_S: Final = 15.0
 """The timeout for a schema together with its references."""
 _CONTEXT: Final = re.compile(r":\.[^:]*:")
-_CREDENTIALS: Final = "check basic.auth.user.info in the file of --schema-registry-properties"
+_CREDENTIALS_HINT: Final = "check basic.auth.user.info in the file of --schema-registry-properties"
 
 
 class UnavailableError(SchemaError):
@@ -50,8 +50,9 @@ class Registry:
         self._headers = {
             "Accept": "application/vnd.schemaregistry.v1+json, application/json",
             "Accept-Encoding": "identity",
-            **({"Authorization": authorization} if authorization else {}),
         }
+        if authorization:
+            self._headers["Authorization"] = authorization
 
     def check(self) -> None:
         """Raise UnavailableError if the address, the certificate or the password is wrong."""
@@ -76,56 +77,56 @@ class Registry:
     def by_id(self, schema_id: int, subject: str = "") -> Schema:
         """Return the schema with this id in the context that has it under `subject`, or else in the default context."""
         deadline = time.monotonic() + TIMEOUT_S
-        path, what = f"/schemas/ids/{schema_id}", f"schema {schema_id}"
-        query = f"?subject={quote(subject, safe='', errors='replace')}" if subject else ""
+        path = f"/schemas/ids/{schema_id}"
+        what = f"schema {schema_id}"
+        if not subject:
+            return self._with_references(schema_id, self._get(path, what, deadline), deadline)
+        query = f"?subject={_quoted(subject)}"
         try:
             response = self._get(path + query, what, deadline)
         except _RejectedError as error:
-            # The records of a topic need not use the topic's subject. After a denial, though, the context is unknown.
-            if not query or (
-                error.status == 403 and len(self._get_names("/contexts", "contexts", deadline)) > 1
-            ):
-                raise
-            query, response = "", self._get(path, what, deadline)
-        if query and response.get("references") and not response.get("subject"):
+            if error.status == 403:
+                # After a denial the context is unknown, and the id may mean another schema in the default context.
+                contexts = self._get_names("/contexts", "contexts", deadline)
+                if len(contexts) > 1:
+                    raise
+            # The records of a topic need not use the topic's subject.
+            return self._with_references(schema_id, self._get(path, what, deadline), deadline)
+        if response.get("references") and not response.get("subject"):
             # Older registries do not report the context in which they found the id, and the references need it.
             subjects = self._get_names(
                 f"{path}/subjects{query}&deleted=true", f"the subjects of {what}", deadline
             )
-            response["subject"] = next(iter(subjects), subject)
+            response["subject"] = subjects[0] if subjects else subject
         return self._with_references(schema_id, response, deadline)
 
     def by_subject(self, subject: str, version: int | None) -> tuple[Schema, set[str]]:
         """Return a version of a subject, or else its latest one, and the types of its enabled rules for writing."""
         deadline = time.monotonic() + TIMEOUT_S
-        found = self._version(subject, version, deadline)
+        response = self._version(subject, version, deadline)
         try:
-            rules = {
-                str(rule.get("type"))
-                for kind in ("domainRules", "encodingRules")
-                for rule in (found.get("ruleSet") or {}).get(kind) or ()
-                if not rule.get("disabled")
-            }
+            rules = _enabled_rule_types(response)
         except (AttributeError, TypeError):
             raise SchemaError(f"the registry returned invalid rules for subject {subject}") from None
-        if type(found.get("id")) is not int or not 0 < found["id"] < 1 << 31:
+        if type(response.get("id")) is not int or not 0 < response["id"] < 1 << 31:
             raise SchemaError(f"the registry returned no schema id for subject {subject}")
-        return self._with_references(found["id"], found, deadline), rules
+        return self._with_references(response["id"], response, deadline), rules
 
     def versions(self, subject: str) -> list[Schema]:
         """Return a subject's latest `MAX_VERSIONS` versions from old to new, including soft-deleted ones.
 
         The list is empty if the registry lacks the subject or denies access to it.
         """
-        path = f"/subjects/{quote(subject, safe='', errors='replace')}/versions?deleted=true"
+        path = f"/subjects/{_quoted(subject)}/versions?deleted=true"
         names = self._get_names(path, f"subject {subject}", time.monotonic() + TIMEOUT_S)
+        versions = sorted(int(name) for name in names if name.isdecimal())
         schemas = []
-        for version in sorted(int(name) for name in names if name.isdecimal())[-MAX_VERSIONS:]:
+        for version in versions[-MAX_VERSIONS:]:
             deadline = time.monotonic() + TIMEOUT_S
             try:
-                found = self._version(subject, version, deadline, "?deleted=true")
-                if type(found.get("id")) is int:
-                    schemas.append(self._with_references(found["id"], found, deadline))
+                response = self._version(subject, version, deadline, "?deleted=true")
+                if type(response.get("id")) is int:
+                    schemas.append(self._with_references(response["id"], response, deadline))
             except (UnavailableError, ServerError):
                 raise
             except SchemaError:
@@ -135,13 +136,14 @@ class Registry:
     def _version(self, subject: str, version: int | None, deadline: float, query: str = "") -> dict[str, Any]:
         if not subject.strip("."):
             raise SchemaError(f"{subject!r} is not the name of a subject")
-        path = f"/subjects/{quote(subject, safe='', errors='replace')}/versions/{version or 'latest'}{query}"
+        path = f"/subjects/{_quoted(subject)}/versions/{version or 'latest'}{query}"
         what = f"version {version} of subject {subject}" if version else f"subject {subject}"
         response = self._get(path, what, deadline)
         # The registry may find a subject without a prefix in another context, and then reports its full name.
         return response | {"subject": subject} if _CONTEXT.match(subject) else response
 
     def _with_references(self, schema_id: int, root: Mapping[str, Any], deadline: float) -> Schema:
+        """Fetch the direct and indirect references of the response `root`, and return the complete schema."""
         texts: dict[str, str] = {}
         seen: set[str] = set()
         size = len(root["schema"])
@@ -155,12 +157,12 @@ class Registry:
                 if len(seen) > MAX_REFERENCES:
                     raise SchemaError(f"schema {schema_id} has more than {MAX_REFERENCES} references")
                 # Old records still need a version that was soft-deleted.
-                found = self._version(subject, version if version > 0 else None, deadline, "?deleted=true")
-                size += len(found["schema"])
+                response = self._version(subject, version if version > 0 else None, deadline, "?deleted=true")
+                size += len(response["schema"])
                 if size > MAX_SCHEMA_BYTES:
                     raise SchemaError(f"schema {schema_id} is larger than {MAX_SCHEMA_BYTES >> 20} MiB")
-                visit(found)
-                texts[name] = found["schema"]
+                visit(response)
+                texts[name] = response["schema"]
 
         visit(root)
         return Schema(schema_id, str(root.get("schemaType") or AVRO), root["schema"], tuple(texts.items()))
@@ -186,20 +188,23 @@ class Registry:
 
         import orjson
 
-        status, body = asyncio.run(self._request(path, max(deadline - time.monotonic(), 0.001)))
+        timeout_s = max(deadline - time.monotonic(), 0.001)
+        status, body = asyncio.run(self._request(path, timeout_s))
         if status == 401:
-            raise UnavailableError(f"{self.url} requires a valid user name and password; {_CREDENTIALS}")
+            raise UnavailableError(f"{self.url} requires a valid user name and password; {_CREDENTIALS_HINT}")
         if 300 <= status < 400:
             raise UnavailableError(
                 f"{self.url} responds with a redirect, which is not followed; give the registry's final URL"
             )
         if status == 403:
-            raise _RejectedError(status, f"the registry denies access to {what}; {_CREDENTIALS}")
+            raise _RejectedError(status, f"the registry denies access to {what}; {_CREDENTIALS_HINT}")
         if status == 404:
             raise _RejectedError(status, f"the registry has no {what}")
         if status != 200:
             message = f"the registry responded with status {status} for {what}"
-            raise _RejectedError(status, message) if status in (400, 405, 422, 501) else ServerError(message)
+            if status in (400, 405, 422, 501):
+                raise _RejectedError(status, message)
+            raise ServerError(message)
         if len(body) > MAX_SCHEMA_BYTES:
             raise SchemaError(f"{what} is larger than {MAX_SCHEMA_BYTES >> 20} MiB")
         try:
@@ -213,14 +218,20 @@ class Registry:
         import aiohttp
         from yarl import URL
 
-        url, body = URL(str(URL(self.url)).rstrip("/") + path, encoded=True), bytearray()
+        # The path is quoted already, and must not be normalized.
+        encoded_base = str(URL(self.url)).rstrip("/")
+        url = URL(encoded_base + path, encoded=True)
+        body = bytearray()
         try:
             async with (
                 asyncio.timeout(timeout_s),
                 aiohttp.ClientSession(headers=self._headers, auto_decompress=False) as session,
                 session.get(url, allow_redirects=False, ssl=self._tls or True) as response,
             ):
-                while len(body) <= MAX_SCHEMA_BYTES and (piece := await response.content.readany()):
+                while len(body) <= MAX_SCHEMA_BYTES:
+                    piece = await response.content.readany()
+                    if not piece:
+                        break
                     body += piece
                 return response.status, body
         except aiohttp.ClientConnectorCertificateError as error:
@@ -237,6 +248,20 @@ class Registry:
             raise UnavailableError(
                 f"no response from {self.url} ({reason}); check the URL, and whether it needs https or a client certificate"
             ) from None
+
+
+def _quoted(subject: str) -> str:
+    return quote(subject, safe="", errors="replace")
+
+
+def _enabled_rule_types(response: Mapping[str, Any]) -> set[str]:
+    """Return the types of a version's rules for writing. Raises AttributeError or TypeError for malformed rules."""
+    rule_set = response.get("ruleSet") or {}
+    rule_types: set[str] = set()
+    for kind in ("domainRules", "encodingRules"):
+        rules = rule_set.get(kind) or ()
+        rule_types.update(str(rule.get("type")) for rule in rules if not rule.get("disabled"))
+    return rule_types
 
 
 def _references(schema_id: int, schema: Mapping[str, Any]) -> list[tuple[str, str, int]]:

@@ -49,7 +49,8 @@ def handle_request(formats: dict[int, Format], operation: str, *arguments: Any) 
 
 def _handle_record(formats: dict[int, Format], operation: str, handle: int, *arguments: Any) -> Any:
     if operation == "load":
-        formats[handle] = compile_schema(Schema(*arguments[0]), Path(arguments[1]))
+        schema_fields, scratch = arguments
+        formats[handle] = compile_schema(Schema(*schema_fields), Path(scratch))
         return None
     if operation == "encode":
         return formats[handle].encode(*arguments)
@@ -63,7 +64,7 @@ def _prepare_for_arrow() -> None:
     """Keep pyarrow within the limit, which counts the address space that is reserved and not only what is used."""
     # Arrow's default allocator reserves a gigabyte at once, and NumPy reserves buffers for each core.
     os.environ.update(ARROW_DEFAULT_MEMORY_POOL="system", OMP_NUM_THREADS="1", ARROW_IO_THREADS="1")
-    # pyarrow imports these libraries if they are installed, and works without them.
+    # pyarrow imports these libraries if they are installed, and works without them. None makes their import fail.
     sys.modules.update(dict.fromkeys(("numpy", "pandas")))  # type: ignore[arg-type]
 
 

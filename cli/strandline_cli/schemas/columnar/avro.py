@@ -87,13 +87,14 @@ class _Plan(NamedTuple):
 
 
 class AvroColumns:
-    """See `ColumnFormat`."""
+    """Implements `ColumnFormat` for one Avro schema. The constructor builds a `_Plan` for each type in the schema."""
 
     def __init__(self, compiled: avro.Avro) -> None:
         self._avro = compiled
         self._limit = shapes.SizeLimit()
         self._recursive = _recursive_records(compiled.named)
         self._has_json = False
+        """Whether the schema has a recursive record, which becomes JSON text."""
         self._empty_items = 0
         """How many items without bytes the current record has so far."""
         self._root = self._plan(compiled.root, 0, is_root=True)
@@ -125,9 +126,10 @@ class AvroColumns:
 
     def _read(self, data: bytes) -> Any:
         self._empty_items = 0
-        value = (
-            data if self._avro.is_raw else avro.read_value(data, self._schema, names_records=self._has_json)
-        )
+        if self._avro.is_raw:
+            value: Any = data
+        else:
+            value = avro.read_value(data, self._schema, names_records=self._has_json)
         convert = self._root.convert
         return value if convert is None or value is None else convert(value)
 
@@ -156,12 +158,15 @@ class AvroColumns:
         if item.is_empty:
             counted = {"logicalType": "counted", "count": self._count_empty_item}
             items = _record_schema({"item": items}) | counted
-        plan, convert = _Plan(ListOf(item.shape), {"type": "array", "items": items}), item.convert
-        if convert is None:
+        plan = _Plan(ListOf(item.shape), {"type": "array", "items": items})
+        convert_item = item.convert
+        if convert_item is None:
             return plan
-        return plan._replace(
-            convert=lambda values: [None if value is None else convert(value) for value in values]
-        )
+
+        def convert(values: list[Any]) -> list[Any]:
+            return [None if value is None else convert_item(value) for value in values]
+
+        return plan._replace(convert=convert)
 
     def _count_empty_item(self, item: Any) -> Any:
         self._empty_items += 1
@@ -173,22 +178,27 @@ class AvroColumns:
         branches = [self._plan(branch, depth + 1, is_root=is_root) for branch in union]
         typed = {index: branch for index, branch in enumerate(branches) if branch.shape != shapes.NULL}
         if len(typed) <= 1:
+            # Every Arrow value may be null, so an optional value needs no union.
             only = next(iter(typed.values()), _Plan(shapes.NULL, "null"))
             return _Plan(only.shape, [branch.schema for branch in branches], only.convert)
-        uses = Counter(branch.shape.name for branch in typed.values())
+        name_counts = Counter(branch.shape.name for branch in typed.values())
         schemas: list[Any] = ["null"] * len(union)
         fields: dict[str, _Plan] = {}
         for index, branch in typed.items():
-            name, definition = branch.shape.name, self._avro.resolve(union[index])
-            if uses[name] > 1:
+            name = branch.shape.name
+            if name_counts[name] > 1:
+                # The short name is ambiguous, so the field gets the type's full name.
+                definition = self._avro.resolve(union[index])
                 name = shown_name(definition.get("name", definition["type"])).replace(".", "_")
             if name in fields:
                 raise SchemaError(f"a union has the type {name} twice")
-            schemas[index], fields[name] = _record_schema({name: branch.schema}), branch
+            schemas[index] = _record_schema({name: branch.schema})
+            fields[name] = branch
 
         def convert(value: Any) -> dict[str, Any]:
-            # JSON text needs the names of records, and fastavro then adds a name in every union.
-            ((name, member),) = (value[1] if isinstance(value, tuple) else value).items()
+            # If the schema has JSON text, fastavro reports record names, and returns each branch as a (name, record) pair.
+            branch_record = value[1] if isinstance(value, tuple) else value
+            ((name, member),) = branch_record.items()
             convert_member = fields[name].convert
             return {name: convert_member(member) if convert_member else member}
 
@@ -205,7 +215,8 @@ def _plan_record(name: str, fields: dict[str, _Plan]) -> _Plan:
 
     def convert(record: dict[str, Any]) -> dict[str, Any]:
         for field, convert_field in conversions:
-            if (value := record[field]) is not None:
+            value = record[field]
+            if value is not None:
                 record[field] = convert_field(value)
         return record
 
@@ -218,41 +229,44 @@ def _plan_record(name: str, fields: dict[str, _Plan]) -> _Plan:
 
 
 def _plan_map(item: _Plan) -> _Plan:
-    plan, convert = (
-        _Plan(MapOf(pa.string(), item.shape), {"type": "map", "values": item.schema}),
-        item.convert,
-    )
-    if convert is None:
+    plan = _Plan(MapOf(pa.string(), item.shape), {"type": "map", "values": item.schema})
+    convert_item = item.convert
+    if convert_item is None:
         return plan
-    return plan._replace(
-        convert=lambda values: {
-            key: None if value is None else convert(value) for key, value in values.items()
-        }
-    )
+
+    def convert(values: dict[str, Any]) -> dict[str, Any]:
+        return {key: None if value is None else convert_item(value) for key, value in values.items()}
+
+    return plan._replace(convert=convert)
 
 
 def _plan_scalar(schema: dict[str, Any]) -> _Plan:
-    kind, logical = schema["type"], schema.get("logicalType") or schema.get(COLUMN_TYPE)
+    kind = schema["type"]
+    logical = schema.get("logicalType") or schema.get(COLUMN_TYPE)
     if kind == "enum":
         return _Plan(Scalar(_short_name(schema), pa.string()), schema)
+    # Without the logical type, fastavro returns the stored number or bytes.
     stored = {"type": kind, "name": schema["name"], "size": schema["size"]} if kind == "fixed" else kind
     if logical in _TIME_TYPES:
         shape = Scalar(logical.replace("-", "_"), _TIME_TYPES[logical])
         return _Plan(shape, stored, _time_checker(logical) if logical in _UNITS_PER_DAY else None)
     if logical == "decimal":
-        return _plan_decimal(stored, schema.get("precision"), schema["scale"])._replace(
-            is_empty=schema.get("size") == 0
-        )
+        plan = _plan_decimal(stored, schema.get("precision"), schema["scale"])
+        return plan._replace(is_empty=schema.get("size") == 0)
     if logical == "big-decimal":
         return _Plan(Scalar("big_decimal", pa.string()), stored, _big_decimal_text)
     if logical == "duration":
         return _Plan(_DURATION, stored, _duration_fields)
     if logical == "uuid":
-        convert = (lambda data: str(UUID(bytes=data))) if kind == "fixed" else None
+        convert = _uuid_text if kind == "fixed" else None
         return _Plan(Scalar("uuid", pa.string()), stored, convert)
     if kind == "fixed":
         return _Plan(Scalar(_short_name(schema), pa.binary()), stored, is_empty=schema["size"] == 0)
     return _Plan(_PRIMITIVES[kind], stored, is_empty=kind == "null")
+
+
+def _uuid_text(data: bytes) -> str:
+    return str(UUID(bytes=data))
 
 
 def _time_checker(logical: str) -> Callable[[int], int]:
@@ -299,11 +313,15 @@ def _short_name(definition: dict[str, Any]) -> str:
 
 def _recursive_records(named: dict[str, Any]) -> set[str]:
     """Return the full names of the records that can contain themselves."""
-    contents = {
-        name: {inner for field in definition.get("fields", ()) for inner in _names_in(field["type"])}
-        for name, definition in named.items()
-    }
-    return {name for name in contents if shapes.contains_itself(name, lambda outer: contents.get(outer, ()))}
+    field_types: dict[str, set[str]] = {name: set() for name in named}
+    for name, definition in named.items():
+        for field in definition.get("fields", ()):
+            field_types[name].update(_names_in(field["type"]))
+
+    def types_in(name: str) -> set[str]:
+        return field_types.get(name, set())
+
+    return {name for name in named if shapes.contains_itself(name, types_in)}
 
 
 def _names_in(schema: Any) -> Iterator[str]:
@@ -313,5 +331,9 @@ def _names_in(schema: Any) -> Iterator[str]:
     elif isinstance(schema, list):
         for branch in schema:
             yield from _names_in(branch)
-    else:
-        yield from _names_in(schema.get("name") or schema.get("items", schema.get("values", [])))
+    elif "name" in schema:
+        yield schema["name"]
+    elif "items" in schema:
+        yield from _names_in(schema["items"])
+    elif "values" in schema:
+        yield from _names_in(schema["values"])

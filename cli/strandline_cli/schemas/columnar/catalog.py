@@ -32,16 +32,17 @@ class Catalog:
         self._schemas = {schema.id: schema for schema in self.versions}
         self._failures: dict[int, str] = {}
         """Why the records with each of these ids are errors."""
-        self._lookups = 0
+        self._lookup_count = 0
 
     def group(self, column: pa.Array) -> tuple[list[SchemaRows], Rejected]:
         """Split the rows of a column by their schemas. Tombstones are in no group."""
         headers = pc.binary_slice(column, 0, HEADER_BYTES)
         counts = pc.value_counts(headers.drop_null())
         # The most frequent ids are looked up first, so that damaged records do not use up their lookups.
-        distinct = counts.field("values").take(pc.array_sort_indices(counts.field("counts"), "descending"))
+        by_frequency = pc.array_sort_indices(counts.field("counts"), "descending")
+        distinct = counts.field("values").take(by_frequency)
         schemas: dict[bytes, Schema] = {}
-        reasons: list[str | None] = []
+        reasons: list[str | None] = []  # One entry for each distinct header.
         for header in distinct.to_pylist():
             try:
                 schemas[header] = self._schema_for(header)
@@ -49,7 +50,8 @@ class Catalog:
             except _BadIdError as error:
                 reasons.append(str(error))
         groups = list(_rows_by_schema(column, headers, schemas))
-        errors = pa.array(reasons, pa.string()).take(pc.index_in(headers, distinct))
+        header_of_row = pc.index_in(headers, distinct)
+        errors = pa.array(reasons, pa.string()).take(header_of_row)
         return groups, Rejected(pc.indices_nonzero(errors.is_valid()), errors.drop_null())
 
     def reject(self, schema: Schema, reason: str) -> None:
@@ -69,7 +71,7 @@ class Catalog:
             return self._schemas[schema_id]
 
     def _look_up(self, schema_id: int) -> None:
-        if self._lookups >= MAX_LOOKUPS:
+        if self._lookup_count >= MAX_LOOKUPS:
             raise _BadIdError(
                 f"schema {schema_id} is not a version of {self.subject}, and only {MAX_LOOKUPS} other ids are looked up"
             )
@@ -79,7 +81,7 @@ class Catalog:
             raise
         except SchemaError as error:
             self._failures[schema_id] = str(error)
-        self._lookups += 1
+        self._lookup_count += 1
 
 
 class _BadIdError(Exception):

@@ -52,7 +52,8 @@ class ColumnWorker:
     def infer_json(self, sample: pa.Array, schemas: list[Schema]) -> Shape:
         """Return the shape of a sample of JSON values, with what their schemas declare."""
         cpu_s = codec.SCHEMA_CPU_S + _cpu_s(sample)
-        shape: Shape = _unpickle(self._call(cpu_s, "infer_json", to_ipc(sample), list(map(tuple, schemas))))
+        plain_schemas = [tuple(schema) for schema in schemas]  # `marshal` rejects a NamedTuple.
+        shape: Shape = _unpickle(self._call(cpu_s, "infer_json", to_ipc(sample), plain_schemas))
         return shape
 
     def message_names(self, schema: Schema, sample: pa.Array) -> list[str]:
@@ -101,6 +102,7 @@ class ColumnWorker:
         return self._worker.call(cpu_s, "column", *request)
 
     def _call_format(self, schema: Schema, cpu_s: float, operation: str, *arguments: Any) -> Any:
+        """Load a schema in the worker, and call a method of its `ColumnFormat`. Raises UnusableSchemaError."""
         with self._exclusive_use():
             try:
                 handle = self._worker.load(schema)
@@ -121,7 +123,9 @@ def _cpu_s(column: pa.Array) -> float:
 
 
 def _decode_blocks(column: pa.Array, target: Shape, request: Callable[[pa.Array], bytes]) -> DecodedColumn:
-    data_type, overruns = shapes.arrow_type(target), 0
+    """Decode a column in blocks. A block that exceeds a limit is split until the responsible records are alone."""
+    data_type = shapes.arrow_type(target)
+    overruns = 0
 
     def decode(block: pa.Array) -> Iterator[DecodedColumn]:
         nonlocal overruns
@@ -147,12 +151,16 @@ def _decode_blocks(column: pa.Array, target: Shape, request: Callable[[pa.Array]
             )
             yield result
 
-    return DecodedColumn.concatenate([result for block in _blocks(column) for result in decode(block)])
+    results: list[DecodedColumn] = []
+    for block in _blocks(column):
+        results.extend(decode(block))
+    return DecodedColumn.concatenate(results)
 
 
 def _blocks(column: pa.Array) -> Iterator[pa.Array]:
     """Halve a column until each part is within the limits of a block, or is one row."""
-    if len(column) == 1 or (len(column) <= BLOCK_ROWS and column.total_values_length <= BLOCK_BYTES):
+    is_within_limits = len(column) <= BLOCK_ROWS and column.total_values_length <= BLOCK_BYTES
+    if is_within_limits or len(column) == 1:
         yield column
     else:
         middle = len(column) // 2

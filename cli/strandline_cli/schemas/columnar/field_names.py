@@ -28,6 +28,7 @@ def with_distinct_names(data_type: pa.DataType) -> pa.DataType:
         return pa.list_(with_distinct_names(data_type.value_type))
     if not pa.types.is_struct(data_type):
         return data_type
+    # A new name must also differ from the names of later fields, so `reserved` has all names from the start.
     reserved = {_folded(field.name) for field in data_type}
     used: set[bytes] = set()
     fields = []

@@ -44,6 +44,7 @@ _SCALARS: Final = {
     "number": shapes.DOUBLE,
 }
 _MAX_INTEGER_CHARACTERS: Final = 20
+"""No 64-bit integer has a longer text."""
 
 
 class _Position:
@@ -59,17 +60,20 @@ class _Position:
         self.is_free_form = False
         """Whether the position is recursive, too deep, or a map."""
         self.fields: dict[str, _Position] = {}
+        """The positions of the members, if objects occur here."""
         self.item: _Position | None = None
+        """The position of the items, if arrays occur here."""
 
     def field(self, name: str) -> _Position:
-        """Return the position of an object's member."""
+        """Return the position of an object's member, and add it if it is new."""
         if name not in self.fields:
             self.fields[name] = _Position()
         return self.fields[name]
 
     def items(self) -> _Position:
-        """Return the position of an array's items."""
-        self.item = self.item or _Position()
+        """Return the position of an array's items, and add it if it is new."""
+        if self.item is None:
+            self.item = _Position()
         return self.item
 
 
@@ -89,6 +93,7 @@ def infer(sample: Iterable[bytes], schemas: Iterable[Schema]) -> Shape:
 
 
 def _observe(position: _Position, value: Any, depth: int) -> None:
+    """Add a value other than null, and all values inside it, to the evidence."""
     kind = _number_kind(value.text) if type(value) is Number else _KINDS[type(value)]
     position.kinds[kind] += 1
     if position.is_free_form or kind not in ("object", "array"):
@@ -101,7 +106,7 @@ def _observe(position: _Position, value: Any, depth: int) -> None:
                 _observe(position.items(), item, depth + 1)
     else:
         for name, member in value.items():
-            field = position.fields.get(name) or position.field(name)
+            field = position.fields.get(name) or position.field(name)  # A known name needs no method call.
             if member is not None:
                 _observe(field, member, depth + 1)
         if len(position.fields) > MAX_NAMES and "object" not in position.declared:
@@ -110,9 +115,16 @@ def _observe(position: _Position, value: Any, depth: int) -> None:
 
 
 def _number_kind(digits: str) -> str:
+    """Classify a number by the types that hold it exactly.
+
+    A double holds a "small" integer, and a signed long holds a "large" one. Only an unsigned long holds an "unsigned"
+    integer, and no type holds a "huge" one.
+    """
     if not digits.lstrip("-").isdigit():
         return "fraction"
-    number = int(digits) if len(digits) <= _MAX_INTEGER_CHARACTERS else 1 << 64
+    if len(digits) > _MAX_INTEGER_CHARACTERS:
+        return "huge"
+    number = int(digits)
     if abs(number) <= MAX_EXACT_INTEGER:
         return "small negative" if number < 0 else "small"
     if -(1 << 63) <= number < 1 << 63:
@@ -121,23 +133,32 @@ def _number_kind(digits: str) -> str:
 
 
 def _choose(position: _Position | None, limit: shapes.SizeLimit) -> Shape:
+    """Return the shape for the evidence at a position."""
     limit.count(0)
     if position is None or position.is_free_form:
         return shapes.JSON_TEXT
-    types = [name for name in _HELD_KINDS if name in position.declared] or _observed_types(position.kinds)
+    types = [name for name in _HELD_KINDS if name in position.declared]
+    if not types:
+        types = _observed_types(position.kinds)
     if "number" in types and "integer" in types:
         types.remove("integer")
     branches = [_shape_of(name, position, limit) for name in types]
     if not branches or shapes.JSON_TEXT in branches:
         return shapes.JSON_TEXT
-    return branches[0] if len(branches) == 1 else Union({branch.name: branch for branch in branches})
+    if len(branches) == 1:
+        return branches[0]
+    return Union({branch.name: branch for branch in branches})
 
 
 def _observed_types(kinds: Counter[str]) -> list[str]:
     """Return the one type that holds enough of the values, or none."""
-    held = {name: sum(kinds[kind] for kind in members) for name, members in _HELD_KINDS.items()}
-    best = max(held, key=held.__getitem__)
-    return [best] if held[best] and held[best] >= MIN_SHARE * kinds.total() else []
+    held_counts = {}
+    for type_name, held_kinds in _HELD_KINDS.items():
+        held_counts[type_name] = sum(kinds[kind] for kind in held_kinds)
+    best = max(held_counts, key=lambda type_name: held_counts[type_name])
+    if held_counts[best] == 0 or held_counts[best] < MIN_SHARE * kinds.total():
+        return []
+    return [best]
 
 
 def _shape_of(type_name: str, position: _Position, limit: shapes.SizeLimit) -> Shape:
@@ -191,23 +212,28 @@ class _Declarations:
             for branch in _as_list(part.get(keyword)):
                 self._declare(position, branch, scope)
         position.declared.update(name for name in _as_list(part.get("type")) if isinstance(name, str))
-        inner = scope._replace(depth=scope.depth + 1)
+        self._declare_children(position, part, scope._replace(depth=scope.depth + 1))
+
+    def _declare_children(self, position: _Position, part: dict[str, Any], scope: _Scope) -> None:
+        """Add the declarations of an object's properties and of an array's items."""
         properties = part.get("properties")
         if isinstance(properties, dict) and properties:
             position.declared.add("object")
             for name, member in properties.items():
-                self._declare(position.field(name), member, inner)
+                self._declare(position.field(name), member, scope)
         elif isinstance(part.get("additionalProperties"), dict) or "patternProperties" in part:
             position.is_free_form = True
         for item in _as_list(part.get("items")) + _as_list(part.get("prefixItems")):
-            self._declare(position.items(), item, inner)
+            self._declare(position.items(), item, scope)
 
     def _resolve(self, reference: str, document: Any) -> tuple[Any, Any]:
         """Return the document and the part that a reference names. The part is None if it is not found."""
         name, _, pointer = reference.partition("#")
-        part = document = self._references.get(name) if name else document
+        if name:
+            document = self._references.get(name)
         if pointer and not pointer.startswith("/"):
-            return document, None
+            return document, None  # The fragment names an anchor, and anchors are not resolved.
+        part = document
         for step in pointer.split("/")[1:]:
             key = unquote(step).replace("~1", "/").replace("~0", "~")
             part = part.get(key) if isinstance(part, dict) else None

@@ -63,6 +63,10 @@ class JsonColumns:
             return DecodedColumn.without_errors(self._finish(self._parse_column(column), target))
         except (pa.ArrowInvalid, pa.ArrowNotImplementedError, _InDoubtError):
             pass
+        return self._decode_rows(column, target)
+
+    def _decode_rows(self, column: pa.Array, target: Shape) -> DecodedColumn:
+        """Decode one row at a time with Python's parser."""
 
         def read(data: bytes) -> Any:
             value = parse(data)
@@ -78,8 +82,10 @@ class JsonColumns:
         return shapes.conform(shapes.cast(array, self._type), self._shape, target)
 
     def _parse_column(self, column: pa.Array) -> pa.Array:
-        # Each value becomes the line {"v":VALUE}. In valid JSON, the `}\n{` between two lines can be neither in a string
-        # nor in an object or array, so each value gives at least one row. With equal counts, each gives exactly one.
+        """Parse all rows at once with Arrow's parser. Raises _InDoubtError, or an error of Arrow."""
+        # Each value becomes the line {"v":VALUE}. A damaged value must not move other values to the wrong rows.
+        # No value can swallow the next line, because `}\n{` is invalid inside a string, an object or an array. So each
+        # value gives at least one row, and if the counts are equal, each value has given exactly one.
         lines = pc.binary_join_element_wise(b'{"v":', column, b"}\n", b"")
         text = lines.buffers()[2].slice(0, lines.total_values_length)
         reading = pyarrow.json.ReadOptions(use_threads=False, block_size=text.size + 1)
@@ -88,15 +94,23 @@ class JsonColumns:
             raise _InDoubtError
         values = table.column(0).combine_chunks()
         values.validate()
-        has_zero = False
-        for doubles in _doubles(values):
-            smallest, largest = pc.min_max(pc.abs(doubles)).as_py().values()
-            if largest is not None and largest >= MAX_EXACT_INTEGER:
-                raise _InDoubtError
-            has_zero = has_zero or smallest == 0
-        if has_zero and pc.any(pc.match_substring_regex(column, _TINY_NUMBER)).as_py():
+        if _may_have_changed_numbers(values, column):
             raise _InDoubtError
         return values
+
+
+def _may_have_changed_numbers(values: pa.Array, texts: pa.Array) -> bool:
+    """Return whether the parser may have rounded a large integer, or read a tiny number as zero."""
+    has_zero = False
+    for doubles in _doubles(values):
+        magnitudes = pc.min_max(pc.abs(doubles)).as_py()
+        if magnitudes["max"] is not None and magnitudes["max"] >= MAX_EXACT_INTEGER:
+            return True
+        if magnitudes["min"] == 0:
+            has_zero = True
+    if not has_zero:
+        return False
+    return bool(pc.any(pc.match_substring_regex(texts, _TINY_NUMBER)).as_py())
 
 
 class _InDoubtError(Exception):
@@ -126,7 +140,11 @@ def _is_read_as_string(scalar: Scalar) -> bool:
 
 
 def _parser_shape(shape: Shape) -> Shape:
-    """Return the shape for Arrow's parser. Where it cannot read a value exactly, it may read only null."""
+    """Return the shape for Arrow's parser.
+
+    A type that the parser cannot read exactly becomes the type null. Any value there then fails the parser, so that
+    Python reads the column.
+    """
     if isinstance(shape, ListOf):
         return ListOf(_parser_shape(shape.item))
     if isinstance(shape, Record) and shape.fields:
@@ -171,19 +189,31 @@ def _converter(shape: Shape, path: str) -> _Convert:
         return _record_converter(shape, path)
     if isinstance(shape, Union):
         return _union_converter(shape, path)
-    convert = _converter(shape.item if isinstance(shape, ListOf) else shape.value, f"{path}.*")
+    if isinstance(shape, ListOf):
+        return _list_converter(shape, path)
+    return _map_converter(shape, path)
 
-    def convert_list(value: Any) -> Any:
+
+def _list_converter(shape: ListOf, path: str) -> _Convert:
+    convert_item = _converter(shape.item, f"{path}.*")
+
+    def convert(value: Any) -> Any:
         if type(value) is not list:
             raise unexpected(path, "an array", value)
-        return [None if item is None else convert(item) for item in value]
+        return [None if item is None else convert_item(item) for item in value]
 
-    def convert_map(value: Any) -> Any:
+    return convert
+
+
+def _map_converter(shape: MapOf, path: str) -> _Convert:
+    convert_item = _converter(shape.value, f"{path}.*")
+
+    def convert(value: Any) -> Any:
         if type(value) is not dict:
             raise unexpected(path, "an object", value)
-        return {_to_text(name): None if item is None else convert(item) for name, item in value.items()}
+        return {_to_text(name): None if item is None else convert_item(item) for name, item in value.items()}
 
-    return convert_list if isinstance(shape, ListOf) else convert_map
+    return convert
 
 
 def _record_converter(shape: Record, path: str) -> _Convert:
@@ -206,10 +236,11 @@ def _union_converter(shape: Union, path: str) -> _Convert:
     """Choose the branch by the JSON type of a value. No two branches have the same one."""
     branches = {name: _converter(branch, path) for name, branch in shape.fields.items()}
     json_types = {"boolean": bool, "long": Number, "double": Number, "string": str, "array": list}
-    names = {json_types.get(name, dict): name for name in branches}
+    branch_by_type = {json_types.get(name, dict): name for name in branches}
 
     def convert(value: Any) -> Any:
-        if (name := names.get(type(value))) is None:
+        name = branch_by_type.get(type(value))
+        if name is None:
             raise unexpected(path, " or ".join(branches), value)
         return {name: branches[name](value)}
 
@@ -236,10 +267,13 @@ def _scalar_reader(data_type: pa.DataType) -> Callable[[Any], Any] | None:
     if pa.types.is_boolean(data_type):
         return _to_boolean
     if pa.types.is_integer(data_type):
-        low = -(1 << data_type.bit_width - 1) if pa.types.is_signed_integer(data_type) else 0
-        return functools.partial(_to_integer, range(low, low + (1 << data_type.bit_width)))
-    if data_type in (pa.float32(), pa.float64()):
-        return _to_double if data_type == pa.float64() else functools.partial(_to_float, is_single=True)
+        value_count = 1 << data_type.bit_width
+        lowest = -(value_count // 2) if pa.types.is_signed_integer(data_type) else 0
+        return functools.partial(_to_integer, range(lowest, lowest + value_count))
+    if data_type == pa.float64():
+        return _to_double
+    if data_type == pa.float32():
+        return functools.partial(_to_float, is_single=True)
     if pa.types.is_decimal128(data_type) and data_type.scale >= 0:
         return functools.partial(_to_decimal, data_type.precision, data_type.scale)
     return None
@@ -272,8 +306,11 @@ def _to_integer(allowed: range, value: Any) -> int:
 
 
 def _to_double(value: Any) -> float:
-    if type(value) is Number and 0 < abs(number := float(value.text)) < MAX_EXACT_INTEGER:
-        return number
+    if type(value) is Number:
+        number = float(value.text)
+        # Most numbers are neither tiny nor large, and need none of the slow checks.
+        if 0 < abs(number) < MAX_EXACT_INTEGER:
+            return number
     return _to_float(value, is_single=False)
 
 
@@ -290,7 +327,10 @@ def _to_float(value: Any, *, is_single: bool) -> float:
 def _to_decimal(precision: int, scale: int, value: Any) -> Decimal:
     """Read a number, or a string with a number, which is how many producers protect an amount from rounding."""
     number = exact_json.loads(value.encode()) if type(value) is str else value
-    if type(number) is not Number or abs(unscaled := _unscaled(number.text, scale)) >= 10**precision:
+    if type(number) is not Number:
+        raise ValueError(value)
+    unscaled = _unscaled(number.text, scale)
+    if abs(unscaled) >= 10**precision:
         raise ValueError(value)
     return Decimal(f"{unscaled}e{-scale}")
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
@@ -87,6 +88,7 @@ def decode_each(
             items.append(None)
 
     def build_rows(rows: range) -> Iterator[pa.Array]:
+        """Yield arrays for the rows. If an item does not fit, split the rows until only that item becomes an error."""
         part = items[rows.start : rows.stop]
         try:
             yield build(part) if build else pa.array(part, data_type)
@@ -106,7 +108,7 @@ def decode_each(
 
 def split(rows: range) -> list[range]:
     """Split at least two rows into smaller ranges, to find the rows that made the whole range fail."""
-    size = -(-len(rows) // _PARTS)
+    size = math.ceil(len(rows) / _PARTS)
     return [rows[start : start + size] for start in range(0, len(rows), size)]
 
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import functools
 from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from decimal import Decimal
 from typing import Any, Final, NamedTuple
 
@@ -60,8 +60,17 @@ class _Plan(NamedTuple):
     """The name of the field's message in the simplified schema."""
 
 
+class _SplitRows(NamedTuple):
+    """The rows of a column, split by the message that their indexes select."""
+
+    by_message: dict[str, dict[int, bytes]]
+    """For each message's full name, the data after the indexes by row number."""
+    failures: dict[int, str]
+    """The errors of the rows whose indexes are invalid, by row number."""
+
+
 class ProtobufColumns:
-    """See `ColumnFormat`."""
+    """Implements `ColumnFormat` for one Protobuf schema."""
 
     def __init__(self, compiled: Protobuf) -> None:
         self._protobuf = compiled
@@ -70,27 +79,22 @@ class ProtobufColumns:
     def message_names(self, sample: pa.Array) -> list[str]:
         """See `ColumnFormat.message_names`."""
         names = []
-        for name, messages in self._by_message(sample)[0].items():
-            normalize = _normalizer(self._protobuf.message_class(name))
-            for data in messages.values():
-                try:
-                    normalize(data)
-                except (SchemaError, DecodeError):
-                    continue  # The indexes of a damaged record may name any message.
+        for name, messages in self._split_rows(sample).by_message.items():
+            # The indexes of a damaged record may name any message, so a message needs one valid record.
+            if _has_valid_message(self._protobuf.message_class(name), messages.values()):
                 names.append(name)
-                break
         return names
 
     def shapes(self, message_names: list[str]) -> list[Shape]:
         """See `ColumnFormat.shapes`."""
         declared = self._protobuf.message_names
-        # The package may differ between versions.
-        short_names = {name.rpartition(".")[2] for name in message_names}
-        names = (
-            [name for name in declared if name in message_names]
-            or [name for name in declared if name.rpartition(".")[2] in short_names]
-            or declared[:1]
-        )
+        names = [name for name in declared if name in message_names]
+        if not names:
+            # The package may differ between versions.
+            short_names = {_short_name(name) for name in message_names}
+            names = [name for name in declared if _short_name(name) in short_names]
+        if not names:
+            names = declared[:1]
         return [self._reader(name).shape for name in names]
 
     def decode(self, column: pa.Array, target: Shape) -> DecodedColumn:
@@ -100,7 +104,7 @@ class ProtobufColumns:
         if self._protobuf.message_names and pc.all(pc.starts_with(column, "\0")).as_py():
             data = pc.binary_replace_slice(column, 0, 1, b"")
             return self._decode_message(self._protobuf.message_names[0], data, target)
-        by_name, failures = self._by_message(column)
+        by_name, failures = self._split_rows(column)
         groups = []
         for name, messages in by_name.items():
             result = self._decode_message(name, pa.array(messages.values(), pa.binary()), target)
@@ -110,8 +114,7 @@ class ProtobufColumns:
             groups.append(Group(pa.array(list(failures)), result))
         return DecodedColumn.interleave(len(column), groups)
 
-    def _by_message(self, column: pa.Array) -> tuple[dict[str, dict[int, bytes]], dict[int, str]]:
-        """Return the data of each row by the name of its message, and the errors of the rows with invalid indexes."""
+    def _split_rows(self, column: pa.Array) -> _SplitRows:
         by_name: dict[str, dict[int, bytes]] = defaultdict(dict)
         failures = {}
         for row, data in enumerate(column.to_pylist()):
@@ -120,7 +123,7 @@ class ProtobufColumns:
                 by_name[name][row] = message
             except SchemaError as error:
                 failures[row] = str(error)
-        return by_name, failures
+        return _SplitRows(by_name, failures)
 
     def _decode_message(self, name: str, column: pa.Array, target: Shape) -> DecodedColumn:
         target_type = shapes.arrow_type(target)
@@ -140,6 +143,21 @@ class ProtobufColumns:
         if name not in self._readers:
             self._readers[name] = _MessageReader(self._protobuf, name)
         return self._readers[name]
+
+
+def _short_name(full_name: str) -> str:
+    return full_name.rpartition(".")[2]
+
+
+def _has_valid_message(message_class: Any, messages: Iterable[bytes]) -> bool:
+    normalize = _normalizer(message_class)
+    for data in messages:
+        try:
+            normalize(data)
+        except (SchemaError, DecodeError):
+            continue
+        return True
+    return False
 
 
 def _normalizer(message_class: Any) -> Callable[[bytes], bytes]:
@@ -170,6 +188,7 @@ class _MessageReader:
         self._root = self._plan_message(compiled.message_class(name).DESCRIPTOR, 0)
         self.shape = self._root.shape
         self._handler: Any = None
+        """The converter of ptars. It is None if the whole message becomes JSON text."""
         if self._root.stored_message is not None:
             pool = descriptor_pool.DescriptorPool()
             pool.Add(self._file)
@@ -186,8 +205,12 @@ class _MessageReader:
         return self._root.restore(stored)
 
     def _plan_message(self, message: Any, depth: int) -> _Plan:
+        # The user's outermost message gets its own fields even if it is recursive. Only the nested copies become JSON.
         is_own_root = depth == 0 and not message.full_name.startswith("google.protobuf.")
-        if _has_fields_that_ptars_drops(message) or (self._is_recursive(message) and not is_own_root):
+        needs_json = _has_fields_that_ptars_drops(message) or (
+            not is_own_root and self._is_recursive(message)
+        )
+        if needs_json:
             return _Plan(shapes.JSON_TEXT, functools.partial(self._to_json, message), Field.TYPE_BYTES)
         plan = self._plan_fields(message, depth)
         if message.full_name in _TIMES:
@@ -204,6 +227,7 @@ class _MessageReader:
         return plan
 
     def _plan_fields(self, message: Any, depth: int) -> _Plan:
+        """Add a message to the simplified schema, and return the plan that reads it as a record."""
         plans = {field.name: self._plan_field(field, depth + 1) for field in message.fields}
         stored = self._file.message_type.add(name=f"Message{len(self._file.message_type)}")
         for field in message.fields:
@@ -213,7 +237,7 @@ class _MessageReader:
                 number=field.number,
                 label="LABEL_REPEATED" if field.is_repeated else "LABEL_OPTIONAL",
                 type=plan.stored_type,
-                type_name=plan.stored_message and f".{plan.stored_message}",
+                type_name=None if plan.stored_message is None else f".{plan.stored_message}",
             )
 
         def restore(array: pa.Array) -> pa.Array:
@@ -233,7 +257,8 @@ class _MessageReader:
         elif field.message_type.GetOptions().map_entry:
             return _plan_map(self._plan_fields(field.message_type, depth))
         else:
-            plan = self._plan_message(field.message_type, depth + field.is_repeated)
+            message_depth = depth + 1 if field.is_repeated else depth  # A list is a level of its own.
+            plan = self._plan_message(field.message_type, message_depth)
         if not field.is_repeated:
             return plan
         return plan._replace(
@@ -268,17 +293,20 @@ def _has_fields_that_ptars_drops(message: Any) -> bool:
 
 def _plan_scalar(field: Any) -> _Plan:
     is_enum = field.enum_type is not None
-    shape = shapes.INT if is_enum else _SCALARS[field.cpp_type]
-    if field.type == Field.TYPE_BYTES:
+    if is_enum:
+        shape = shapes.INT
+    elif field.type == Field.TYPE_BYTES:
         shape = shapes.BYTES
+    else:
+        shape = _SCALARS[field.cpp_type]
     # A field without presence is not written if it has the default value. A map's key and value always have a value.
-    is_nullable = field.is_repeated or (
-        field.has_presence and not field.containing_type.GetOptions().map_entry
-    )
-    default = None if is_nullable else pa.scalar(field.default_value, shape.type)
+    is_optional = field.has_presence and not field.containing_type.GetOptions().map_entry
+    default = None if field.is_repeated or is_optional else pa.scalar(field.default_value, shape.type)
 
     def fill(array: pa.Array) -> pa.Array:
-        return array if default is None or not array.null_count else array.fill_null(default)
+        if default is None or array.null_count == 0:
+            return array
+        return array.fill_null(default)
 
     if not is_enum:
         return _Plan(shape, fill, field.type)
@@ -288,8 +316,10 @@ def _plan_scalar(field: Any) -> _Plan:
     def to_names(array: pa.Array) -> pa.Array:
         """Return the first name of each number. An open enum may have other numbers, which become digits."""
         array = fill(array)
-        named = names.take(pc.index_in(array, numbers))
-        return named if named.null_count == array.null_count else pc.coalesce(named, array.cast(pa.string()))
+        declared_names = names.take(pc.index_in(array, numbers))
+        if declared_names.null_count == array.null_count:
+            return declared_names
+        return pc.coalesce(declared_names, array.cast(pa.string()))
 
     return _Plan(Scalar(field.enum_type.name, pa.string()), to_names, Field.TYPE_INT32)
 
@@ -309,8 +339,9 @@ def _to_time(array: pa.Array, shape: Scalar) -> pa.Array:
     """Convert seconds and nanoseconds to nanoseconds."""
     seconds, nanos = array.flatten()
     # The earliest time fits 64 bits, but its whole seconds alone do not. So one second moves into the nanoseconds.
-    moved = pc.less(seconds, 0).cast(pa.int64())
-    seconds, nanos = pc.add(seconds, moved), pc.subtract(nanos, pc.multiply(moved, _NANOS_PER_SECOND))
+    moved_seconds = pc.less(seconds, 0).cast(pa.int64())  # 1 for a negative time, and otherwise 0
+    seconds = pc.add(seconds, moved_seconds)
+    nanos = pc.subtract(nanos, pc.multiply(moved_seconds, _NANOS_PER_SECOND))
     try:
         return pc.add_checked(pc.multiply_checked(seconds, _NANOS_PER_SECOND), nanos).view(shape.type)
     except pa.ArrowInvalid:
@@ -321,8 +352,11 @@ def _to_time(array: pa.Array, shape: Scalar) -> pa.Array:
 
 def _to_decimal_text(array: pa.Array) -> pa.Array:
     """Convert Confluent's decimals. Each value has its own scale, so no Arrow decimal fits all of them."""
-    texts = [
-        number and str(Decimal(f"{int.from_bytes(number['value'], signed=True)}e{-number['scale']}"))
-        for number in array.to_pylist()
-    ]
+    texts: list[str | None] = []
+    for number in array.to_pylist():
+        if number is None:
+            texts.append(None)
+        else:
+            unscaled = int.from_bytes(number["value"], signed=True)
+            texts.append(str(Decimal(f"{unscaled}e{-number['scale']}")))
     return pa.array(texts, pa.string())

@@ -26,32 +26,45 @@ class RegisteredColumns:
         self._worker = worker
         self._reasons: list[str] = []
         """Why schemas could not be used."""
-        others = sorted({group.schema for group in sample} - set(catalog.versions))
-        schemas = [*catalog.versions, *others]
-        json_schemas = [schema for schema in schemas if schema.type == JSON]
-        if json_shape is not None and not json_schemas:
-            raise SchemaError(
-                f"`schema` is only for JSON, but the registry gives the type of {catalog.subject}"
-            )
-        if json_schemas and json_shape is None:
-            values = [group.data for group in sample if group.schema.type == JSON]
-            json_shape = worker.infer_json(
-                pa.chunked_array(values, pa.binary()).combine_chunks(), json_schemas
-            )
-        self._json_shape = json_shape
-        message_names = sorted({name for group in sample for name in self._message_names(group)})
-        found = [
-            shape
-            for schema in schemas
-            if schema.type != JSON
-            for shape in self._shapes(schema, message_names)
-        ]
-        if json_shape is not None:
-            found.append(json_shape)
-        if not found:
-            raise SchemaError(self._reasons[0] if self._reasons else f"{catalog.subject} declares no message")
-        self.shape: Shape = functools.reduce(shapes.merge, found)
+        schemas_outside_subject = sorted({group.schema for group in sample} - set(catalog.versions))
+        schemas = [*catalog.versions, *schemas_outside_subject]
+        self._json_shape = self._choose_json_shape(schemas, sample, json_shape)
+        self.shape: Shape = self._unite_shapes(schemas, sample)
         self._type = shapes.arrow_type(self.shape)
+
+    def _choose_json_shape(
+        self, schemas: list[Schema], sample: list[SchemaRows], given: Shape | None
+    ) -> Shape | None:
+        """Return the one shape for the records of all JSON Schemas, or None if there is no such schema."""
+        json_schemas = [schema for schema in schemas if schema.type == JSON]
+        if given is not None:
+            if not json_schemas:
+                raise SchemaError(
+                    f"`schema` is only for JSON, but the registry gives the type of {self._catalog.subject}"
+                )
+            return given
+        if not json_schemas:
+            return None
+        chunks = [group.data for group in sample if group.schema.type == JSON]
+        values = pa.chunked_array(chunks, pa.binary()).combine_chunks()
+        return self._worker.infer_json(values, json_schemas)
+
+    def _unite_shapes(self, schemas: list[Schema], sample: list[SchemaRows]) -> Shape:
+        """Return a shape that holds the records of all usable schemas."""
+        message_names: set[str] = set()
+        for group in sample:
+            message_names.update(self._message_names(group))
+        usable_shapes: list[Shape] = []
+        for schema in schemas:
+            if schema.type != JSON:
+                usable_shapes += self._shapes_or_reject(schema, sorted(message_names))
+        if self._json_shape is not None:
+            usable_shapes.append(self._json_shape)
+        if usable_shapes:
+            return functools.reduce(shapes.merge, usable_shapes)
+        if self._reasons:
+            raise SchemaError(self._reasons[0])
+        raise SchemaError(f"{self._catalog.subject} declares no message")
 
     def decode(self, column: pa.Array) -> DecodedColumn:
         """Decode a binary column that has at least one row."""
@@ -83,9 +96,9 @@ class RegisteredColumns:
         try:
             return self._worker.message_names(group.schema, group.data)
         except (UnusableSchemaError, LimitError):
-            return []  # `_shapes` reports a bad schema, and `decode` reports a bad record.
+            return []  # `_shapes_or_reject` reports a bad schema, and `decode` reports a bad record.
 
-    def _shapes(self, schema: Schema, message_names: list[str]) -> list[Shape]:
+    def _shapes_or_reject(self, schema: Schema, message_names: list[str]) -> list[Shape]:
         try:
             return self._worker.shapes(schema, message_names)
         except UnusableSchemaError as error:

@@ -43,7 +43,8 @@ def handle(formats: dict[int, Any], operation: str, *arguments: Any) -> Any:
         return _infer_json(*arguments)
     if operation == "decode_json":
         shape, target, column = arguments
-        return to_ipc(*_json_columns(shape).decode(from_ipc(column)[0], _unpickle(target)))
+        return to_ipc(*_json_columns(shape).decode(_array_of(column), _unpickle(target)))
+    # The other operations use a compiled schema. They return (why the schema is unusable, None) or (None, result).
     schema_handle, schema_type, *arguments_of_format = arguments
     try:
         columns = _column_format(formats[schema_handle], schema_type)
@@ -54,15 +55,21 @@ def handle(formats: dict[int, Any], operation: str, *arguments: Any) -> Any:
 
 def _run(columns: ColumnFormat, operation: str, *arguments: Any) -> Any:
     if operation == "message_names":
-        return columns.message_names(from_ipc(arguments[0])[0])
+        return columns.message_names(_array_of(arguments[0]))
     if operation == "shapes":
         return pickle.dumps(columns.shapes(arguments[0]))
     target, column = arguments
-    return to_ipc(*columns.decode(from_ipc(column)[0], _unpickle(target)))
+    return to_ipc(*columns.decode(_array_of(column), _unpickle(target)))
 
 
 def _infer_json(sample: bytes, schemas: list[tuple[Any, ...]]) -> bytes:
-    return pickle.dumps(infer(from_ipc(sample)[0].to_pylist(), [Schema(*schema) for schema in schemas]))
+    shape = infer(_array_of(sample).to_pylist(), [Schema(*schema) for schema in schemas])
+    return pickle.dumps(shape)
+
+
+def _array_of(data: bytes) -> pa.Array:
+    (array,) = from_ipc(data)
+    return array
 
 
 @functools.lru_cache(maxsize=100)

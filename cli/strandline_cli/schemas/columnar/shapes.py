@@ -126,7 +126,8 @@ def arrow_type(shape: Shape) -> pa.DataType:
         return pa.list_(arrow_type(shape.item))
     if isinstance(shape, MapOf):
         return pa.map_(shape.key, arrow_type(shape.value))
-    return pa.struct([(name, arrow_type(field)) for name, field in (shape.fields or _NO_FIELDS).items()])
+    fields = shape.fields or _NO_FIELDS
+    return pa.struct([(name, arrow_type(field)) for name, field in fields.items()])
 
 
 def with_strings(shape: Shape, is_replaced: Callable[[Scalar], bool]) -> Shape:
@@ -173,18 +174,31 @@ def merge(first: Shape, second: Shape, *, is_root: bool = True) -> Shape:
 
     At the root, records with different names are different events, and stay apart. Elsewhere, the type was renamed.
     """
-    if first == NULL or second == NULL:
-        return second if first == NULL else first
-    if widened := _widen(first, second, is_root=is_root):
+    if first == NULL:
+        return second
+    if second == NULL:
+        return first
+    widened = _widen(first, second, is_root=is_root)
+    if widened is not None:
         return widened
     branches = dict(_branches(first))
     for name, branch in _branches(second).items():
-        # Two types that cannot be widened may have the same name, such as two decimals. The second one gets a number.
-        for label in itertools.chain([name], (f"{name}_{number}" for number in itertools.count(2))):
-            if widened := _widen(branches.get(label, branch), branch, is_root=False):
-                branches[label] = widened
-                break
+        _add_branch(branches, name, branch)
     return Union(branches)
+
+
+def _add_branch(branches: dict[str, Shape], name: str, branch: Shape) -> None:
+    """Widen the union's branch of this name so that it also holds `branch`, or add a new branch.
+
+    Two types that cannot be widened may have the same name, such as two decimals. The second one becomes `decimal_2`.
+    """
+    numbered_names = (f"{name}_{number}" for number in itertools.count(2))
+    for label in itertools.chain([name], numbered_names):
+        # An unused label ends the search, because every branch can be widened with itself.
+        widened = _widen(branches.get(label, branch), branch, is_root=False)
+        if widened is not None:
+            branches[label] = widened
+            return
 
 
 def _branches(shape: Shape) -> dict[str, Shape]:
@@ -195,7 +209,9 @@ def _widen(first: Shape, second: Shape, *, is_root: bool) -> Shape | None:
     """Return a shape of the same kind that can hold the values of both shapes, or None if there is none."""
     if isinstance(first, Scalar) and isinstance(second, Scalar):
         wider = _wider_type(first.type, second.type)
-        return None if wider is None else Scalar(first.name if wider == first.type else second.name, wider)
+        if wider is None:
+            return None
+        return Scalar(first.name if wider == first.type else second.name, wider)
     if isinstance(first, Record) and isinstance(second, Record):
         if is_root and first.name != second.name:
             return None
@@ -217,7 +233,8 @@ def _wider_type(first: pa.DataType, second: pa.DataType) -> pa.DataType | None:
         return first
     if pa.types.is_decimal(first) and pa.types.is_decimal(second):
         scale = max(first.scale, second.scale)
-        precision = scale + max(first.precision - first.scale, second.precision - second.scale)
+        integer_digits = max(first.precision - first.scale, second.precision - second.scale)
+        precision = integer_digits + scale
         return pa.decimal128(precision, scale) if precision <= MAX_DECIMAL_DIGITS else None
     if pa.types.is_timestamp(first) and pa.types.is_timestamp(second) and first.tz == second.tz:
         # The finer unit has a smaller range. A value outside it fails the cast, and becomes an error in its row.
@@ -243,24 +260,28 @@ def fits(source: Shape, target: Shape, *, is_root: bool = True) -> bool:
     if isinstance(source, ListOf) and isinstance(target, ListOf):
         return fits(source.item, target.item, is_root=False)
     if isinstance(source, MapOf) and isinstance(target, MapOf):
-        has_key = _wider_type(source.key, target.key) == target.key
-        return has_key and fits(source.value, target.value, is_root=False)
+        does_key_fit = _wider_type(source.key, target.key) == target.key
+        return does_key_fit and fits(source.value, target.value, is_root=False)
     return isinstance(source, Scalar) and _widen(target, source, is_root=False) == target
 
 
 def _assign_branches(source: Shape, target: Union, *, is_root: bool) -> dict[str, str]:
-    """Return the branch of `source` for each branch of `target` that gets one. Equal names are assigned first."""
+    """Pair the branches of `source` with branches of `target` that they fit, and use each branch at most once.
+
+    The result maps the name of a target branch to the name of its source branch. Equal names are paired first.
+    """
     branches = _branches(source)
+    shared_names = [name for name in branches if name in target.fields]
     assigned = {
-        name: name
-        for name, branch in branches.items()
-        if name in target.fields and fits(branch, target.fields[name], is_root=False)
+        name: name for name in shared_names if fits(branches[name], target.fields[name], is_root=False)
     }
-    for name, branch in branches.items():
-        for label, candidate in target.fields.items():
-            is_free = label not in assigned and name not in assigned.values()
-            if is_free and fits(branch, candidate, is_root=is_root):
-                assigned[label] = name
+    for source_name, branch in branches.items():
+        if source_name in assigned.values():
+            continue
+        for target_name, candidate in target.fields.items():
+            if target_name not in assigned and fits(branch, candidate, is_root=is_root):
+                assigned[target_name] = source_name
+                break
     return assigned
 
 
@@ -282,19 +303,32 @@ def conform(array: pa.Array, source: Shape, target: Shape, *, is_root: bool = Tr
         assert isinstance(source, MapOf), "it fits"
         items = conform(array.items, source.value, target.value, is_root=False)
         return pa.MapArray.from_arrays(array.offsets, array.keys.cast(target.key), items, mask=nulls)
+    return struct_array(_conform_fields(array, source, target, is_root=is_root), nulls)
+
+
+def _conform_fields(
+    array: pa.Array, source: Shape, target: Record | Union, *, is_root: bool
+) -> dict[str, pa.Array]:
+    """Return an array for each field of `target`. A field without a counterpart in `source` is null."""
     if isinstance(target, Union):
-        origins, shapes = _assign_branches(source, target, is_root=is_root), _branches(source)
-        arrays = _children(array) if isinstance(source, Union) else {source.name: array}
+        source_names = _assign_branches(source, target, is_root=is_root)
+        source_shapes = _branches(source)
+        source_arrays = _children(array) if isinstance(source, Union) else {source.name: array}
     else:
         assert isinstance(source, Record), "it fits"
-        origins, shapes, arrays = {name: name for name in source.fields}, source.fields, _children(array)
-    fields = {
-        name: conform(arrays[origins[name]], shapes[origins[name]], field, is_root=False)
-        if name in origins
-        else pa.nulls(len(array), arrow_type(field))
-        for name, field in target.fields.items()
-    }
-    return struct_array(fields, nulls)
+        source_names = {name: name for name in source.fields}
+        source_shapes = source.fields
+        source_arrays = _children(array)
+    fields = {}
+    for name, field in target.fields.items():
+        if name in source_names:
+            source_name = source_names[name]
+            fields[name] = conform(
+                source_arrays[source_name], source_shapes[source_name], field, is_root=False
+            )
+        else:
+            fields[name] = pa.nulls(len(array), arrow_type(field))
+    return fields
 
 
 def _children(array: pa.StructArray) -> dict[str, pa.Array]:
