@@ -32,18 +32,23 @@ def explain_unreachable(broker_id: int, address: str, reason: str) -> str:
 
 def require_reachable(bootstrap: str, brokers: Mapping[int, Address]) -> None:
     """Raise ClickException if no broker accepts a connection at its advertised address."""
-    names = {
-        broker_id: f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-        for broker_id, (host, port) in brokers.items()
-    }
-    if not names or not set(names.values()).isdisjoint(bootstrap.split(",")):
+    advertised = {broker_id: format_address(host, port) for broker_id, (host, port) in brokers.items()}
+    if not advertised:
         return
+    bootstrap_addresses = bootstrap.split(",")
+    if any(address in bootstrap_addresses for address in advertised.values()):
+        return  # Without a probe, the cluster is taken as reachable, because the bootstrap addresses have responded.
     failure = _connect_to_any(dict(islice(brokers.items(), _MAX_PROBES)))
     if failure is not None:
         broker_id, reason = failure
         raise click.ClickException(
-            f"{bootstrap} responds; {explain_unreachable(broker_id, names[broker_id], reason)}"
+            f"{bootstrap} responds; {explain_unreachable(broker_id, advertised[broker_id], reason)}"
         )
+
+
+def format_address(host: str, port: int) -> str:
+    """Return `HOST:PORT`, with brackets around an IPv6 address."""
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def _connect_to_any(brokers: Mapping[int, Address]) -> tuple[int, str] | None:

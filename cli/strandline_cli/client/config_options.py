@@ -79,10 +79,11 @@ def incremental_changes(wanted: Mapping[str, str | None]) -> list[ConfigEntry]:
     """Return the entries for IncrementalAlterConfigs. None resets a config to its default."""
     from confluent_kafka.admin import AlterConfigOpType, ConfigEntry  # type: ignore[attr-defined]
 
-    kinds = (AlterConfigOpType.SET, AlterConfigOpType.DELETE)
-    return [
-        ConfigEntry(key, value, incremental_operation=kinds[value is None]) for key, value in wanted.items()
-    ]
+    entries = []
+    for key, value in wanted.items():
+        operation = AlterConfigOpType.DELETE if value is None else AlterConfigOpType.SET
+        entries.append(ConfigEntry(key, value, incremental_operation=operation))
+    return entries
 
 
 def _in_base_unit(key: str, text: str) -> str:
@@ -90,10 +91,13 @@ def _in_base_unit(key: str, text: str) -> str:
     from strandline_cluster.topic_config import Unit, parse_whole_number
 
     unit = Unit.of(key)
-    short = re.sub(
+    if unit is Unit.NOTHING:
+        return text
+    # Shorten the name of a time unit to its first letter: `7 days` becomes `7 d`.
+    abbreviated = re.sub(
         r"(?i)(?<![a-z])(sec|second|min|minute|hr|hour|day|week)s?\b", lambda match: match[1][0], text
     )
     try:
-        return text if unit is Unit.NOTHING else str(parse_whole_number(short, unit))
+        return str(parse_whole_number(abbreviated, unit))
     except ValueError:
         return text  # The broker's error names the valid forms.

@@ -42,9 +42,11 @@ RECORD_TIMEOUT_S = 60
 _CONNECT_TIMEOUT_S = 15.0
 _PERMISSION_TIMEOUT_S = 5.0
 _FIRST_PROBE_S = 0.5
-# Timeout during shell completion.
+"""Timeout of the first request that tests a new connection. Later attempts double it."""
 _COMPLETION_TIMEOUT_S = 1.0
+"""Timeout during shell completion."""
 _MAX_NAMES = 1000
+"""The most names that shell completion offers."""
 _MAX_RESPONSE_BYTES = 272 << 20
 """Room for the largest batch that a broker stores. The default of librdkafka is below the default size of a request."""
 _SERVERS = "bootstrap.servers"
@@ -114,11 +116,13 @@ def names_argument(kind: str, *, required: bool = False) -> Callable[[Command], 
     def add(command: Command) -> Command:
         @functools.wraps(command)
         def run(*args: Any, words: Sequence[str], more: Sequence[str], **options: Any) -> Any:
-            # Kafka's scripts accept a comma-separated list of topics. Group names may contain commas.
-            given = [
-                *words,
-                *(name for text in more for name in (text.split(",") if kind == "topic" else [text])),
-            ]
+            # `words` are the positional arguments, and `more` are the values of the hidden option.
+            given = list(words)
+            for text in more:
+                if kind == "topic":
+                    given += text.split(",")  # Kafka's scripts accept a comma-separated list of topics.
+                else:
+                    given.append(text)  # A group's name may contain commas.
             names = [re.sub(rf"^{kind}s?(\.[\w.]+)?/", "", name, flags=re.IGNORECASE) for name in given]
             for name in names:
                 check_name(kind, name)
@@ -181,10 +185,10 @@ def cluster_options(command: Command) -> Command:
 
 def _warn_about_default_cluster(ctx: click.Context, target: Target) -> None:
     """Warn if a properties file selects neither a cluster nor a listener. A failed export leaves such an empty file."""
-    is_default = (
-        not target.server and ctx.get_parameter_source("data_dir") is click.core.ParameterSource.DEFAULT
-    )
-    if (path := ctx.params["properties"]) and is_default and "security.protocol" not in target.settings:
+    has_default_data_dir = ctx.get_parameter_source("data_dir") is click.core.ParameterSource.DEFAULT
+    uses_default_cluster = not target.server and has_default_data_dir
+    path = ctx.params["properties"]
+    if path and uses_default_cluster and "security.protocol" not in target.settings:
         warn(f"{path} has no {_SERVERS}, so the local cluster in {target.data_dir} is used")
 
 
@@ -254,29 +258,34 @@ def target_of(ctx: click.Context) -> Target:
         settings, optional = client_settings.load(properties, assignments or ())
     except client_settings.AssignmentError as error:
         raise click.UsageError(error.message) from None
-    own = settings.pop(_SERVERS, None)
+    server_of_settings = settings.pop(_SERVERS, None)
+    is_server_typed = ctx.get_parameter_source("server") is click.core.ParameterSource.COMMANDLINE
+    is_data_dir_typed = ctx.get_parameter_source("data_dir") is click.core.ParameterSource.COMMANDLINE
     # The command line overrides the properties file, which overrides the environment.
-    sources = {name: ctx.get_parameter_source(name) for name in ("server", "data_dir")}
-    typed = click.core.ParameterSource.COMMANDLINE
-    if sources["server"] is not typed:
-        if sources["data_dir"] is typed:
+    if not is_server_typed:
+        if is_data_dir_typed:
             server = None
-        elif own is not None:
-            server = own
+        elif server_of_settings is not None:
+            server = server_of_settings
         else:
             client_settings.reject_misspelling(settings, _SERVERS)
+    if server is not None:
+        _check_server(server, source="--server" if is_server_typed else _SERVERS)
+    return Target(server, Path(data_dir or DEFAULT_DATA_DIR), settings, optional=optional)
+
+
+def _check_server(server: str, source: str) -> None:
+    """Raise UsageError for an empty address or a URL. `source` is the option or setting that has the address."""
     # An empty address usually comes from an unset shell variable, and must not select the local cluster.
-    if server is not None and not server.replace(",", "").strip():
-        source = "--server" if sources["server"] is typed else _SERVERS
+    if not server.replace(",", "").strip():
         raise click.UsageError(
             f"{source} is empty; give HOST:PORT, or remove it to use the cluster of --data-dir"
         )
-    if server and re.search(r"(?i)\bhttps?://", server):
+    if re.search(r"(?i)\bhttps?://", server):
         shown = "the address" if "@" in server else server  # A URL may contain a password.
         raise click.UsageError(
             f"{shown} is a URL, but --server takes HOST:PORT without http://; {_KAFKA_PORT}"
         )
-    return Target(server, Path(data_dir or DEFAULT_DATA_DIR), settings, optional=optional)
 
 
 @dataclass(frozen=True)
@@ -286,6 +295,7 @@ class Target:
     server: str | None
     data_dir: Path
     settings: Mapping[str, str]
+    """The user's client settings, in librdkafka's names."""
     connect_timeout_s: float = _CONNECT_TIMEOUT_S
     """Timeout for the first response."""
     failures: deque[KafkaError] = field(default_factory=lambda: deque(maxlen=20))
@@ -337,14 +347,18 @@ class Target:
                 warn(deleted[name].replacement_warning)
 
     def unreachable(self) -> str:
-        """Return advice if a connection to an advertised address failed, or else an empty string."""
+        """Return advice if a connection to an advertised address failed, or else an empty string.
+
+        This polls the clients, because librdkafka delivers errors to `failures` only during a poll.
+        """
         for client in self.clients:
             client.poll(0)
         for failure in reversed(self.failures):
-            # HOST:PORT/ID, where a connection to --server has no id yet.
-            found = re.match(r"(?:\w+://)?(\S+)/(\d+): (.*)", failure.str())
-            if found:
-                return f"; {advertised.explain_unreachable(int(found[2]), found[1], _reason(found[3]))}"
+            # librdkafka names a broker as HOST:PORT/ID. A bootstrap connection has no id yet, so it does not match.
+            match = re.match(r"(?:\w+://)?(\S+)/(\d+): (.*)", failure.str())
+            if match:
+                address, broker_id, text = match.groups()
+                return f"; {advertised.explain_unreachable(int(broker_id), address, _reason(text))}"
         return ""
 
     def admin(self) -> AdminClient:
@@ -378,8 +392,8 @@ class Target:
         from confluent_kafka import Producer
 
         producer = self._create(Producer, {**settings, **self.settings})
-        found = self._connect(producer, lambda timeout_s: producer.list_topics(topic, timeout=timeout_s))
-        self._require_reachable(found.brokers.values())
+        metadata = self._connect(producer, lambda timeout_s: producer.list_topics(topic, timeout=timeout_s))
+        self._require_reachable(metadata.brokers.values())
         return producer
 
     def transactional_producer(self, transactional_id: str, timeout_ms: int) -> Producer:
@@ -387,12 +401,16 @@ class Target:
         from confluent_kafka import Producer
 
         # Settings for the user's own producers, such as acks=1, may conflict with transactions.
-        own = {
+        security_settings = {
             name: value for name, value in self.settings.items() if name.startswith(client_settings.SECURITY)
         }
         return self._create(
             Producer,
-            {**own, "transactional.id": transactional_id, "transaction.timeout.ms": max(timeout_ms, 1000)},
+            {
+                **security_settings,
+                "transactional.id": transactional_id,
+                "transaction.timeout.ms": max(timeout_ms, 1000),
+            },
         )
 
     @contextlib.contextmanager
@@ -405,12 +423,12 @@ class Target:
 
         from strandline_cluster.acl import GROUPLESS_CONSUMER
 
-        own = {
+        command_settings = {
             "enable.auto.commit": bool(group),
             "enable.auto.offset.store": False,
             "auto.offset.reset": "earliest",
         }
-        config = {**self.settings, **own, **settings, "group.id": group or GROUPLESS_CONSUMER}
+        config = {**self.settings, **command_settings, **settings, "group.id": group or GROUPLESS_CONSUMER}
         config.setdefault("receive.message.max.bytes", _response_limit_bytes(config))
         consumer = self._create(Consumer, config)
         try:
@@ -435,29 +453,41 @@ class Target:
         return client
 
     def _connect(self, client: Any, *probes: Callable[[float], T], bootstrap_only: bool = False) -> T:
-        """Call the probes in turn, with growing timeouts, and return the first result. Raises ClickException."""
-        from confluent_kafka import KafkaError, KafkaException
+        """Call the probes in turn, with growing timeouts, and return the first result. Raises ClickException.
 
-        end = time.monotonic() + self.connect_timeout_s
+        A *probe* sends a request with the given timeout, and so shows whether the client is connected.
+        """
+        from confluent_kafka import KafkaException
+
+        deadline = time.monotonic() + self.connect_timeout_s
         timeout_s = _FIRST_PROBE_S
         while True:
             for probe in probes:
                 try:
                     return probe(timeout_s)
                 except KafkaException as error:
-                    client.poll(0)
+                    client.poll(0)  # delivers the connection errors to `failures`
                     if any(_HTTP_RESPONSE in failure.str() for failure in self.failures):
                         raise click.ClickException(
                             f"{self.addresses} is an HTTP port; {_KAFKA_PORT}"
                         ) from None
-                    # Retrying does not help with these errors.
-                    final = {KafkaError._AUTHENTICATION, KafkaError._SSL}
-                    # If only the advertised addresses fail, librdkafka returns to the bootstrap address.
-                    if not (bootstrap_only and self.unreachable()):
-                        final |= {KafkaError._ALL_BROKERS_DOWN, KafkaError._RESOLVE}
-                    if time.monotonic() > end or final & {failure.code() for failure in self.failures}:
+                    has_failed_permanently = self._has_permanent_failure(bootstrap_only=bootstrap_only)
+                    if has_failed_permanently or time.monotonic() > deadline:
                         raise click.ClickException(self._explain_connection_failure(error.args[0])) from None
-            timeout_s = max(_FIRST_PROBE_S, min(2 * timeout_s, end - time.monotonic()))
+            remaining_s = deadline - time.monotonic()
+            timeout_s = max(_FIRST_PROBE_S, min(2 * timeout_s, remaining_s))
+
+    def _has_permanent_failure(self, *, bootstrap_only: bool) -> bool:
+        """Return whether a client has reported a connection error that a retry cannot fix."""
+        from confluent_kafka import KafkaError
+
+        permanent_codes = {KafkaError._AUTHENTICATION, KafkaError._SSL}
+        # If only the advertised addresses fail, librdkafka returns to the bootstrap address.
+        can_use_bootstrap = bootstrap_only and bool(self.unreachable())
+        if not can_use_bootstrap:
+            permanent_codes |= {KafkaError._ALL_BROKERS_DOWN, KafkaError._RESOLVE}
+        reported_codes = {failure.code() for failure in self.failures}
+        return not permanent_codes.isdisjoint(reported_codes)
 
     def _require_reachable(self, brokers: Iterable[Any]) -> None:
         advertised.require_reachable(
@@ -467,14 +497,14 @@ class Target:
     def _explain_connection_failure(self, error: KafkaError) -> str:
         from confluent_kafka import KafkaError as Kafka
 
-        causes = [failure for failure in self.failures if failure.code() != Kafka._ALL_BROKERS_DOWN] or [
-            error
-        ]
-        reason = _reason(causes[-1].str())
+        # ALL_BROKERS_DOWN only summarizes the other errors, so it is not a cause.
+        causes = [failure for failure in self.failures if failure.code() != Kafka._ALL_BROKERS_DOWN]
+        cause = causes[-1] if causes else error
+        reason = _reason(cause.str())
         if re.search(r"supported mechanisms:\s*(\(n/a\))?$", reason):
             reason = "this listener does not use SASL"
             step = "use the port of a SASL listener, or set security.protocol to PLAINTEXT or SSL"
-        elif causes[-1].code() in (Kafka._AUTHENTICATION, Kafka._SSL):
+        elif cause.code() in (Kafka._AUTHENTICATION, Kafka._SSL):
             step = "check security.protocol, sasl.* and ssl.* in the file of --properties"
         elif unreachable := self.unreachable():
             return f"{self.addresses} responds{unreachable}"
@@ -486,6 +516,7 @@ class Target:
 
 
 def _reason(text: str) -> str:
+    """Return a connection error of librdkafka without the connection's name and the timing details."""
     return re.sub(r"^\S+/bootstrap: | \(after \d+ms.*\)$", "", text)
 
 
@@ -495,20 +526,19 @@ async def _stored_addresses(data_dir: Path, protocol: str) -> str:
     from strandline_cluster.model import LEASE
 
     async with open_store(data_dir) as store:
-        leases = summary.read_leases((await store.list(LEASE))[0])
+        objects, _ = await store.list(LEASE)
+        leases = summary.read_leases(objects)
     listener = protocol if any(protocol in lease.listeners for lease in leases) else "PLAINTEXT"
-    found = [
-        f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-        for lease in leases
-        if lease.held
-        for name, (host, port) in lease.listeners.items()
-        if name == listener
-    ]
-    if not found or not DataDir(data_dir).in_use():
+    addresses = []
+    for lease in leases:
+        if lease.held and listener in lease.listeners:
+            host, port = lease.listeners[listener]
+            addresses.append(advertised.format_address(host, port))
+    if not addresses or not DataDir(data_dir).in_use():
         raise click.ClickException(
             f"the cluster of {data_dir} is not running; start it with: strandline dev --data-dir {data_dir}"
         )
-    return ",".join(found)
+    return ",".join(addresses)
 
 
 def result_of(future: Future[T]) -> T:
@@ -590,17 +620,15 @@ def permitted_topics(admin: AdminClient, names: Collection[str], operation: str)
     futures = admin.describe_topics(
         TopicCollection(list(names)), include_authorized_operations=True, request_timeout=TIMEOUT_S
     )
-    found = {
-        name: result_of(future).authorized_operations
-        for name, future in futures.items()
-        if not is_error(future, KafkaError.UNKNOWN_TOPIC_OR_PART, KafkaError.LEADER_NOT_AVAILABLE)
-    }
-    # If the broker does not report operations, the caller must try the operation.
-    return {
-        name
-        for name, allowed in found.items()
-        if allowed is None or operation in {permitted.name for permitted in allowed}
-    }
+    permitted = set()
+    for name, future in futures.items():
+        if is_error(future, KafkaError.UNKNOWN_TOPIC_OR_PART, KafkaError.LEADER_NOT_AVAILABLE):
+            continue
+        allowed = result_of(future).authorized_operations
+        # If the broker does not report operations, the caller must try the operation.
+        if allowed is None or any(entry.name == operation for entry in allowed):
+            permitted.add(name)
+    return permitted
 
 
 def is_permitted_on_cluster(admin: AdminClient, operation: str) -> bool:
@@ -654,17 +682,18 @@ def names_of(kind: str) -> Callable[[click.Context, click.Parameter, str], list[
         try:
             target = replace(target_of(ctx), connect_timeout_s=_COMPLETION_TIMEOUT_S)
             if target.server or kind == "groups":
-                found = _fetch_names(target, kind)
+                names = _fetch_names(target, kind)
             else:
                 import asyncio
 
-                found = asyncio.run(_stored_names(target.existing_data_dir, kind))
+                names = asyncio.run(_stored_names(target.existing_data_dir, kind))
         except Exception:  # noqa: BLE001 - an error message would corrupt the user's command line
             return []
-        # Internal topics are offered only after the user has typed a prefix.
-        matching = {
-            name for name in found if name.startswith(incomplete) and (incomplete or name[:2] != "__")
-        }
+        if incomplete:
+            matching = {name for name in names if name.startswith(incomplete)}
+        else:
+            # Internal topics are offered only after the user has typed a prefix.
+            matching = {name for name in names if not name.startswith("__")}
         return sorted(matching)[:_MAX_NAMES]
 
     return complete
@@ -673,8 +702,10 @@ def names_of(kind: str) -> Callable[[click.Context, click.Parameter, str], list[
 def _fetch_names(target: Target, kind: str) -> list[str]:
     if kind == "groups":
         return _group_names(target.admin())
-    found = target.metadata()
-    return [str(name) for name in (found.brokers if kind == "brokers" else found.topics)]
+    metadata = target.metadata()
+    if kind == "brokers":
+        return [str(broker_id) for broker_id in metadata.brokers]
+    return [str(name) for name in metadata.topics]
 
 
 def _group_names(admin: AdminClient) -> list[str]:
@@ -694,6 +725,8 @@ async def _stored_names(data_dir: Path, kind: str) -> list[str]:
 
     async with open_store(data_dir) as store:
         if kind == "brokers":
-            return [str(BrokerLease.from_object(obj).broker_id) for obj in (await store.list(LEASE))[0]]
-        slices = [PartitionSet.from_object(obj) for obj in (await store.list(PARTITION_SET))[0]]
+            leases, _ = await store.list(LEASE)
+            return [str(BrokerLease.from_object(obj).broker_id) for obj in leases]
+        partition_sets, _ = await store.list(PARTITION_SET)
+        slices = [PartitionSet.from_object(obj) for obj in partition_sets]
     return [slice_.topic_name for slice_ in slices if not slice_.deleting]

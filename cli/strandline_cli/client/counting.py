@@ -11,7 +11,7 @@ import time
 from bisect import bisect_left
 from collections import defaultdict, deque
 from collections.abc import Callable, Collection, Iterator, Mapping
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import click
 
@@ -43,6 +43,7 @@ _LAG_BYTES: Final = 64 << 20
 _LAG_ROUNDS: Final = 10
 _LAG_TIMEOUT_S: Final = 15
 _MIN_WINDOW: Final = 16
+"""The fewest offsets that a backward search reads in each round after its first."""
 _SETTINGS: Final = {
     "enable.partition.eof": True,
     "fetch.wait.max.ms": 10,
@@ -76,13 +77,20 @@ def _scan(
             raise NoResponseError(f"no response within {timeout_s} s")
         if message is None:
             continue
-        partition, offset = (message.topic() or "", int(message.partition() or 0)), int(message.offset() or 0)
+        partition = (message.topic() or "", int(message.partition() or 0))
+        offset = int(message.offset() or 0)
         error = message.error()
-        if (error is not None and not is_end(partition, error)) or partition not in pending:
-            continue
-        deadline, stop = time.monotonic() + timeout_s, ranges[partition].stop
-        wants_more = error is not None or offset >= stop or visit(partition, offset, message)
-        is_complete = error is not None or offset + 1 >= stop
+        if error is not None and not is_end(partition, error):
+            continue  # The error is transient, and librdkafka retries.
+        if partition not in pending:
+            continue  # The partition is finished, but the consumer had fetched ahead.
+        deadline = time.monotonic() + timeout_s
+        stop = ranges[partition].stop
+        is_partition_end = error is not None
+        wants_more = True
+        if not is_partition_end and offset < stop:
+            wants_more = visit(partition, offset, message)
+        is_complete = is_partition_end or offset + 1 >= stop
         if is_complete or not wants_more:
             pending.remove(partition)
             consumer.incremental_unassign([TopicPartition(*partition)])
@@ -107,37 +115,66 @@ def locate(
         on_clamp(message)
     if position.kind is not Kind.OFFSET or position.number >= 0:
         return offsets
-    readable = permitted_topics(admin, {topic for topic, _ in offsets}, "READ")
-    first = {part: 0 for part in offsets if part[0] in readable}
-    first |= known_offsets(admin, first, "earliest")
-    starts = list_offsets(admin, first, "latest", committed=target.reads_committed)
-    missing = dict.fromkeys(starts, -position.number)
-    window = -position.number
-    found: dict[Partition, deque[int]] = {}
-    exhausted: dict[Partition, int] = {}
+    count = -position.number
+    readable_topics = permitted_topics(admin, {topic for topic, _ in offsets}, "READ")
+    readable = [(topic, number) for topic, number in offsets if topic in readable_topics]
+    # If a log start is unknown, the search may go back to offset 0.
+    log_starts = dict.fromkeys(readable, 0) | known_offsets(admin, readable, "earliest")
+    ends = list_offsets(admin, log_starts, "latest", committed=target.reads_committed)
+    with target.consumer(_SETTINGS) as consumer:
+        tails = _find_tails(consumer, log_starts, ends, count)
+    if tails.too_short and not clamps:
+        on_clamp(
+            f"there are fewer than {count} records, so the first offset is used: {name_offsets(tails.too_short)}"
+        )
+    return offsets | tails.starts
+
+
+class _Tails(NamedTuple):
+    """Where the last records of partitions begin."""
+
+    starts: dict[Partition, int]
+    too_short: dict[Partition, int]
+    """The log start of each partition that has fewer records than were requested."""
+
+
+def _find_tails(
+    consumer: Consumer, log_starts: Mapping[Partition, int], ends: Mapping[Partition, int], count: int
+) -> _Tails:
+    """Find the last `count` records of each partition. Raises ClickException.
+
+    A consumer reads only forwards, so each round reads a *window* of offsets that ends where the previous window began.
+    The windows grow until each partition has enough records or is read to its log start.
+    """
+    starts = dict(ends)
+    too_short: dict[Partition, int] = {}
+    missing_counts = dict.fromkeys(ends, count)
+    window_size = count
+    # The offsets of the last records in each partition's current window.
+    last_offsets: dict[Partition, deque[int]] = {}
 
     def visit(partition: Partition, offset: int, _message: Message) -> bool:
-        found[partition].append(offset)
+        last_offsets[partition].append(offset)
         return True
 
-    with target.consumer(_SETTINGS) as consumer:
-        # Search backwards in windows that grow, until each partition has enough records or is read to its beginning.
-        while missing:
-            ranges = {part: range(max(first[part], starts[part] - window), starts[part]) for part in missing}
-            found = {part: deque(maxlen=count) for part, count in missing.items()}
-            for part in _scan(consumer, ranges, visit, RECORD_TIMEOUT_S):
-                missing[part] -= len(found[part])
-                starts[part] = ranges[part].start if missing[part] else found[part][0]
-            exhausted |= {
-                part: first[part] for part in missing if missing[part] and starts[part] <= first[part]
-            }
-            missing = {part: count for part, count in missing.items() if count and part not in exhausted}
-            window = max(2 * window, _MIN_WINDOW)
-    if exhausted and not clamps:
-        on_clamp(
-            f"there are fewer than {-position.number} records, so the first offset is used: {name_offsets(exhausted)}"
-        )
-    return offsets | starts
+    while missing_counts:
+        windows = {}
+        for partition, missing_count in missing_counts.items():
+            stop = starts[partition]
+            windows[partition] = range(max(log_starts[partition], stop - window_size), stop)
+            last_offsets[partition] = deque(maxlen=missing_count)
+        for partition in _scan(consumer, windows, visit, RECORD_TIMEOUT_S):
+            missing_counts[partition] -= len(last_offsets[partition])
+            if missing_counts[partition] == 0:
+                starts[partition] = last_offsets[partition][0]
+                del missing_counts[partition]
+                continue
+            starts[partition] = windows[partition].start
+            if starts[partition] <= log_starts[partition]:
+                too_short[partition] = log_starts[partition]
+                del missing_counts[partition]
+        window_size = max(2 * window_size, _MIN_WINDOW)
+    return _Tails(starts, too_short)
 
 
 def find_older(
@@ -145,22 +182,23 @@ def find_older(
 ) -> dict[Partition, int]:
     """Return each partition's first record from before a time, within `LOOKAHEAD_OFFSETS`. Raises ClickException."""
     ends = list_offsets(admin, starts, "latest", committed=target.reads_committed)
-    ranges = {part: range(starts[part], end)[:LOOKAHEAD_OFFSETS] for part, end in ends.items()}
-    found: dict[Partition, int] = {}
+    ranges = {key: range(starts[key], end)[:LOOKAHEAD_OFFSETS] for key, end in ends.items()}
+    older_offsets: dict[Partition, int] = {}
 
     def visit(partition: Partition, offset: int, message: Message) -> bool:
         if message.timestamp()[1] < time_ms:
-            found[partition] = offset
-        return partition not in found
+            older_offsets[partition] = offset
+        return partition not in older_offsets
 
     with target.consumer(_SETTINGS) as consumer:
         list(_scan(consumer, ranges, visit, RECORD_TIMEOUT_S))
-    return found
+    return older_offsets
 
 
 def sample_keys(target: Target, ranges: Mapping[Partition, range]) -> dict[Partition, list[bytes | None]]:
     """Return a digest of each of the first keys in each range, or None for no key. Raises ClickException."""
-    limit, bytes_left = max(_LAG_RECORDS // len(ranges), 1), _LAG_BYTES
+    limit = max(_LAG_RECORDS // len(ranges), 1)
+    bytes_left = _LAG_BYTES
     digests: dict[Partition, list[bytes | None]] = defaultdict(list)
 
     def visit(partition: Partition, _offset: int, message: Message) -> bool:
@@ -186,29 +224,37 @@ def lags(
     A small lag is exact. A large one is an upper limit, and so is the lag in a topic that the user may not read, or
     in a partition whose earliest offset is unknown.
     """
-    result = {(partition, offset): 0 for partition, offset in positions if partition in ends}
-    lagging = [(partition, offset) for partition, offset in result if offset < ends[partition]]
-    first = known_offsets(admin, {partition for partition, _ in lagging}, "earliest")
-    readable = permitted_topics(admin, {topic for topic, _ in first}, "READ")
-    stable = known_offsets(
-        admin, [partition for partition in first if partition[0] in readable], "latest", committed=True
-    )
-    starts = {(partition, offset): max(offset, first.get(partition, 0)) for partition, offset in lagging}
-    pending: dict[Partition, set[int]] = defaultdict(set)
+    lag_by_position = {(partition, offset): 0 for partition, offset in positions if partition in ends}
+    lagging = [(partition, offset) for partition, offset in lag_by_position if offset < ends[partition]]
+    log_starts = known_offsets(admin, {partition for partition, _ in lagging}, "earliest")
+    readable_topics = permitted_topics(admin, {topic for topic, _ in log_starts}, "READ")
+    readable = [(topic, number) for topic, number in log_starts if topic in readable_topics]
+    stable_offsets = known_offsets(admin, readable, "latest", committed=True)
+
+    # Deleted records are not part of the lag, so counting starts at the log start or later.
+    starts = {(partition, offset): max(offset, log_starts.get(partition, 0)) for partition, offset in lagging}
+    starts_to_read: dict[Partition, set[int]] = defaultdict(set)
+    stops: dict[Partition, int] = {}
     for (partition, _), start in starts.items():
-        if start < min(stable.get(partition, 0), ends[partition]):
-            pending[partition].add(start)
-    counted: dict[tuple[Partition, int], int] = {}
-    if pending:
-        stops = {partition: min(stable[partition], ends[partition]) for partition in pending}
+        # The consumer reads committed records, so it cannot read beyond the last stable offset.
+        stop = min(stable_offsets.get(partition, 0), ends[partition])
+        if start < stop:
+            starts_to_read[partition].add(start)
+            stops[partition] = stop
+
+    skipped_counts: dict[tuple[Partition, int], int] = {}
+    if starts_to_read:
         with target.consumer({**_SETTINGS, "isolation.level": "read_committed"}) as consumer:
             try:
-                _count_skipped(consumer, pending, stops, counted)
+                _count_skipped(consumer, starts_to_read, stops, skipped_counts)
             except click.ClickException as error:
                 click.echo(f"warning: lags may include transaction markers: {error.message}", err=True)
+
     for (partition, offset), start in starts.items():
-        result[partition, offset] = max(ends[partition] - start - counted.get((partition, start), 0), 0)
-    return result
+        offset_count = ends[partition] - start
+        skipped_count = skipped_counts.get((partition, start), 0)
+        lag_by_position[partition, offset] = max(offset_count - skipped_count, 0)
+    return lag_by_position
 
 
 def _count_skipped(
@@ -220,33 +266,43 @@ def _count_skipped(
     """Store in `skipped` the number of offsets without a record after each pending start offset.
 
     Each round reads one range per partition, beginning with the range nearest to the end. All start offsets within a
-    range share that read. Reading stops at a limit, and offsets that were not read count as records.
+    range share that read, and are then removed from `pending`. Reading stops at a limit, and offsets that were not read
+    count as records. If a round raises ClickException, `skipped` keeps the results of the earlier rounds.
     """
     limit = min(max(_LAG_RECORDS // len(pending), 1), _LAG_RECORDS_PER_PARTITION)
     bytes_left = _LAG_BYTES
-    found: dict[Partition, list[int]] = defaultdict(list)
+    # The offsets of the records that the current round has read, in ascending order.
+    record_offsets: dict[Partition, list[int]] = defaultdict(list)
 
     def visit(partition: Partition, offset: int, message: Message) -> bool:
         nonlocal bytes_left
         bytes_left -= len(message)
-        found[partition].append(offset)
-        return len(found[partition]) < limit and bytes_left > 0
+        record_offsets[partition].append(offset)
+        return len(record_offsets[partition]) < limit and bytes_left > 0
 
     for _ in range(_LAG_ROUNDS):
-        found.clear()
+        if bytes_left <= 0:
+            return
+        record_offsets.clear()
         ranges = {
-            partition: range(
-                min((at for at in starts if stops[partition] - at <= limit), default=max(starts)),
-                stops[partition],
-            )
+            partition: _next_range(starts, stops[partition], limit)
             for partition, starts in pending.items()
-            if starts and bytes_left > 0
+            if starts
         }
         complete = set(_scan(consumer, ranges, visit, _LAG_TIMEOUT_S))
-        for partition, offsets in ranges.items():
-            end = offsets.stop if partition in complete else found[partition][-1] + 1
-            for start in [at for at in pending[partition] if offsets.start <= at < end]:
+        for partition, requested in ranges.items():
+            received = record_offsets[partition]
+            read_until = requested.stop if partition in complete else received[-1] + 1
+            covered_starts = [start for start in pending[partition] if requested.start <= start < read_until]
+            for start in covered_starts:
                 pending[partition].remove(start)
-                skipped[partition, start] = (
-                    end - start - (len(found[partition]) - bisect_left(found[partition], start))
-                )
+                record_count = len(received) - bisect_left(received, start)
+                skipped[partition, start] = read_until - start - record_count
+
+
+def _next_range(starts: Collection[int], stop: int, limit: int) -> range:
+    """Return the range that covers all start offsets within `limit` of `stop`, or else the one nearest to `stop`."""
+    within_limit = [start for start in starts if stop - start <= limit]
+    if within_limit:
+        return range(min(within_limit), stop)
+    return range(max(starts), stop)

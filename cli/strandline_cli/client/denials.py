@@ -15,6 +15,7 @@ from typing import Any, Final
 import click
 
 Command = Callable[..., Any]
+# Keys in the `meta` of click's context, for the values of `remember_user` and `needs`.
 _SETTINGS: Final = "strandline.settings"
 _NEEDS: Final = "strandline.needs"
 # The names of a tenant's users begin with its prefix, which by default is its namespace and a dot.
@@ -56,11 +57,13 @@ def advice(error_name: str, message: str = "") -> str | None:
     user = user_of(meta[_SETTINGS]) if _SETTINGS in meta else "your user"
     operation = meta.get(_NEEDS, {}).get(resource, "Describe")
     steps = []
-    if f" is missing permission {operation.split()[0]} " not in message:
+    message_names_permission = f" is missing permission {operation.split()[0]} " in message
+    if not message_names_permission:
         steps.append(f"{user} needs the permission {operation} on the {resource.replace('_', ' ')}")
-    if resource != "cluster" and (found := _TENANT_USER.fullmatch(user)):
+    tenant_match = _TENANT_USER.fullmatch(user)
+    if tenant_match and resource != "cluster":
         steps.append(
-            f"if this is a tenant's user, the name must begin with the tenant's prefix, such as \"{found[1]}\""
+            f"if this is a tenant's user, the name must begin with the tenant's prefix, such as \"{tenant_match[1]}\""
         )
     return "; ".join(steps) or None
 

@@ -74,7 +74,8 @@ def first_gap(wanted: range, extent: Extent) -> Gap | None:
         (Cause.TRUNCATED, extent.end, wanted.stop),
     )
     for cause, start, stop in zones:
-        if overlap := range(max(start, wanted.start), min(stop, wanted.stop)):
+        overlap = range(max(start, wanted.start), min(stop, wanted.stop))
+        if overlap:
             return Gap(overlap, cause)
     return None
 
@@ -90,6 +91,7 @@ def explain(offsets: range, extent: Extent, *, has_read_failed: bool) -> Gap:
 
     `extent` must be at least as recent as the read.
     """
-    return first_gap(offsets, extent) or Gap(
-        offsets, Cause.UNAVAILABLE if has_read_failed else Cause.COMPACTED
-    )
+    gap = first_gap(offsets, extent)
+    if gap is not None:
+        return gap
+    return Gap(offsets, Cause.UNAVAILABLE if has_read_failed else Cause.COMPACTED)

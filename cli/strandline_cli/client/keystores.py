@@ -39,6 +39,13 @@ class _Store(NamedTuple):
     trusted: list[bytes]
 
 
+class _JksKeyEntry(NamedTuple):
+    """An encrypted private key of a JKS file, with its certificate chain."""
+
+    protected_key: bytes
+    chain: list[bytes]
+
+
 def read_truststore(data: bytes, password: str | None) -> str:
     """Return the certificates of a truststore. Raises ValueError, whose text is for the user."""
     trusted = _open(data, password, None, with_key=False).trusted
@@ -111,19 +118,23 @@ def _open_pem(text: str, key_password: str | None, *, with_key: bool) -> _Store:
 
 def _open_pkcs12(data: bytes, password: str | None) -> _Store:
     try:
-        key, own, others = pkcs12.load_key_and_certificates(data, password.encode() if password else None)
+        key, key_certificate, others = pkcs12.load_key_and_certificates(
+            data, password.encode() if password else None
+        )
     except ValueError:
         raise ValueError("is not a PEM, JKS or PKCS12 store, or its password is wrong") from None
     chain: list[x509.Certificate] = []
     issuers = {certificate.subject: certificate for certificate in others}
-    link = own
+    link = key_certificate
     while link is not None:
         chain.append(link)
         link = issuers.pop(link.issuer, None)
     # Of a key's chain, Java trusts only the first certificate.
-    trusted = chain[:1] + [
-        certificate for certificate in others if others.count(certificate) > chain.count(certificate)
-    ]
+    trusted = chain[:1]
+    for certificate in others:
+        # A certificate that occurs more often than the chain uses it is also an entry of its own.
+        if others.count(certificate) > chain.count(certificate):
+            trusted.append(certificate)
     der = serialization.Encoding.DER
     return _Store(
         key,
@@ -135,55 +146,67 @@ def _open_pkcs12(data: bytes, password: str | None) -> _Store:
 def _open_jks(data: bytes, password: str | None, key_password: str | None, *, with_key: bool) -> _Store:
     """Read a JKS file. As in Java, its integrity is checked only if there is a password."""
     body, digest = data[:-_SHA1_BYTES], data[-_SHA1_BYTES:]
-    if password and not hmac.compare_digest(
-        _sha1(password.encode("utf-16-be") + _JKS_DIGEST_SALT + body), digest
-    ):
-        raise ValueError("is damaged, or its password is wrong")
+    if password:
+        expected_digest = _sha1(password.encode("utf-16-be") + _JKS_DIGEST_SALT + body)
+        if not hmac.compare_digest(expected_digest, digest):
+            raise ValueError("is damaged, or its password is wrong")
     stream = io.BytesIO(body)
 
-    def number(code: str) -> int:
+    def read_number(code: str) -> int:
         return int(struct.unpack(code, stream.read(struct.calcsize(code)))[0])
 
-    def certificate() -> bytes:
-        if version > 1:
-            stream.read(number(">H"))  # the type, X.509
-        return stream.read(number(">I"))
+    def read_bytes(length_code: str) -> bytes:
+        return stream.read(read_number(length_code))
 
-    _magic, version, entries = number(">I"), number(">I"), number(">I")
-    keys: list[tuple[bytes, list[bytes]]] = []
-    trusted = []
-    for _ in range(entries):
-        kind, _alias, _created = number(">I"), stream.read(number(">H")), number(">Q")
+    def read_certificate() -> bytes:
+        if version > 1:
+            read_bytes(">H")  # the type, X.509
+        return read_bytes(">I")
+
+    read_number(">I")  # the magic number
+    version = read_number(">I")
+    entry_count = read_number(">I")
+    keys: list[_JksKeyEntry] = []
+    trusted: list[bytes] = []
+    for _ in range(entry_count):
+        kind = read_number(">I")
+        read_bytes(">H")  # the alias
+        read_number(">Q")  # the creation time
         if kind == _JKS_KEY_ENTRY:
-            keys.append((stream.read(number(">I")), [certificate() for _ in range(number(">I"))]))
-            trusted += keys[-1][1][:1]
+            protected_key = read_bytes(">I")
+            chain_length = read_number(">I")
+            chain = [read_certificate() for _ in range(chain_length)]
+            keys.append(_JksKeyEntry(protected_key, chain))
+            trusted += chain[:1]  # Of a key's chain, Java trusts only the first certificate.
         else:
-            trusted.append(certificate())
-    if not (with_key and keys):
+            trusted.append(read_certificate())
+    if not with_key or not keys:
         return _Store(None, [], trusted)
     if len(keys) > 1:
         raise ValueError(
             f"has {len(keys)} private keys; export one with: keytool -importkeystore -srcalias ALIAS"
         )
-    protected, chain = keys[0]
-    return _Store(_jks_key(protected, key_password or ""), chain, trusted)
+    (entry,) = keys
+    return _Store(_jks_key(entry.protected_key, key_password or ""), entry.chain, trusted)
 
 
 def _jks_key(protected: bytes, password: str) -> PrivateKeyTypes:
     """Decrypt a JKS key: a salt, the key XORed with a chain of SHA-1 digests, and a checksum."""
     # The algorithm identifier is followed by an optional NULL and an OCTET STRING that extends to the end.
     octets = protected.partition(_JKS_KEY_ALGORITHM)[2].removeprefix(b"\x05\x00")
-    content = octets[2 + (octets[1] & 0x7F if octets[1] & 0x80 else 0) :]
-    block, encrypted, checksum = (
-        content[:_SHA1_BYTES],
-        content[_SHA1_BYTES:-_SHA1_BYTES],
-        content[-_SHA1_BYTES:],
-    )
-    secret, stream = password.encode("utf-16-be"), b""
-    while len(stream) < len(encrypted):
-        block = _sha1(secret + block)
-        stream += block
-    der = bytes(left ^ right for left, right in zip(encrypted, stream, strict=False))
+    # The tag is followed by a length byte. If its high bit is set, the other bits count further length bytes.
+    extra_length_bytes = octets[1] & 0x7F if octets[1] & 0x80 else 0
+    content = octets[2 + extra_length_bytes :]
+    salt = content[:_SHA1_BYTES]
+    encrypted = content[_SHA1_BYTES:-_SHA1_BYTES]
+    checksum = content[-_SHA1_BYTES:]
+    secret = password.encode("utf-16-be")
+    keystream = b""
+    digest = salt
+    while len(keystream) < len(encrypted):
+        digest = _sha1(secret + digest)
+        keystream += digest
+    der = bytes(byte ^ mask for byte, mask in zip(encrypted, keystream, strict=False))
     if not hmac.compare_digest(_sha1(secret + der), checksum):
         raise ValueError("has a private key that cannot be decrypted; check ssl.key.password")
     return serialization.load_der_private_key(der, None)

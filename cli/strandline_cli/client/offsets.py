@@ -20,6 +20,10 @@ def describe_lost_partitions(topic: str, numbers: Collection[int]) -> str:
 
 def name_offsets(offsets: Mapping[tuple[str, int], int]) -> str:
     """Name the first few partitions with their offsets, for a message."""
-    named = [f"{topic}-{number} at offset {offset}" for (topic, number), offset in sorted(offsets.items())]
-    more = f" and {len(named) - _NAMED_PARTITIONS} more" if len(named) > _NAMED_PARTITIONS else ""
-    return ", ".join(named[:_NAMED_PARTITIONS]) + more
+    descriptions = [
+        f"{topic}-{number} at offset {offset}" for (topic, number), offset in sorted(offsets.items())
+    ]
+    remainder = (
+        f" and {len(descriptions) - _NAMED_PARTITIONS} more" if len(descriptions) > _NAMED_PARTITIONS else ""
+    )
+    return ", ".join(descriptions[:_NAMED_PARTITIONS]) + remainder

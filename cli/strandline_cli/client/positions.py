@@ -86,7 +86,10 @@ def parse(text: str, now_ms: int, zone: tzinfo | None = None) -> Position:
     if re.fullmatch(r"-?\d{1,19}", word, re.ASCII):
         return Position(Kind.OFFSET, int(word))
     if re.fullmatch(r"@(\d{1,16}|\d{19})", word, re.ASCII):
-        return Position(Kind.TIME, _epoch_ms(int(word[1:])) or int(word[1:]))
+        number = int(word[1:])
+        epoch_ms = _epoch_ms(number)
+        # If the number of digits does not tell the unit, the number is in milliseconds.
+        return Position(Kind.TIME, number if epoch_ms is None else epoch_ms)
     try:
         # ListOffsets gives negative timestamps special meanings. East of Greenwich, even 1970-01-01 is negative.
         return Position(Kind.TIME, max(_timestamp_ms(text.strip(), now_ms, zone), 0))
@@ -112,27 +115,40 @@ def parse_kafka_time(text: str, now_ms: int) -> Position:
 
 def number_as_time(position: Position) -> Position:
     """Return an offset that has the digits of a time since 1970 as that time, as rpk reads it. Others are unchanged."""
-    epoch_ms = _epoch_ms(position.number) if position.kind is Kind.OFFSET else None
+    if position.kind is not Kind.OFFSET:
+        return position
+    epoch_ms = _epoch_ms(position.number)
     return position if epoch_ms is None else Position(Kind.TIME, epoch_ms)
 
 
 def _epoch_ms(number: int) -> int | None:
-    ns_per_unit = _NS_PER_UNIT_BY_DIGITS.get(len(str(number))) if number > 0 else None
-    return None if ns_per_unit is None else number * ns_per_unit // 10**6
+    """Convert a time since 1970 to milliseconds. Return None if its number of digits does not tell its unit."""
+    ns_per_unit = _NS_PER_UNIT_BY_DIGITS.get(len(str(number)))
+    if number <= 0 or ns_per_unit is None:
+        return None
+    return number * ns_per_unit // 10**6
 
 
 def _timestamp_ms(text: str, now_ms: int, zone: tzinfo | None) -> int:
+    """Parse an age (`15m`, `PT15M`), a time of today (`18:00`) or a date with a time. Raises ValueError."""
     with contextlib.suppress(ValueError):
         return now_ms - parse_duration_ms(text.lower())
-    if duration := _ISO_DURATION.fullmatch(text.lower()):
-        days, hours, minutes, seconds = (float(part.replace(",", ".")) for part in duration.groups("0"))
-        return now_ms - round((((days * 24 + hours) * 60 + minutes) * 60 + seconds) * 1000)
-    if re.match(r"\d\d?:", text):
-        clock = time.fromisoformat(text if text[2:3] == ":" else f"0{text}")
-        moment = datetime.combine(datetime.fromtimestamp(now_ms / 1000, clock.tzinfo or zone), clock)
+    iso_duration = _ISO_DURATION.fullmatch(text.lower())
+    if iso_duration:
+        days, hours, minutes, seconds = (float(part.replace(",", ".")) for part in iso_duration.groups("0"))
+        age_s = ((days * 24 + hours) * 60 + minutes) * 60 + seconds
+        return now_ms - round(age_s * 1000)
+    is_time_of_day = re.match(r"\d\d?:", text) is not None
+    if is_time_of_day:
+        has_two_digit_hour = text[2:3] == ":"
+        time_of_day = time.fromisoformat(text if has_two_digit_hour else f"0{text}")
+        today = datetime.fromtimestamp(now_ms / 1000, time_of_day.tzinfo or zone)
+        moment = datetime.combine(today, time_of_day)
     else:
         moment = datetime.fromisoformat(text)
-    return round(moment.replace(tzinfo=moment.tzinfo or zone).timestamp() * 1000)
+    if moment.tzinfo is None:
+        moment = moment.replace(tzinfo=zone)
+    return round(moment.timestamp() * 1000)
 
 
 def warn_about_months(text: str) -> None:
@@ -186,14 +202,15 @@ def list_offsets(
         pending = [partition for partition, future in futures.items() if is_error(future, *loading)]
         if not pending:
             break
-    found = {}
+    offsets = {}
     for (topic, number), future in futures.items():
-        if not is_error(future, KafkaError.UNKNOWN_TOPIC_OR_PART, KafkaError._UNKNOWN_PARTITION):
-            try:
-                found[topic, number] = result_of(future).offset
-            except click.ClickException as error:
-                raise type(error)(f"{topic}-{number}: {error.message}") from None
-    return found
+        if is_error(future, KafkaError.UNKNOWN_TOPIC_OR_PART, KafkaError._UNKNOWN_PARTITION):
+            continue  # The partition no longer exists.
+        try:
+            offsets[topic, number] = result_of(future).offset
+        except click.ClickException as error:
+            raise type(error)(f"{topic}-{number}: {error.message}") from None
+    return offsets
 
 
 def known_offsets(
@@ -208,7 +225,6 @@ def known_offsets(
 
     For example, the leader of a tiered partition does not know the earliest offset until it has read the bucket.
     """
-    from confluent_kafka import KafkaException
 
     def query(batches: Iterable[Sequence[Partition]]) -> dict[Partition, Future[Any]]:
         return _request_offsets(admin, batches, at, timeout_s, committed=committed)
@@ -217,18 +233,31 @@ def known_offsets(
     futures = query([wanted])
     if len(wanted) > 1 and all(map(_has_timed_out, futures.values())):
         # One stalled leader fails the whole call, so repeat the call separately for each leader.
-        by_leader: dict[int, list[Partition]] = {}
-        with contextlib.suppress(KafkaException):
-            topics = admin.list_topics(timeout=timeout_s).topics
-            for topic, number in wanted:
-                if topic in topics and number in topics[topic].partitions:
-                    by_leader.setdefault(topics[topic].partitions[number].leader, []).append((topic, number))
+        by_leader = _group_by_leader(admin, wanted, timeout_s)
         futures = query(by_leader.values()) if len(by_leader) > 1 else {}
     return {
         partition: future.result().offset
         for partition, future in futures.items()
         if future.done() and future.exception() is None
     }
+
+
+def _group_by_leader(
+    admin: AdminClient, partitions: Iterable[Partition], timeout_s: float
+) -> dict[int, list[Partition]]:
+    """Request the metadata, and group the existing partitions by their leader. The result is empty if the request fails."""
+    from confluent_kafka import KafkaException
+
+    try:
+        topics = admin.list_topics(timeout=timeout_s).topics
+    except KafkaException:
+        return {}
+    by_leader: dict[int, list[Partition]] = {}
+    for topic, number in partitions:
+        if topic in topics and number in topics[topic].partitions:
+            leader = topics[topic].partitions[number].leader
+            by_leader.setdefault(leader, []).append((topic, number))
+    return by_leader
 
 
 def _has_timed_out(future: Future[Any]) -> bool:
@@ -249,14 +278,16 @@ def _request_offsets(
     from confluent_kafka import IsolationLevel, TopicPartition
     from confluent_kafka.admin import OffsetSpec  # type: ignore[attr-defined]
 
-    named: Any = OffsetSpec
-    spec = named.for_timestamp(at) if isinstance(at, int) else getattr(named, at)()
+    untyped_spec: Any = OffsetSpec
+    spec = untyped_spec.for_timestamp(at) if isinstance(at, int) else getattr(untyped_spec, at)()
     isolation = IsolationLevel.READ_COMMITTED if committed else IsolationLevel.READ_UNCOMMITTED
     futures: dict[Partition, Future[Any]] = {}
     for batch in filter(None, batches):
         requests = {TopicPartition(*partition): spec for partition in batch}
-        found = admin.list_offsets(requests, isolation_level=isolation, request_timeout=timeout_s)
-        futures |= {(partition.topic, partition.partition): future for partition, future in found.items()}
+        batch_futures = admin.list_offsets(requests, isolation_level=isolation, request_timeout=timeout_s)
+        futures |= {
+            (partition.topic, partition.partition): future for partition, future in batch_futures.items()
+        }
     # librdkafka may exceed its timeout while it waits for a leader.
     wait(futures.values(), timeout_s + 1)
     return futures
@@ -276,36 +307,58 @@ def resolve(
     if position.kind is Kind.END:
         return ends
     if position.kind is Kind.TIME:
-        at = list_offsets(admin, ends, position.number)
-        if older := {partition: ends[partition] for partition, offset in at.items() if offset < 0}:
-            on_clamp(f"there is no record at or after that time, so the end is used: {name_offsets(older)}")
-        return at | older
+        return _resolve_time(admin, ends, position.number, on_clamp)
+    return _resolve_offset(admin, ends, position, on_clamp)
+
+
+def _resolve_time(
+    admin: AdminClient, ends: dict[Partition, int], time_ms: int, on_clamp: Callable[[str], None]
+) -> dict[Partition, int]:
+    """Return each partition's first offset at or after a time, or its end if all records are older."""
+    offsets = list_offsets(admin, ends, time_ms)
+    clamped = {partition: ends[partition] for partition, offset in offsets.items() if offset < 0}
+    if clamped:
+        on_clamp(f"there is no record at or after that time, so the end is used: {name_offsets(clamped)}")
+    return offsets | clamped
+
+
+def _resolve_offset(
+    admin: AdminClient, ends: dict[Partition, int], position: Position, on_clamp: Callable[[str], None]
+) -> dict[Partition, int]:
+    """Return an absolute offset, or one that is relative to the end, within the range of each partition."""
     if position.kind is Kind.OFFSET:
         reject_time(position.number, ends)
-    first = known_offsets(admin, ends, "earliest")
-    is_relative = position.kind is Kind.OFFSET and position.number < 0
-    wanted = {partition: position.number + (end if is_relative else 0) for partition, end in ends.items()}
+    if position.kind is Kind.OFFSET and position.number < 0:
+        wanted = {partition: end + position.number for partition, end in ends.items()}
+    else:
+        wanted = dict.fromkeys(ends, position.number)
+
+    log_starts = known_offsets(admin, ends, "earliest")
     # A negative offset must be clamped, so it needs the earliest offset. Any other offset is usable without it.
-    first |= list_offsets(
-        admin, [part for part in wanted.keys() - first.keys() if wanted[part] < 0], "earliest"
-    )
-    if unchecked := {part: min(wanted[part], ends[part]) for part in wanted.keys() - first.keys()}:
+    needs_log_start = [partition for partition in wanted.keys() - log_starts.keys() if wanted[partition] < 0]
+    log_starts |= list_offsets(admin, needs_log_start, "earliest")
+
+    without_log_start = wanted.keys() - log_starts.keys()
+    if without_log_start:
+        unchecked = {partition: min(wanted[partition], ends[partition]) for partition in without_log_start}
         on_clamp(f"the first offset is unknown, so the record may no longer exist: {name_offsets(unchecked)}")
-    early = {part: offset for part, offset in first.items() if wanted[part] < offset}
-    late = {part: ends[part] for part, offset in wanted.items() if offset > ends[part]}
-    if early:
+    raised = {partition: start for partition, start in log_starts.items() if wanted[partition] < start}
+    if raised:
         on_clamp(
-            f"{position.number} is before the first offset, which is used instead: {name_offsets(early)}"
+            f"{position.number} is before the first offset, which is used instead: {name_offsets(raised)}"
         )
-    if late:
-        on_clamp(f"{position.number} is after the end offset, which is used instead: {name_offsets(late)}")
-    return wanted | early | late
+    lowered = {partition: end for partition, end in ends.items() if wanted[partition] > end}
+    if lowered:
+        on_clamp(f"{position.number} is after the end offset, which is used instead: {name_offsets(lowered)}")
+    return wanted | raised | lowered
 
 
 def reject_time(number: int, ends: Mapping[Partition, int]) -> None:
     """Raise UsageError for a number that is evidently a time. Read as an offset, it would skip every record."""
-    epoch_ms = _epoch_ms(number) or 0
-    if ends and number > max(ends.values()) and epoch_ms in _EPOCH_MS_FROM_2001_TO_2100:
+    epoch_ms = _epoch_ms(number)
+    if epoch_ms is None or epoch_ms not in _EPOCH_MS_FROM_2001_TO_2100:
+        return
+    if ends and number > max(ends.values()):
         raise click.UsageError(
             f"{number} is after the end offset {max(ends.values())} and looks like the time {format_time(epoch_ms)}; "
             f"write @{number} for that time, or end for the end"

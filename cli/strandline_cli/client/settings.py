@@ -46,6 +46,7 @@ _SKIPPED: Final = re.compile(
     """,
     re.VERBOSE,
 )
+# The settings of Java's console producer and consumer, and the options that replace them.
 _TOOL_OPTIONS: Final = {
     "parse.key": "--key-separator",
     "key.separator": "--key-separator",
@@ -58,6 +59,7 @@ _TOOL_OPTIONS: Final = {
 # What librdkafka and rpk call the bootstrap servers.
 _OTHER_NAMES: Final = {"metadata.broker.list": "bootstrap.servers", "brokers": "bootstrap.servers"}
 _SIMILAR: Final = 0.85
+"""The similarity, as difflib measures it, from which a name is taken for a misspelling."""
 _ASSIGNORS: Final = {
     "RangeAssignor": "range",
     "RoundRobinAssignor": "roundrobin",
@@ -94,9 +96,9 @@ def combine(path: Path | None, typed: Mapping[str, str]) -> Settings:
         _translate(values)
     except ValueError as error:
         raise CommandError(f"{path or '--property'}: {error}") from None
-    return Settings(
-        values, frozenset(name for name in stored.keys() - typed.keys() if not name.startswith(SECURITY))
-    )
+    only_in_file = stored.keys() - typed.keys()
+    optional = frozenset(name for name in only_in_file if not name.startswith(SECURITY))
+    return Settings(values, optional)
 
 
 def reject_misspelling(values: Mapping[str, str], wanted: str) -> None:
@@ -104,10 +106,12 @@ def reject_misspelling(values: Mapping[str, str], wanted: str) -> None:
 
     Unknown names are otherwise skipped. The command would then use the wrong cluster, or connect without TLS.
     """
-    for name in () if wanted in values else values:
-        if _OTHER_NAMES.get(name) == wanted or difflib.get_close_matches(
-            _dotted(name), [wanted], cutoff=_SIMILAR
-        ):
+    if wanted in values:
+        return
+    for name in values:
+        is_synonym = _OTHER_NAMES.get(name) == wanted
+        is_similar = bool(difflib.get_close_matches(_dotted(name), [wanted], cutoff=_SIMILAR))
+        if is_synonym or is_similar:
             raise CommandError(f"the client setting {name} is not supported; write {wanted}")
 
 
@@ -117,7 +121,8 @@ def _dotted(name: str) -> str:
 
 
 def _assigned(assignments: Iterable[str]) -> dict[str, str]:
-    found: dict[str, str] = {}
+    """Parse the `KEY=VALUE` arguments of `--property`. Raises CommandError."""
+    values: dict[str, str] = {}
     for assignment in assignments:
         name, equals, value = (part.strip() for part in assignment.partition("="))
         if not equals or not name:
@@ -129,8 +134,8 @@ def _assigned(assignments: Iterable[str]) -> dict[str, str]:
             )
         if name in _TOOL_OPTIONS:
             raise CommandError(f"--property: {name} is a setting of Java's tools; use {_TOOL_OPTIONS[name]}")
-        found[name] = value
-    return found
+        values[name] = value
+    return values
 
 
 def _file_bytes(path: Path) -> bytes:
@@ -168,31 +173,60 @@ def read_properties(path: Path) -> dict[str, str]:
 
 def _translate(values: dict[str, str]) -> None:
     """Replace Java's settings with librdkafka's. Raises ValueError for an unsupported security setting."""
-    protocol = values.get("security.protocol", "PLAINTEXT").upper()
-    for name in values:
-        if (
-            not name.startswith(SECURITY)
-            and _dotted(name).startswith(SECURITY)
-            and _dotted(name) not in values
-        ):
-            warn(
-                f"the client setting {name} is ignored; Kafka's names are in lower case with dots, as in sasl.username"
-            )
-    for name, value in list(values.items()):
-        layer = name.partition(".")[0].upper()
-        if layer in ("SSL", "SASL") and layer not in protocol:
-            del values[name]  # Java ignores these, too
-        elif "config.providers" in values and name.startswith(SECURITY) and re.search(r"\$\{\w+:.*}", value):
-            raise ValueError(f"{name} refers to a config provider, which needs Java; write the value itself")
+    _warn_about_foreign_spellings(values)
+    _remove_unused_layers(values)
+    _reject_config_providers(values)
     _translate_sasl(values)
     _translate_tls(values)
     translate_stores(values)
-    if "Assignor" in values.get("partition.assignment.strategy", ""):
-        classes = re.findall(r"\w+Assignor", values["partition.assignment.strategy"])
-        known = [_ASSIGNORS[name] for name in classes if name in _ASSIGNORS]
+    _translate_assignors(values)
+
+
+def _warn_about_foreign_spellings(values: Mapping[str, str]) -> None:
+    """Warn about each security setting that is only present in a spelling such as `sasl_username`."""
+    for name in values:
+        if name.startswith(SECURITY):
+            continue
+        kafka_name = _dotted(name)
+        if kafka_name.startswith(SECURITY) and kafka_name not in values:
+            warn(
+                f"the client setting {name} is ignored; Kafka's names are in lower case with dots, as in sasl.username"
+            )
+
+
+def _remove_unused_layers(values: dict[str, str]) -> None:
+    """Remove `ssl.*` and `sasl.*` if `security.protocol` does not use them. Java ignores those settings, too."""
+    protocol = values.get("security.protocol", "PLAINTEXT").upper()
+    for name in list(values):
+        layer = name.partition(".")[0].upper()
+        if layer in ("SSL", "SASL") and layer not in protocol:
+            del values[name]
+
+
+def _reject_config_providers(values: Mapping[str, str]) -> None:
+    """Raise ValueError for a security setting with a placeholder such as `${file:/secrets:password}`."""
+    if "config.providers" not in values:
+        return
+    for name, value in values.items():
+        if name.startswith(SECURITY) and re.search(r"\$\{\w+:.*}", value):
+            raise ValueError(f"{name} refers to a config provider, which needs Java; write the value itself")
+
+
+def _translate_assignors(values: dict[str, str]) -> None:
+    strategy = values.get("partition.assignment.strategy", "")
+    if "Assignor" not in strategy:
+        return
+    java_classes = re.findall(r"\w+Assignor", strategy)
+    known = [_ASSIGNORS[name] for name in java_classes if name in _ASSIGNORS]
+    eager = [name for name in known if name != "cooperative-sticky"]
+    if eager:
         # librdkafka cannot mix cooperative and eager assignors, and Java uses the eager protocol for such a mix.
-        eager = [name for name in known if name != "cooperative-sticky"]
-        values["partition.assignment.strategy"] = ",".join(eager or known or classes)
+        chosen = eager
+    elif known:
+        chosen = known
+    else:
+        chosen = java_classes
+    values["partition.assignment.strategy"] = ",".join(chosen)
 
 
 def _translate_sasl(values: dict[str, str]) -> None:
@@ -224,10 +258,16 @@ def _translate_oauth(values: dict[str, str], options: Mapping[str, str]) -> None
     if not values[_TOKEN_URL].startswith("file:"):
         values.setdefault("sasl.oauthbearer.method", "oidc")
     for option, name in (("clientId", "client.id"), ("clientSecret", "client.secret"), ("scope", "scope")):
-        newer = values.pop(f"sasl.oauthbearer.client.credentials.{name}", None)
-        if value := newer or options.get(option):
-            values.setdefault(f"sasl.oauthbearer.{name}", value)
-    extensions = [f"{name[10:]}={value}" for name, value in options.items() if name.startswith("extension_")]
+        # Newer Java clients have a setting for each of these JAAS options, and the setting takes precedence.
+        java_setting = values.pop(f"sasl.oauthbearer.client.credentials.{name}", None)
+        credential = java_setting or options.get(option)
+        if credential:
+            values.setdefault(f"sasl.oauthbearer.{name}", credential)
+    extensions = [
+        f"{name.removeprefix('extension_')}={value}"
+        for name, value in options.items()
+        if name.startswith("extension_")
+    ]
     if extensions:
         values.setdefault("sasl.oauthbearer.extensions", ",".join(extensions))
 
@@ -262,15 +302,16 @@ def translate_stores(values: dict[str, str]) -> None:
     )
     if trusted is not None and "ssl.ca.location" not in values:
         values.setdefault("ssl.ca.pem", trusted)
-    passwords = values.pop("ssl.keystore.password", None), values.get("ssl.key.password")
-    own = _store(
+    keystore_password = values.pop("ssl.keystore.password", None)
+    key_password = values.get("ssl.key.password")
+    chain_and_key = _store(
         values,
         "keystore",
         ["key", "certificate.chain"],
-        lambda data: keystores.read_keystore(data, *passwords),
+        lambda data: keystores.read_keystore(data, keystore_password, key_password),
     )
-    if own is not None:
-        values["ssl.certificate.pem"], values["ssl.key.pem"] = own
+    if chain_and_key is not None:
+        values["ssl.certificate.pem"], values["ssl.key.pem"] = chain_and_key
         values.pop("ssl.key.password", None)
 
 
@@ -299,18 +340,32 @@ def create_client(
                 return kind(dict(remaining))
             except KafkaException as error:
                 reason = error.args[0].str().strip()
-            names = re.findall(r'["`]([^"`]+)["`]', reason)
-            is_unknown = reason.startswith("No such configuration property")
-            if is_unknown:
-                names = [name for name in remaining if f'"{name}"' in reason]
-            skipped = next((name for name in names if name in optional and name in remaining), None)
-            if skipped is None:
-                if is_unknown and names and names[0].startswith(SECURITY):
-                    reason = f"the security setting {names[0]} is not supported, so it cannot be applied"
-                raise CommandError(f"{reason}; see --property and --properties")
-            del remaining[skipped]
-            if not is_unknown:
-                warn(f"{skipped} of --properties is ignored: {reason}")
+            if reason.startswith("No such configuration property"):
+                _remove_unknown_setting(remaining, optional, reason)
+            else:
+                _remove_invalid_setting(remaining, optional, reason)
+
+
+def _remove_unknown_setting(config: dict[str, Any], optional: frozenset[str], reason: str) -> None:
+    """Silently remove the optional setting that librdkafka does not know. Raises CommandError for any other setting."""
+    names = [name for name in config if f'"{name}"' in reason]
+    for name in names:
+        if name in optional:
+            del config[name]
+            return
+    if names and names[0].startswith(SECURITY):
+        reason = f"the security setting {names[0]} is not supported, so it cannot be applied"
+    raise CommandError(f"{reason}; see --property and --properties")
+
+
+def _remove_invalid_setting(config: dict[str, Any], optional: frozenset[str], reason: str) -> None:
+    """Remove the first optional setting that librdkafka's error quotes, and warn. Raises CommandError if there is none."""
+    for name in re.findall(r'["`]([^"`]+)["`]', reason):
+        if name in optional and name in config:
+            del config[name]
+            warn(f"{name} of --properties is ignored: {reason}")
+            return
+    raise CommandError(f"{reason}; see --property and --properties")
 
 
 @contextlib.contextmanager

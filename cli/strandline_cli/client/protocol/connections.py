@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import Final
+from typing import Final, NamedTuple
 
 from strandline_broker.errors import DecodeError, ErrorCode
 from strandline_broker.net.peers import PeerError, SocketPeerConnection
@@ -40,7 +40,9 @@ _MAX_RESPONSE_BYTES: Final = 272 << 20
 _MAX_IDLE_PER_BROKER: Final = 8
 _MAX_IDLE_S: Final = 120.0
 _RECONNECT_BACKOFF_S: Final = 0.5
+"""For this long after a failure, requests to the address fail with the same error, without a new connection."""
 _AVOID_FAILED_S: Final = 15.0
+"""For this long after a failure, requests that any broker can serve prefer another address."""
 _RELOAD_S: Final = 30.0
 """New connections use settings, certificates and tokens that are at most this old."""
 _SESSION_SHARE: Final = 0.8
@@ -55,15 +57,26 @@ class Connection:
     versions: dict[int, range]
     """The versions that the broker supports, by API key."""
     expires_at: float = math.inf
+    """The monotonic time from which the connection is not reused, because its SASL session will end."""
     used_at: float = 0.0
+    """The monotonic time at which the connection became idle."""
 
 
 @dataclass(frozen=True)
 class _Credentials:
+    """What a new connection needs, as read from the endpoint at the monotonic time `loaded_at`."""
+
     bootstrap: list[Address]
     client_id: str
     security: Security
     loaded_at: float
+
+
+class _Failure(NamedTuple):
+    """The last failure of a connection to an address, with its monotonic time."""
+
+    failed_at: float
+    error: RequestError
 
 
 class Connections:
@@ -87,7 +100,8 @@ class Connections:
         self._scratch: TlsScratch | None = None
         self._credentials: _Credentials | None = None
         self._idle: dict[Address, list[Connection]] = {}
-        self._failures: dict[Address, tuple[float, RequestError]] = {}
+        """The idle connections of each address, from the least to the most recently used."""
+        self._failures: dict[Address, _Failure] = {}
         self.user: str | None = None
         """The SASL user name, if the mechanism has one."""
 
@@ -102,10 +116,10 @@ class Connections:
     @asynccontextmanager
     async def use(self, address: Address, timeout_s: float) -> AsyncIterator[Connection]:
         """Yield a connection for exclusive use. The block must end within `timeout_s`."""
-        failed_at, failure = self._failures.get(address, (-math.inf, None))
-        if failure is not None and self._clock.monotonic() < failed_at + _RECONNECT_BACKOFF_S:
-            raise RequestError(self._side, str(failure), failure.code)
-        connection = self._take(address)
+        previous = self._failures.get(address)
+        if previous is not None and self._clock.monotonic() < previous.failed_at + _RECONNECT_BACKOFF_S:
+            raise RequestError(self._side, str(previous.error), previous.error.code)
+        connection = self._take_idle(address)
         try:
             if connection is None:
                 credentials = await self._load()
@@ -117,7 +131,7 @@ class Connections:
             if connection is not None:
                 connection.peer.close()
             failure = RequestError(self._side, _explain(address, error, is_connected=connection is not None))
-            self._failures[address] = self._clock.monotonic(), failure
+            self._failures[address] = _Failure(self._clock.monotonic(), failure)
             raise failure from None
         finally:
             if connection is not None:
@@ -127,7 +141,9 @@ class Connections:
         """Close idle connections that are no longer used, and forget old failures."""
         now = self._clock.monotonic()
         self._failures = {
-            address: entry for address, entry in self._failures.items() if now < entry[0] + _AVOID_FAILED_S
+            address: failure
+            for address, failure in self._failures.items()
+            if now < failure.failed_at + _AVOID_FAILED_S
         }
         for address, idle in list(self._idle.items()):
             while idle and now > idle[0].used_at + _MAX_IDLE_S:
@@ -142,7 +158,8 @@ class Connections:
                 connection.peer.close()
         self._idle.clear()
 
-    def _take(self, address: Address) -> Connection | None:
+    def _take_idle(self, address: Address) -> Connection | None:
+        """Remove a usable connection from the pool and return it. Unusable ones that come first are closed."""
         idle = self._idle.get(address)
         while idle:
             connection = idle.pop()
@@ -160,6 +177,7 @@ class Connections:
             idle.append(connection)
 
     async def _load(self) -> _Credentials:
+        """Return the cached credentials, or read them again if they are too old."""
         now = self._clock.monotonic()
         if self._credentials is not None and now < self._credentials.loaded_at + _RELOAD_S:
             return self._credentials
@@ -194,19 +212,19 @@ class Connections:
             body = await peer.request(ApiKey.API_VERSIONS, 0, b"")
             response = cold.decode_response_body(ApiKey.API_VERSIONS, 0, body)
             check(self._side, response)
-            connection = Connection(
-                peer, {api.api_key: range(api.min_version, api.max_version + 1) for api in response.api_keys}
-            )
+            versions = {api.api_key: range(api.min_version, api.max_version + 1) for api in response.api_keys}
+            connection = Connection(peer, versions)
             if credentials.security.login is not None:
                 started = self._clock.monotonic()
-                if lifetime_ms := await self._authenticate(connection, credentials.security.login):
+                lifetime_ms = await self._authenticate(connection, credentials.security.login)
+                if lifetime_ms:
                     connection.expires_at = started + _SESSION_SHARE * lifetime_ms / 1000
         except BaseException as error:
             (peer or stream).close()
             # The password, the token or the CA may have been replaced.
             self._credentials = None
             if isinstance(error, RequestError):
-                self._failures[address] = self._clock.monotonic(), error
+                self._failures[address] = _Failure(self._clock.monotonic(), error)
             raise
         return connection
 
@@ -216,8 +234,14 @@ class Connections:
         # A fully qualified name may end with a dot, which certificates omit.
         stream = TlsStream(raw, context, self._scratch, loop, server_hostname=host.rstrip("."))
         done: asyncio.Future[OSError | None] = loop.create_future()
-        stream.handshake(lambda error: None if done.done() else done.set_result(error))
-        if (error := await done) is not None:
+
+        def finish(result: OSError | None) -> None:
+            if not done.done():
+                done.set_result(result)
+
+        stream.handshake(finish)
+        error = await done
+        if error is not None:
             raise error
         return stream
 
@@ -234,33 +258,40 @@ class Connections:
             )
             raise RequestError(self._side, message, ErrorCode.UNSUPPORTED_SASL_MECHANISM)
         if isinstance(login, TokenLogin):
-            fields = {"auth": f"Bearer {login.token}", **login.extensions}
-            text = "".join(f"{name}={value}\x01" for name, value in fields.items())
-            response = await self._exchange(connection, f"n,,\x01{text}\x01".encode())
-            if response.token:
-                # The server describes a failure in a challenge, and fails the login after this reply (RFC 7628).
-                response = await self._exchange(connection, b"\x01")
-            return response.session_lifetime_ms
+            return await self._log_in_with_token(connection, login)
+        return await self._log_in_with_password(connection, login)
+
+    async def _log_in_with_token(self, connection: Connection, login: TokenLogin) -> int:
+        fields = {"auth": f"Bearer {login.token}", **login.extensions}
+        text = "".join(f"{name}={value}\x01" for name, value in fields.items())
+        response = await self._exchange(connection, f"n,,\x01{text}\x01".encode())
+        if response.token:
+            # The server describes a failure in a challenge, and fails the login after this reply (RFC 7628).
+            response = await self._exchange(connection, b"\x01")
+        return response.session_lifetime_ms
+
+    async def _log_in_with_password(self, connection: Connection, login: PasswordLogin) -> int:
+        mechanism = login.mechanism
         user, password = login.user, login.password
         if not user or not password or mechanism not in ("PLAIN", *ScramMechanism):
             message = "set sasl.mechanism to PLAIN or SCRAM-SHA-256 or -512, with a user name and a password"
             raise RequestError(self._side, message, ErrorCode.SASL_AUTHENTICATION_FAILED)
         if mechanism == "PLAIN":
-            return (await self._exchange(connection, f"\0{user}\0{password}".encode())).session_lifetime_ms
+            response = await self._exchange(connection, f"\0{user}\0{password}".encode())
+            return response.session_lifetime_ms
         scram = ScramMechanism(mechanism)
         client = ScramClient(scram, user, self._rng)
-        salt, iterations = client.challenged(
-            (await self._exchange(connection, client.first())).token, any_salt=True
-        )
-        response = await self._exchange(
-            connection, client.final(derive_client_keys(scram, password, salt, iterations))
-        )
+        challenge = await self._exchange(connection, client.first())
+        salt, iterations = client.challenged(challenge.token, any_salt=True)
+        keys = derive_client_keys(scram, password, salt, iterations)
+        response = await self._exchange(connection, client.final(keys))
         client.verify(response.token)
         return response.session_lifetime_ms
 
     async def _exchange(self, connection: Connection, token: bytes) -> sasl.AuthenticateResponse:
         api = ApiKey.SASL_AUTHENTICATE
-        version = min(max(connection.versions.get(api, ()), default=0), sasl.AUTHENTICATE_VERSION)
+        newest_offered = max(connection.versions.get(api, ()), default=0)
+        version = min(newest_offered, sasl.AUTHENTICATE_VERSION)
         body = cold.encode_request_body(api, version, {"auth_bytes": token})
         response = cold.decode_response_body(api, version, await connection.peer.request(api, version, body))
         if response.error_code:

@@ -55,9 +55,13 @@ class Endpoint:
 
     def addresses(self) -> list[Address]:
         """Return the bootstrap addresses. Raises CommandError."""
-        found = []
-        for server in re.findall(r"[^,\s]+", self.servers) or [""]:
-            match = _ADDRESS.fullmatch(f"[{server}]" if _BARE_IPV6.fullmatch(server) else server)
+        addresses = []
+        servers = re.findall(r"[^,\s]+", self.servers)
+        if not servers:
+            servers = [""]  # An empty list is reported like an invalid address.
+        for server in servers:
+            bracketed = f"[{server}]" if _BARE_IPV6.fullmatch(server) else server
+            match = _ADDRESS.fullmatch(bracketed)
             if match is None or int(match["port"] or 0) > _MAX_PORT:
                 # A password may contain a comma, so no part of the list is shown.
                 if "@" in self.servers:
@@ -66,8 +70,8 @@ class Endpoint:
                         "and the password into the client's properties"
                     )
                 raise CommandError(f"{_SERVERS}: {server!r} is not HOST:PORT")
-            found.append((match["ipv6"] or match["host"], int(match["port"] or _DEFAULT_PORT)))
-        return found
+            addresses.append((match["ipv6"] or match["host"], int(match["port"] or _DEFAULT_PORT)))
+        return addresses
 
 
 def _reject_unsupported_login(path: Path) -> None:

@@ -24,10 +24,10 @@ _EXTENTS_PER_FETCH: Final = 500
 
 def by_leader(cluster: TopicRouter, keys: Iterable[Key]) -> dict[int, list[Key]]:
     """Group partitions by the id of their leader."""
-    found: dict[int, list[Key]] = {}
+    keys_by_leader: dict[int, list[Key]] = {}
     for key in keys:
-        found.setdefault(cluster.leader(key).broker, []).append(key)
-    return found
+        keys_by_leader.setdefault(cluster.leader(key).broker, []).append(key)
+    return keys_by_leader
 
 
 def rows_of(topics: Iterable[Any]) -> dict[Key, Any]:
@@ -42,32 +42,38 @@ async def list_offsets(
 
     `which` is `EARLIEST`, `LATEST` or a time. The offset for a time is `MAX_OFFSET` if all records are older.
     """
-    found: dict[Key, int | RequestError] = {}
+    results: dict[Key, int | RequestError] = {}
 
-    async def request(entry: tuple[int, list[Key]]) -> None:
-        broker, led = entry
+    async def request(broker: int, led: list[Key]) -> None:
         topics = by_topic(
             (key, {"current_leader_epoch": cluster.leader(key).epoch, "timestamp": which}) for key in led
         )
         body = {"replica_id": -1, "isolation_level": int(committed), "topics": topics}
         try:
-            rows = rows_of((await cluster.send(ApiKey.LIST_OFFSETS, body, broker)).topics)
+            response = await cluster.send(ApiKey.LIST_OFFSETS, body, broker)
         except RequestError as error:
-            found.update(dict.fromkeys(led, error))
+            results.update(dict.fromkeys(led, error))
             return
+        rows = rows_of(response.topics)
         for key in led:
-            row = rows.get(key)
-            if row is not None and row.error_code:
-                found[key] = error_of(cluster.side, row)
-            elif row is not None and row.offset < 0 <= which:
-                found[key] = MAX_OFFSET
-            elif row is None or row.offset < 0:
-                found[key] = RequestError(cluster.side, "the leader reports no offset")
-            else:
-                found[key] = row.offset
+            results[key] = _offset_of(cluster.side, rows.get(key), is_time_query=which >= 0)
 
-    await asyncio.gather(*map(request, by_leader(cluster, keys).items()))
-    return found
+    await asyncio.gather(*(request(broker, led) for broker, led in by_leader(cluster, keys).items()))
+    return results
+
+
+def _offset_of(side: str, row: Any, *, is_time_query: bool) -> int | RequestError:
+    """Interpret a partition of a ListOffsets response. `row` is None if the response lacks the partition."""
+    if row is None:
+        return RequestError(side, "the leader reports no offset")
+    if row.error_code:
+        return error_of(side, row)
+    offset: int = row.offset
+    if offset >= 0:
+        return offset
+    if is_time_query:
+        return MAX_OFFSET  # All records are older than the time.
+    return RequestError(side, "the leader reports no offset")
 
 
 async def list_offset(cluster: TopicRouter, key: Key, which: int, *, committed: bool = False) -> int:
@@ -77,14 +83,17 @@ async def list_offset(cluster: TopicRouter, key: Key, which: int, *, committed: 
 
 async def list_ranges(cluster: TopicRouter, keys: Collection[Key]) -> dict[Key, range | RequestError]:
     """Return each partition's readable offsets, or its error. This function does not raise."""
-    starts, ends = await list_offsets(cluster, keys, EARLIEST), await list_offsets(cluster, keys, LATEST)
+    starts = await list_offsets(cluster, keys, EARLIEST)
+    ends = await list_offsets(cluster, keys, LATEST)
     ranges: dict[Key, range | RequestError] = {}
     for key in keys:
         start, end = starts[key], ends[key]
         if isinstance(start, RequestError):
             ranges[key] = start
+        elif isinstance(end, RequestError):
+            ranges[key] = end
         else:
-            ranges[key] = end if isinstance(end, RequestError) else range(start, end)
+            ranges[key] = range(start, end)
     return ranges
 
 
@@ -110,16 +119,19 @@ async def fetch(
 
     With `committed`, the batches end at the last stable offset, and each row lists its aborted transactions.
     """
-    share = max(max_bytes // len(positions), max_bytes // 4)
-    names = {position.topic_id: position.key[0] for position in positions}
+    # Each partition may fill an equal share of the response, and at least a quarter of it.
+    partition_max_bytes = max(max_bytes // len(positions), max_bytes // 4, 1)
+    names_by_id = {position.topic_id: position.key[0] for position in positions}
     topics: dict[str, dict[str, Any]] = {}
     for (name, index), topic_id, epoch, offset in positions:
-        topics.setdefault(name, {"topic": name, "topic_id": topic_id, "partitions": []})["partitions"].append(
+        if name not in topics:
+            topics[name] = {"topic": name, "topic_id": topic_id, "partitions": []}
+        topics[name]["partitions"].append(
             {
                 "partition": index,
                 "current_leader_epoch": epoch,
                 "fetch_offset": offset,
-                "partition_max_bytes": max(share, 1),
+                "partition_max_bytes": partition_max_bytes,
             }
         )
     body = {
@@ -131,19 +143,21 @@ async def fetch(
         "session_epoch": -1,
         "topics": list(topics.values()),
     }
-    # Kafka offers the versions with topic ids even if its topics have none.
-    max_version = None if all(map(any, names)) else _LAST_FETCH_BY_NAME
+    # Kafka offers the versions with topic ids even if its topics have none. Their ids then consist of zero bytes.
+    all_have_ids = all(any(topic_id) for topic_id in names_by_id)
+    max_version = None if all_have_ids else _LAST_FETCH_BY_NAME
     response = await cluster.send(ApiKey.FETCH, body, broker, _FETCH_TIMEOUT_S, max_version=max_version)
     check(cluster.side, response)
-    found = {}
+    rows = {}
     for topic in response.responses:
-        name = getattr(topic, "topic", None) or names.get(topic.topic_id and topic.topic_id.bytes, "")
+        # Depending on its version, the response has the topic's name or its id.
+        name = getattr(topic, "topic", None) or names_by_id.get(topic.topic_id and topic.topic_id.bytes, "")
         if name not in topics:
             raise RequestError(
                 cluster.side, "the leader responds for another topic", ErrorCode.UNKNOWN_TOPIC_ID
             )
-        found.update({(name, row.partition_index): row for row in topic.partitions})
-    return found
+        rows.update({(name, row.partition_index): row for row in topic.partitions})
+    return rows
 
 
 async def read_extents(
@@ -158,11 +172,13 @@ async def read_extents(
     async def request(broker: int, keys: list[Key]) -> None:
         positions = []
         for key in keys:
-            if (topic := cluster.topics.get(key[0])) is None:
+            topic = cluster.topics.get(key[0])
+            if topic is None:
                 raise RequestError(
                     cluster.side, "the topic was deleted", ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
                 )
             positions.append(Position(key, topic.id, cluster.leader(key).epoch, readable[key].stop))
+        # Only the log start in the response matters, so the fetch begins at the end and does not wait.
         rows = await fetch(cluster, broker, positions, 1, 0)
         for key in keys:
             row = rows.get(key)

@@ -35,6 +35,7 @@ class Router:
         """Set when a response suggests that the metadata is out of date."""
         self._versions = versions
         self._turn = 0
+        """Selects one of the addresses for a request that any broker can serve."""
 
     def update_brokers(self, metadata: Any) -> None:
         """Replace the known brokers by those of a Metadata response."""
@@ -78,9 +79,8 @@ class Router:
             if version is None:
                 message = f"the broker lacks {api.display_name} version {self._versions[api][0]}"
                 raise RequestError(self.side, message, ErrorCode.UNSUPPORTED_VERSION)
-            cursor = schema.Cursor(
-                await connection.peer.request(api, version, cold.encode_request_body(api, version, body)), 0
-            )
+            request_body = cold.encode_request_body(api, version, body)
+            cursor = schema.Cursor(await connection.peer.request(api, version, request_body), 0)
             cursor.budget = _MAX_ELEMENTS
             response = schema.read_message(schema.struct_of(api, version, is_request=False), cursor)
         await obey_throttle(getattr(response, "throttle_time", datetime.timedelta()).total_seconds())
@@ -96,8 +96,10 @@ class Router:
         """Return a broker that has not failed recently, or else a bootstrap address."""
         bootstrap = await self.connections.bootstrap()
         for addresses in (list(self.brokers.values()), bootstrap):
-            if working := [address for address in addresses if not self.connections.failed_recently(address)]:
+            working = [address for address in addresses if not self.connections.failed_recently(address)]
+            if working:
                 return working[self._turn % len(working)]
+        # Every address has failed recently, so any of them may be tried again.
         everything = [*bootstrap, *self.brokers.values()]
         return everything[self._turn % len(everything)]
 

@@ -85,11 +85,13 @@ def _tls_context(settings: Mapping[str, str]) -> ssl.SSLContext:
         context.check_hostname = False
     if settings.get("enable.ssl.certificate.verification", "").lower() in ("false", "f", "0"):
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-    if revoked := settings.get("ssl.crl.location"):
-        context.load_verify_locations(cafile=revoked)
+    revocation_list = settings.get("ssl.crl.location")
+    if revocation_list:
+        context.load_verify_locations(cafile=revocation_list)
         context.verify_flags |= ssl.VERIFY_CRL_CHECK_LEAF
-    # `client_settings` expresses "TLS 1.3 only" as the cipher list PSK.
-    if (ciphers := settings.get("ssl.cipher.suites")) == "PSK":
+    ciphers = settings.get("ssl.cipher.suites")
+    # `client.settings` expresses "TLS 1.3 only" as the cipher list PSK.
+    if ciphers == "PSK":
         context.minimum_version = ssl.TLSVersion.TLSv1_3
     elif ciphers:
         context.set_ciphers(ciphers)
@@ -101,28 +103,31 @@ def _tls_context(settings: Mapping[str, str]) -> ssl.SSLContext:
 
 def read_pem(settings: Mapping[str, str], name: str) -> bytes:
     """Return the text of `NAME.pem` or the file of `NAME.location`, which may both be unset. Raises OSError."""
+    text = settings.get(f"{name}.pem", "")
+    if text:
+        return text.encode()
     location = settings.get(f"{name}.location")
-    return settings.get(f"{name}.pem", "").encode() or (Path(location).read_bytes() if location else b"")
+    return Path(location).read_bytes() if location else b""
 
 
 def load_certificate(context: ssl.SSLContext, chain: bytes, key: bytes, password: str | None) -> None:
     """Load a client certificate. Python reads keys only from files, so the key is encrypted with a one-time password."""
     from cryptography.hazmat.primitives import serialization
 
-    secret = secrets.token_hex(32).encode()
+    one_time_password = secrets.token_hex(32).encode()
     if b"ENCRYPTED" in key and not password:
         raise ValueError("the client's private key is encrypted; set ssl.key.password")
-    own = password.encode() if password and b"ENCRYPTED" in key else None
-    encrypted = serialization.load_pem_private_key(key, own).private_bytes(
+    key_password = password.encode() if password and b"ENCRYPTED" in key else None
+    encrypted = serialization.load_pem_private_key(key, key_password).private_bytes(
         serialization.Encoding.PEM,
         serialization.PrivateFormat.PKCS8,
-        serialization.BestAvailableEncryption(secret),
+        serialization.BestAvailableEncryption(one_time_password),
     )
     certificates = re.findall(rb"-----BEGIN CERTIFICATE-----.*?-----END CERTIFICATE-----", chain, re.DOTALL)
     with tempfile.NamedTemporaryFile(prefix="strandline-client-") as file:
         file.write(b"\n".join([*certificates, encrypted]))
         file.flush()
-        context.load_cert_chain(file.name, password=secret)
+        context.load_cert_chain(file.name, password=one_time_password)
 
 
 def _login(settings: Mapping[str, str]) -> PasswordLogin | TokenLogin:
@@ -152,11 +157,13 @@ def _token(settings: Mapping[str, str]) -> str:
         raise ValueError(f"this command cannot sign an assertion; set {_OAUTH}assertion.file")
     request = urllib.request.Request(url, urlencode(form).encode())  # noqa: S310 - the scheme is checked above
     if "client.secret" in oauth:
-        pair = f"{quote_plus(oauth.get('client.id', ''))}:{quote_plus(oauth['client.secret'])}"
-        request.add_unredirected_header("Authorization", f"Basic {base64.b64encode(pair.encode()).decode()}")
+        client_credentials = f"{quote_plus(oauth.get('client.id', ''))}:{quote_plus(oauth['client.secret'])}"
+        request.add_unredirected_header(
+            "Authorization", f"Basic {base64.b64encode(client_credentials.encode()).decode()}"
+        )
     context = _trusting(settings.get("https.ca.location"), settings.get("https.ca.pem"))
     with urllib.request.urlopen(request, timeout=_TOKEN_TIMEOUT_S, context=context) as response:  # noqa: S310
-        found = json.loads(response.read(_MAX_TOKEN_BYTES))
-    if not isinstance(found, dict) or not isinstance(found.get("access_token"), str):
+        reply = json.loads(response.read(_MAX_TOKEN_BYTES))
+    if not isinstance(reply, dict) or not isinstance(reply.get("access_token"), str):
         raise ValueError(f"the response of {_OAUTH}token.endpoint.url has no access_token")
-    return str(found["access_token"])
+    return str(reply["access_token"])

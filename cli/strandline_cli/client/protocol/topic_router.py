@@ -24,11 +24,15 @@ class Leader(NamedTuple):
     epoch: int
 
 
+_NO_LEADER: Final = Leader(broker=-1, epoch=-1)
+
+
 class TopicInfo(NamedTuple):
     """A topic's metadata. The id is zero if the cluster has no topic ids."""
 
     id: bytes
     leaders: Mapping[int, Leader]
+    """By partition index."""
 
     @property
     def id_text(self) -> str:
@@ -73,7 +77,8 @@ class TopicRouter(Router):
         if names is None:
             # A list omits topics with errors, so only a request by name shows whether a missing topic was deleted.
             listed = {topic.name for topic in response.topics if selected(topic.name)}
-            if missing := {*self.topics, *self.topic_errors, *expected} - listed:
+            missing = {*self.topics, *self.topic_errors, *expected} - listed
+            if missing:
                 response = await self._read_metadata(listed | missing)
         self.topics, self.topic_errors = {}, {}
         for topic in response.topics:
@@ -98,7 +103,7 @@ class TopicRouter(Router):
                     raise
         if not response.brokers:
             raise RequestError(self.side, "no broker is ready")
-        if self._expected_id not in (None, response.cluster_id):
+        if self._expected_id is not None and response.cluster_id != self._expected_id:
             message = f"its settings lead to the cluster {response.cluster_id} instead of {self._expected_id}"
             raise RequestError(self.side, message)
         self.id = response.cluster_id or "unknown"
@@ -117,7 +122,9 @@ class TopicRouter(Router):
     def leader(self, key: Key) -> Leader:
         """Return a partition's leader, as of the last metadata."""
         topic = self.topics.get(key[0])
-        return (topic and topic.leaders.get(key[1])) or Leader(-1, -1)
+        if topic is None:
+            return _NO_LEADER
+        return topic.leaders.get(key[1], _NO_LEADER)
 
     async def _any_address(self) -> Address:
         """Return the brokers in turn, so that one broker with stale metadata cannot mislead the client for long."""
