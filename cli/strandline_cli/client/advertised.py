@@ -37,7 +37,7 @@ def require_reachable(bootstrap: str, brokers: Mapping[int, Address]) -> None:
         return
     bootstrap_addresses = bootstrap.split(",")
     if any(address in bootstrap_addresses for address in advertised.values()):
-        return  # Without a probe, the cluster is taken as reachable, because the bootstrap addresses have responded.
+        return  # A broker advertises one of the bootstrap addresses, so no probe is needed.
     failure = _connect_to_any(dict(islice(brokers.items(), _MAX_PROBES)))
     if failure is not None:
         broker_id, reason = failure

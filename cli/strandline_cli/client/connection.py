@@ -1,7 +1,12 @@
 """Connects commands to a cluster as Kafka clients, and translates client errors into messages.
 
-`cluster_options` adds the options that select a cluster and passes them to the command as `target`. The client library
-is librdkafka (confluent-kafka). It is imported lazily, because many commands do not need it.
+A command passes through the parts of this module in order:
+
+1. Decorators add its arguments. `cluster_options` adds the options that select a cluster, and passes a `Target`.
+2. The `Target` creates connected clients: an admin client, a producer or a consumer.
+3. `result_of`, `explain` and `failed` turn the clients' errors into a ClickException that names the next step.
+
+The client library is librdkafka (confluent-kafka). It is imported lazily, because many commands do not need it.
 """
 
 from __future__ import annotations

@@ -182,7 +182,7 @@ def find_older(
 ) -> dict[Partition, int]:
     """Return each partition's first record from before a time, within `LOOKAHEAD_OFFSETS`. Raises ClickException."""
     ends = list_offsets(admin, starts, "latest", committed=target.reads_committed)
-    ranges = {key: range(starts[key], end)[:LOOKAHEAD_OFFSETS] for key, end in ends.items()}
+    ranges = {partition: range(starts[partition], end)[:LOOKAHEAD_OFFSETS] for partition, end in ends.items()}
     older_offsets: dict[Partition, int] = {}
 
     def visit(partition: Partition, offset: int, message: Message) -> bool:

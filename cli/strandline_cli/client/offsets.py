@@ -20,10 +20,7 @@ def describe_lost_partitions(topic: str, numbers: Collection[int]) -> str:
 
 def name_offsets(offsets: Mapping[tuple[str, int], int]) -> str:
     """Name the first few partitions with their offsets, for a message."""
-    descriptions = [
-        f"{topic}-{number} at offset {offset}" for (topic, number), offset in sorted(offsets.items())
-    ]
-    remainder = (
-        f" and {len(descriptions) - _NAMED_PARTITIONS} more" if len(descriptions) > _NAMED_PARTITIONS else ""
-    )
-    return ", ".join(descriptions[:_NAMED_PARTITIONS]) + remainder
+    names = [f"{topic}-{number} at offset {offset}" for (topic, number), offset in sorted(offsets.items())]
+    shown = ", ".join(names[:_NAMED_PARTITIONS])
+    omitted_count = len(names) - _NAMED_PARTITIONS
+    return f"{shown} and {omitted_count} more" if omitted_count > 0 else shown

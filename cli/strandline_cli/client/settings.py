@@ -258,7 +258,7 @@ def _translate_oauth(values: dict[str, str], options: Mapping[str, str]) -> None
     if not values[_TOKEN_URL].startswith("file:"):
         values.setdefault("sasl.oauthbearer.method", "oidc")
     for option, name in (("clientId", "client.id"), ("clientSecret", "client.secret"), ("scope", "scope")):
-        # Newer Java clients have a setting for each of these JAAS options, and the setting takes precedence.
+        # Newer Java clients have settings for the credentials, which take precedence over the JAAS options.
         java_setting = values.pop(f"sasl.oauthbearer.client.credentials.{name}", None)
         credential = java_setting or options.get(option)
         if credential:

@@ -42,10 +42,11 @@ class Acl:
 
     def affects(self, operation: str) -> bool:
         """Return whether the ACL allows or denies an operation. Only Allow rules imply other operations."""
-        implying = (
-            acl.IMPLIED_BY.get(acl.Operation.parse(operation), ()) if self.permission == "Allow" else ()
-        )
-        return self.operation in (operation, "All", *(other.text for other in implying))
+        operations = [operation, "All"]
+        if self.permission == "Allow":
+            implying = acl.IMPLIED_BY.get(acl.Operation.parse(operation), ())
+            operations += [other.text for other in implying]
+        return self.operation in operations
 
 
 def list_acls(admin: AdminClient) -> list[Acl]:
@@ -70,9 +71,9 @@ def list_acls(admin: AdminClient) -> list[Acl]:
         AclOperation.ANY,
         AclPermissionType.ANY,
     )
-    found = result_of(admin.describe_acls(everything, request_timeout=TIMEOUT_S))
+    bindings = result_of(admin.describe_acls(everything, request_timeout=TIMEOUT_S))
     # librdkafka turns an error response into an empty list.
-    if not found:
+    if not bindings:
         cluster = result_of(
             admin.describe_cluster(include_authorized_operations=True, request_timeout=TIMEOUT_S)
         )
@@ -89,7 +90,7 @@ def list_acls(admin: AdminClient) -> list[Acl]:
             _name(entry.permission_type),
             entry.host,
         )
-        for entry in found
+        for entry in bindings
     )
 
 
@@ -165,6 +166,7 @@ def delete_acls(admin: ProtocolAdmin, acls: Sequence[Acl]) -> dict[Acl, str]:
 
 
 def _constant(name: str) -> str:
+    """Convert a name such as `DescribeConfigs` to librdkafka's `DESCRIBE_CONFIGS`. `_name` is the inverse."""
     return re.sub(r"\B([A-Z])", r"_\1", name).upper()
 
 

@@ -40,43 +40,49 @@ class AllGroups:
 
     def list_all(self) -> tuple[dict[str, GroupListing], list[str]]:
         """Return the groups of all types by name, and the reasons why some may be missing."""
-        found, errors = groups.list_groups(self._admin)
+        consumer_groups, errors = groups.list_groups(self._admin)
         try:
-            others, other_errors = groups.list_other_groups(self._protocol)
+            other_groups, other_errors = groups.list_other_groups(self._protocol)
         except click.ClickException as error:
-            others, other_errors = {}, [error.message]
-        # A broker that failed one client has usually failed both.
-        errors = errors or [f"share groups are not listed: {text}" for text in other_errors]
+            other_groups, other_errors = {}, [error.message]
+        # A broker that failed one client has usually failed both, so only one client's errors are reported.
+        if not errors:
+            errors = [f"share groups are not listed: {text}" for text in other_errors]
         # Brokers accept commits without a group id, as Kafka does, but librdkafka rejects every request about that group.
-        if found.pop("", None) is not None:
+        if "" in consumer_groups:
+            del consumer_groups[""]
             errors.append("the group with an empty name is not shown; give its consumers a group.id")
-        return others | found, errors
+        return other_groups | consumer_groups, errors
 
     def list_consuming(self) -> tuple[dict[str, GroupListing], list[str]]:
         """Like `list_all`, without the groups that have no offsets to show, such as Kafka Connect's."""
-        found, errors = self.list_all()
-        return {name: listing for name, listing in found.items() if listing.is_consuming}, errors
+        listings, errors = self.list_all()
+        return {name: listing for name, listing in listings.items() if listing.is_consuming}, errors
 
     def listings(self) -> dict[str, GroupListing]:
         """Like `list_consuming`, but print a warning for each reason why groups may be missing."""
-        found, errors = self.list_consuming()
+        listings, errors = self.list_consuming()
         for error in errors:
             click.echo(f"some groups may be missing: {error}", err=True)
-        return found
+        return listings
 
     def describe(self, listings: Collection[GroupListing], *, skip_failed: bool) -> dict[str, Group]:
         """Return listed groups by name. `skip_failed` omits those that cannot be described."""
         consumers = [listing.name for listing in listings if listing.type != SHARE]
-        found = groups.describe_groups(self._admin, consumers, skip_failed=skip_failed)
-        for name in (listing.name for listing in listings if listing.type == SHARE):
+        described = groups.describe_groups(self._admin, consumers, skip_failed=skip_failed)
+        share_names = [listing.name for listing in listings if listing.type == SHARE]
+        for name in share_names:
             try:
                 group = share_groups.describe_group(self._protocol, name)
             except click.ClickException:
-                if not skip_failed:
-                    raise
-            else:
-                found[name] = group or Group(name, SHARE, groups.DEAD, None, "", [])
-        return found
+                if skip_failed:
+                    continue
+                raise
+            if group is None:
+                # The group was deleted after it was listed.
+                group = Group(name, SHARE, groups.DEAD, coordinator=None, assignor="", members=[])
+            described[name] = group
+        return described
 
     def dropped_records(self, group: Group, partitions: Collection[Partition]) -> dict[Partition, int]:
         """See `share_groups.dropped_records`."""
@@ -87,12 +93,11 @@ class AllGroups:
         group = groups.describe_groups(self._admin, [name])[name]
         if group.members or group.state != groups.DEAD:
             return group
+        # librdkafka reports a share group as DEAD, too.
         try:
-            return (
-                share_groups.describe_group(self._protocol, name)
-                if share_groups.is_supported(self._protocol)
-                else None
-            )
+            if not share_groups.is_supported(self._protocol):
+                return None
+            return share_groups.describe_group(self._protocol, name)
         except UnsupportedSettingError:
             # Commands for consumer groups must work with every setting of librdkafka. A listing reports the reason.
             return None
@@ -101,15 +106,16 @@ class AllGroups:
         """Return a group that must exist."""
         group = self.get(name)
         if group is None:
-            raise groups.no_group(name, self.list_consuming()[0])
+            listings, _ = self.list_consuming()
+            raise groups.no_group(name, listings)
         return group
 
     def offsets(self, group: Group) -> Mapping[Partition, int | None]:
         """Return the committed offsets of a consumer group, or the start offsets of a share group, which may be unknown."""
         if group.type != SHARE:
             return groups.committed_offsets(self._admin, [group.name])[group.name]
-        found = share_groups.start_offsets(self._protocol, group.name)
-        return {partition: offset.start for partition, offset in found.items()}
+        share_offsets = share_groups.start_offsets(self._protocol, group.name)
+        return {partition: offset.start for partition, offset in share_offsets.items()}
 
     def set_offsets(self, group: Group, offsets: Offsets) -> None:
         """Change the offsets of a group without members. This creates a group that does not exist."""
@@ -120,11 +126,11 @@ class AllGroups:
 
     def delete_offsets(self, group: Group, topic: str) -> None:
         """Delete the offsets that a group without members has in a topic."""
-        partitions = [] if group.type == SHARE else [key for key in self.offsets(group) if key[0] == topic]
         if group.type == SHARE:
             share_groups.delete_offsets(self._protocol, group.name, topic)
-        else:
-            groups.delete_offsets(self._protocol, group.name, partitions)
+            return
+        partitions = [(name, number) for name, number in self.offsets(group) if name == topic]
+        groups.delete_offsets(self._protocol, group.name, partitions)
 
     def topic_progress(
         self, described: Mapping[str, Group], topics: Collection[str] | None = None
@@ -155,43 +161,62 @@ class AllGroups:
     def _share_lags(
         self, shared: Iterable[Group], topics: Collection[str] | None, *, skip_failed: bool
     ) -> dict[str, list[PartitionLag]]:
+        """Return the rows of share groups. `skip_failed` omits a group whose offsets cannot be read."""
         progress = []
         for group in shared:
             try:
-                known = (
-                    {}
-                    if group.state == groups.DEAD
-                    else share_groups.start_offsets(self._protocol, group.name)
-                )
+                offsets = self._share_offsets(group, topics)
             except click.ClickException:
                 if skip_failed:
                     continue
                 raise
-            offsets = (
-                dict.fromkeys(group.members_by_partition(), share_groups.ShareOffset(None, None)) | known
-            )
-            progress.append((group, {key: offsets[key] for key in offsets if not topics or key[0] in topics}))
-        ends = groups.end_offsets(
-            self._admin, {partition for _, offsets in progress for partition in offsets}
-        )
-        starts = {
-            (key, start)
-            for _, offsets in progress
-            for key, (start, _) in offsets.items()
-            if start is not None
-        }
-        records = lags(self._target, self._admin, starts, ends)
-        found: dict[str, list[PartitionLag]] = {}
+            progress.append((group, offsets))
+
+        partitions: set[Partition] = set()
+        positions: set[tuple[Partition, int]] = set()
+        for _, offsets in progress:
+            for partition, offset in offsets.items():
+                partitions.add(partition)
+                if offset.start is not None:
+                    positions.add((partition, offset.start))
+        ends = groups.end_offsets(self._admin, partitions)
+        record_counts = lags(self._target, self._admin, positions, ends)
+
+        rows_by_group: dict[str, list[PartitionLag]] = {}
         for group, offsets in progress:
-            members, rows = group.members_by_partition(), found.setdefault(group.name, [])
-            for partition, (start, lag) in sorted(offsets.items()):
-                # The broker's lag includes markers and deleted records, and the count includes acknowledged ones.
-                counted = None if start is None else records.get((partition, start))
-                smaller = min((limit for limit in (lag, counted) if limit is not None), default=None)
+            members = group.members_by_partition()
+            rows = rows_by_group.setdefault(group.name, [])
+            for partition, (start, broker_lag) in sorted(offsets.items()):
+                record_count = None if start is None else record_counts.get((partition, start))
+                lag = _smaller_lag(broker_lag, record_count)
                 rows.append(
-                    PartitionLag(*partition, start, ends.get(partition), smaller, members.get(partition, []))
+                    PartitionLag(*partition, start, ends.get(partition), lag, members.get(partition, []))
                 )
-        return found
+        return rows_by_group
+
+    def _share_offsets(
+        self, group: Group, topics: Collection[str] | None
+    ) -> dict[Partition, share_groups.ShareOffset]:
+        """Return a share group's progress in each partition that has an offset or is assigned to a member."""
+        unknown = share_groups.ShareOffset(start=None, lag=None)
+        offsets = dict.fromkeys(group.members_by_partition(), unknown)
+        if group.state != groups.DEAD:
+            offsets |= share_groups.start_offsets(self._protocol, group.name)
+        if not topics:
+            return offsets
+        return {(topic, number): offset for (topic, number), offset in offsets.items() if topic in topics}
+
+
+def _smaller_lag(broker_lag: int | None, record_count: int | None) -> int | None:
+    """Return the smaller of two upper limits of a share group's lag, or None if both are unknown.
+
+    The broker's lag includes transaction markers and deleted records. The count includes acknowledged records.
+    """
+    if broker_lag is None:
+        return record_count
+    if record_count is None:
+        return broker_lag
+    return min(broker_lag, record_count)
 
 
 def _progress_by_topic(rows: Iterable[PartitionLag]) -> dict[str, TopicProgress]:

@@ -21,7 +21,10 @@ class TopicExpiry:
 
     def has_expired(self, timestamp_ms: int) -> bool:
         """Return whether retention is known to apply to a record with this timestamp already."""
-        return 0 <= self.retention_ms < time.time_ns() // 1_000_000 - timestamp_ms
+        if self.retention_ms < 0:
+            return False
+        age_ms = time.time_ns() // 1_000_000 - timestamp_ms
+        return age_ms > self.retention_ms
 
     @functools.cached_property
     def retention_ms(self) -> int:
@@ -34,9 +37,8 @@ class TopicExpiry:
         except click.ClickException:
             return -1  # The record's delivery reports a failure of the cluster.
         values = {setting.name: setting.value for setting in settings or () if setting.value}
-        if (
-            "delete" not in values.get("cleanup.policy", "")
-            or values.get("message.timestamp.type") == "LogAppendTime"
-        ):
+        deletes_records = "delete" in values.get("cleanup.policy", "")
+        replaces_timestamps = values.get("message.timestamp.type") == "LogAppendTime"
+        if not deletes_records or replaces_timestamps:
             return -1
         return int(values.get("retention.ms", -1))

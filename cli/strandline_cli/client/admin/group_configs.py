@@ -33,11 +33,11 @@ def describe_configs(
 
     `check_permission` avoids a logged denial for a user without DescribeConfigs. The check needs Describe.
     """
-    found, omitted = describe_entries(admin, names, check_permission=check_permission)
-    return {
-        name: {entry.name: entry.value for entry in entries if not entry.is_default}
-        for name, entries in found.items()
-    }, omitted
+    entries_by_group, omitted = describe_entries(admin, names, check_permission=check_permission)
+    configs = {}
+    for name, entries in entries_by_group.items():
+        configs[name] = {entry.name: entry.value for entry in entries if not entry.is_default}
+    return configs, omitted
 
 
 def describe_entries(
@@ -48,15 +48,17 @@ def describe_entries(
     from confluent_kafka.admin import ConfigResource, ConfigSource  # type: ignore[attr-defined]
 
     # The empty group id is valid for offsets, but it cannot have configs.
-    found: dict[str, list[Entry]] = {name: [] for name in names if not name}
+    entries_by_group: dict[str, list[Entry]] = {name: [] for name in names if not name}
     wanted = [name for name in names if name]
-    omitted = dict.fromkeys(_denied(admin, wanted) if check_permission else (), _DENIED)
+    omitted: dict[str, str] = {}
+    if check_permission:
+        omitted = dict.fromkeys(_denied(admin, wanted), _DENIED)
     resources = [ConfigResource(ConfigResource.Type.GROUP, name) for name in wanted if name not in omitted]
     futures = admin.describe_configs(resources, request_timeout=_DESCRIBE_TIMEOUT_S) if resources else {}
     for resource, future in futures.items():
         # Kafka before 4.0 has no group configs, and rejects the resource type.
         if is_error(future, KafkaError.INVALID_REQUEST, KafkaError._UNSUPPORTED_FEATURE):
-            found[resource.name] = []
+            entries_by_group[resource.name] = []
         elif is_error(future, KafkaError.GROUP_AUTHORIZATION_FAILED):
             omitted[resource.name] = _DENIED
         else:
@@ -65,11 +67,11 @@ def describe_entries(
             except click.ClickException as error:
                 omitted[resource.name] = f"the request failed: {error.message}"
                 continue
-            found[resource.name] = [
+            entries_by_group[resource.name] = [
                 Entry(key, entry.value, entry.source != ConfigSource.GROUP_CONFIG.value)
                 for key, entry in sorted(entries.items())
             ]
-    return found, omitted
+    return entries_by_group, omitted
 
 
 def _denied(admin: AdminClient, names: list[str]) -> list[str]:
@@ -86,7 +88,8 @@ def _denied(admin: AdminClient, names: list[str]) -> list[str]:
         except click.ClickException:
             continue  # DescribeConfigs decides, and its error is reported.
         # Older Kafka versions report only Read, Describe and Delete, even for a user who has all permissions.
-        if allowed and "DESCRIBE_CONFIGS" not in allowed and not {"READ", "DELETE"} <= allowed:
+        may_have_all = "READ" in allowed and "DELETE" in allowed
+        if allowed and "DESCRIBE_CONFIGS" not in allowed and not may_have_all:
             denied.append(name)
     return denied
 

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import contextlib
 import re
 from collections.abc import Collection, Iterable, Mapping
+from concurrent.futures import Future
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
@@ -26,6 +26,7 @@ SHARE: Final = "share"
 DEAD: Final = "dead"
 """The state of a group that does not exist."""
 _NO_OFFSET: Final = -1001
+"""librdkafka's offset for a partition in which the group has not committed."""
 _LIST_TIMEOUT_S: Final = 5.0
 Offsets = dict[Partition, int]
 
@@ -71,11 +72,11 @@ class Group:
 
     def members_by_partition(self) -> dict[Partition, list[Member]]:
         """Return the members of each assigned partition. Only in a share group can a partition have several."""
-        found: dict[Partition, list[Member]] = {}
+        readers: dict[Partition, list[Member]] = {}
         for member in self.members:
             for partition in member.partitions:
-                found.setdefault(partition, []).append(member)
-        return found
+                readers.setdefault(partition, []).append(member)
+        return readers
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,16 +105,16 @@ class PartitionLag:
 def list_groups(admin: AdminClient) -> tuple[dict[str, GroupListing], list[str]]:
     """Return the consumer groups by name, and the errors of brokers that did not list theirs."""
     listed = result_of(admin.list_consumer_groups(request_timeout=TIMEOUT_S))
-    found = {
+    listings = {
         listing.group_id: GroupListing(listing.group_id, _type(listing), _state(listing))
         for listing in listed.valid
     }
-    return found, [explain(error) for error in listed.errors]
+    return listings, [explain(error) for error in listed.errors]
 
 
 def list_other_groups(admin: ProtocolAdmin) -> tuple[dict[str, GroupListing], list[str]]:
     """Like `list_groups`, for the groups that librdkafka omits, such as share groups and Kafka Connect's."""
-    found, errors = {}, []
+    listings, errors = {}, []
     for broker_id in admin.broker_ids():
         try:
             response = admin.send_once(ApiKey.LIST_GROUPS, {}, broker_id, _LIST_TIMEOUT_S)
@@ -123,9 +124,11 @@ def list_other_groups(admin: ProtocolAdmin) -> tuple[dict[str, GroupListing], li
             continue
         for group in response.groups:
             if group.protocol_type not in ("", "consumer"):
-                state = re.sub(r"\B([A-Z])", r" \1", getattr(group, "group_state", "") or "unknown").lower()
-                found[group.group_id] = GroupListing(group.group_id, group.protocol_type, state)
-    return found, errors
+                kafka_state = getattr(group, "group_state", "") or "unknown"
+                # `PreparingRebalance` becomes `preparing rebalance`.
+                state = re.sub(r"\B([A-Z])", r" \1", kafka_state).lower()
+                listings[group.group_id] = GroupListing(group.group_id, group.protocol_type, state)
+    return listings, errors
 
 
 def describe_groups(
@@ -135,12 +138,22 @@ def describe_groups(
 
     `skip_failed` omits a group whose coordinator is unavailable, or that the user may list but not describe.
     """
-    futures = admin.describe_consumer_groups(list(names), request_timeout=TIMEOUT_S) if names else {}
-    found = {}
+    if not names:
+        return {}
+    futures = admin.describe_consumer_groups(list(names), request_timeout=TIMEOUT_S)
+    return {name: _group(result) for name, result in _results(futures, skip_failed=skip_failed).items()}
+
+
+def _results(futures: Mapping[str, Future[Any]], *, skip_failed: bool) -> dict[str, Any]:
+    """Wait for the request of each group. A failure raises ClickException, or with `skip_failed` omits the group."""
+    results = {}
     for name, future in futures.items():
-        with contextlib.suppress(click.ClickException) if skip_failed else contextlib.nullcontext():
-            found[name] = _group(result_of(future))
-    return found
+        try:
+            results[name] = result_of(future)
+        except click.ClickException:
+            if not skip_failed:
+                raise
+    return results
 
 
 def no_group(name: str, known: Iterable[str]) -> click.ClickException:
@@ -163,15 +176,14 @@ def committed_offsets(
         name: admin.list_consumer_group_offsets([Request(name)], request_timeout=TIMEOUT_S)[name]
         for name in names
     }
-    found = {}
-    for name, future in futures.items():
-        with contextlib.suppress(click.ClickException) if skip_failed else contextlib.nullcontext():
-            found[name] = {
-                (partition.topic, partition.partition): partition.offset
-                for partition in result_of(future).topic_partitions
-                if partition.offset != _NO_OFFSET
-            }
-    return found
+    offsets_by_group = {}
+    for name, result in _results(futures, skip_failed=skip_failed).items():
+        offsets_by_group[name] = {
+            (partition.topic, partition.partition): partition.offset
+            for partition in result.topic_partitions
+            if partition.offset != _NO_OFFSET
+        }
+    return offsets_by_group
 
 
 def commit_offsets(admin: AdminClient, name: str, offsets: Offsets) -> None:
@@ -270,37 +282,38 @@ def _without_copiers(
     admin: AdminClient, groups: Mapping[str, Group], by_group: Mapping[str, Offsets]
 ) -> dict[str, Offsets]:
     """Remove the offsets that a copier has stored. They stay at the promotion, so their lag would grow forever."""
-    candidates = {
-        (name, topic)
-        for name, offsets in by_group.items()
-        for topic, _ in offsets
-        if is_copier_group_of(name, topic) and not groups[name].members
-    }
+    # Pairs of a group and a topic. The group has no members, and its name is that of the topic's copier.
+    candidates = set()
+    for name, offsets in by_group.items():
+        for topic, _ in offsets:
+            if is_copier_group_of(name, topic) and not groups[name].members:
+                candidates.add((name, topic))
     mirrored = admin_topics.mirrored_topics(admin, {topic for _, topic in candidates})
-    stored = {(name, topic) for name, topic in candidates if topic in mirrored}
-    return {
-        name: {
-            partition: offset for partition, offset in offsets.items() if (name, partition[0]) not in stored
+    copier_pairs = {(name, topic) for name, topic in candidates if topic in mirrored}
+    remaining = {}
+    for name, offsets in by_group.items():
+        remaining[name] = {
+            (topic, number): offset
+            for (topic, number), offset in offsets.items()
+            if (name, topic) not in copier_pairs
         }
-        for name, offsets in by_group.items()
-    }
+    return remaining
 
 
 def end_offsets(admin: AdminClient, partitions: Collection[Partition]) -> Offsets:
     """Return the end offsets of the partitions that the user may describe and whose leaders respond."""
-    # A list of all topics omits hidden topics without a denial. ListOffsets would wait for a missing leader.
+    # A list of all topics omits hidden topics without a denial.
     topics = admin.list_topics(timeout=TIMEOUT_S).topics if partitions else {}
-    online = [
-        (topic, number)
-        for topic, number in partitions
-        if topic in topics
-        and number in topics[topic].partitions
-        and topics[topic].partitions[number].leader >= 0
-    ]
+    online = []
+    for topic, number in partitions:
+        is_visible = topic in topics and number in topics[topic].partitions
+        # ListOffsets would wait for a missing leader.
+        if is_visible and topics[topic].partitions[number].leader >= 0:
+            online.append((topic, number))
     return known_offsets(admin, online, "latest")
 
 
-def _group(found: Any) -> Group:
+def _group(description: Any) -> Group:
     members = [
         Member(
             member.member_id,
@@ -309,10 +322,17 @@ def _group(found: Any) -> Group:
             member.group_instance_id,
             sorted((part.topic, part.partition) for part in member.assignment.topic_partitions),
         )
-        for member in found.members
+        for member in description.members
     ]
-    coordinator = found.coordinator.id if found.coordinator else None
-    return Group(found.group_id, _type(found), _state(found), coordinator, found.partition_assignor, members)
+    coordinator = description.coordinator.id if description.coordinator else None
+    return Group(
+        description.group_id,
+        _type(description),
+        _state(description),
+        coordinator,
+        description.partition_assignor,
+        members,
+    )
 
 
 def _state(group: Any) -> str:

@@ -1,4 +1,7 @@
-"""Asks the brokers what a change of topics would delete. A failed request makes a number unknown, and raises nothing."""
+"""Counts the records that a change of topics would delete, so that a command can warn before it makes the change.
+
+`topic_losses` defines hazards and losses. A failed or slow request makes a number unknown, and raises nothing.
+"""
 
 from __future__ import annotations
 
@@ -34,6 +37,7 @@ class GroupOffsets:
 
     by_group: Mapping[str, Mapping[Partition, int]]
     is_complete: bool
+    """Whether the offsets of all groups were read."""
 
 
 def count_losses(target: Target, hazards: Sequence[Hazard]) -> list[Loss]:
@@ -41,7 +45,8 @@ def count_losses(target: Target, hazards: Sequence[Hazard]) -> list[Loss]:
     if not hazards:
         return []
     losses = _collect_in_time(_count_each(target, hazards))
-    return [*losses, *map(Loss, hazards[len(losses) :])]
+    uncounted = hazards[len(losses) :]
+    return losses + [Loss(hazard) for hazard in uncounted]
 
 
 def _collect_in_time(results: Iterator[_Result]) -> list[_Result]:
@@ -76,7 +81,8 @@ def _count_each(target: Target, hazards: Sequence[Hazard]) -> Iterator[Loss]:
     for hazard in hazards:
         loss = Loss(hazard)
         with contextlib.suppress(click.ClickException):
-            if ranges := topics.topic_ranges(admin, metadata, [hazard.topic], _REQUEST_TIMEOUT_S):
+            ranges = topics.topic_ranges(admin, metadata, [hazard.topic], _REQUEST_TIMEOUT_S)
+            if ranges:
                 loss = _count(target, admin, hazard, ranges)
         yield loss
 
@@ -90,12 +96,17 @@ def _count(target: Target, admin: AdminClient, hazard: Hazard, ranges: Mapping[P
         return Loss(hazard, total, _count_older(target, admin, ranges, hazard.limit))
     if hazard.cause is Cause.SIZE:
         logs = _read_sizes(target, admin, ranges)
-        excess = None if logs is None else estimate_excess(logs, hazard.limit)
+        if logs is None:
+            return Loss(hazard, total)
+        excess = estimate_excess(logs, hazard.limit)
         return Loss(hazard, total, None if excess is None else min(excess, total))
+    # The remaining cause is compaction, whose effect depends on the records' keys.
     if not permitted_topics(admin, [hazard.topic], "READ"):
         return Loss(hazard, total)
     samples = sample_keys(target, ranges).values()
-    return Loss(hazard, total, sum(map(count_compacted, samples)), is_partial=sum(map(len, samples)) < total)
+    compacted_count = sum(count_compacted(keys) for keys in samples)
+    sampled_count = sum(len(keys) for keys in samples)
+    return Loss(hazard, total, compacted_count, is_partial=sampled_count < total)
 
 
 def _count_older(
@@ -116,6 +127,7 @@ def _count_older(
 def _read_sizes(
     target: Target, admin: AdminClient, ranges: Mapping[Partition, range]
 ) -> list[LogSize] | None:
+    """Return the size of each partition on its leader, or None if any size is unknown."""
     if not is_permitted_on_cluster(admin, "DESCRIBE"):
         return None
     logs = []
@@ -144,8 +156,9 @@ def _read_group_offsets(target: Target, topic_names: Collection[str]) -> Iterato
     committed = groups.committed_offsets(admin, names[:_MAX_GROUPS], skip_failed=True)
     by_group = {}
     for group, offsets in committed.items():
-        if selected := {
-            partition: offset for partition, offset in offsets.items() if partition[0] in topic_names
-        }:
+        selected = {
+            (topic, number): offset for (topic, number), offset in offsets.items() if topic in topic_names
+        }
+        if selected:
             by_group[group] = selected
     yield GroupOffsets(by_group, is_complete=not listed.errors and len(committed) == len(names))

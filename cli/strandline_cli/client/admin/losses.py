@@ -49,24 +49,25 @@ def with_losses(
     groups: Mapping[str, Group],
     progress: Mapping[str, list[PartitionLag]],
 ) -> dict[str, list[PartitionLag]]:
-    """Return each group's progress with the fields from `lost` on filled in."""
+    """Return each group's progress with `lost`, `skipped`, `recover_from` and `failed` filled in."""
     reading = [groups[name] for name, rows in progress.items() if rows]
-    complete = _coordinator_counts(protocol, [group for group in reading if group.type != SHARE])
-    shared = _share_counts(protocol, [group.name for group in reading if group.type == SHARE])
-    needs_log_start = {
-        (row.topic, row.partition)
-        for name, rows in progress.items()
-        for row in rows
-        if row.end is not None and (name not in complete or complete[name].get(SKIPPED_KEY))
-    }
-    starts = known_offsets(admin, needs_log_start, "earliest")
+    consumer_counts = _coordinator_counts(protocol, [group for group in reading if group.type != SHARE])
+    share_counts = _share_counts(protocol, [group.name for group in reading if group.type == SHARE])
+    needs_log_start: set[Partition] = set()
+    for name, rows in progress.items():
+        # A coordinator's count of lost records is complete. The log start then only limits the recovery of skipped ones.
+        if name in consumer_counts and not consumer_counts[name].get(SKIPPED_KEY):
+            continue
+        needs_log_start.update((row.topic, row.partition) for row in rows if row.end is not None)
+    log_starts = known_offsets(admin, needs_log_start, "earliest")
 
     def fill(name: str, row: PartitionLag) -> PartitionLag:
-        log_start = starts.get((row.topic, row.partition))
-        if name in complete:
-            return _with_coordinator_counts(row, complete[name], log_start)
-        if name in shared:
-            return _with_share_counts(row, shared[name], log_start)
+        log_start = log_starts.get((row.topic, row.partition))
+        if name in consumer_counts:
+            return _with_coordinator_counts(row, consumer_counts[name], log_start)
+        if name in share_counts:
+            return _with_share_counts(row, share_counts[name], log_start)
+        # Without the brokers' counts, an earlier loss cannot be ruled out, so 0 becomes unknown.
         return replace(row, lost=_overtaken_by(row, log_start) or None)
 
     return {name: [fill(name, row) for row in rows] for name, rows in progress.items()}
@@ -75,7 +76,10 @@ def with_losses(
 def total_lost(counts: Iterable[int | None]) -> int | None:
     """Return the sum of counts. An unknown count neither hides a known loss nor becomes zero."""
     counts = list(counts)
-    return sum(filter(None, counts)) or (None if None in counts else 0)
+    known_total = sum(count for count in counts if count is not None)
+    if known_total == 0 and None in counts:
+        return None
+    return known_total
 
 
 def total_failed(counts: Iterable[FailedRecords | None]) -> FailedRecords | None:
@@ -137,8 +141,12 @@ def _coordinator_counts(protocol: ProtocolAdmin, groups: Iterable[Group]) -> dic
 def _share_counts(protocol: ProtocolAdmin, names: Sequence[str]) -> dict[str, _ShareCounts]:
     """Sum what all brokers counted while they led a partition. A key is omitted unless every broker reports it."""
     totals: dict[str, _ShareCounts] = {name: {key: Counter() for key in _SHARE_KEYS} for name in names}
-    for broker_id in protocol.broker_ids() if names else ():
-        reported = _request_counts(protocol, broker_id, [name for name in names if totals[name]], _SHARE_KEYS)
+    if not names:
+        return totals
+    for broker_id in protocol.broker_ids():
+        # A group has no keys left if an earlier broker reported none. Its counts are then unknown in any case.
+        countable = [name for name in names if totals[name]]
+        reported = _request_counts(protocol, broker_id, countable, _SHARE_KEYS)
         for name in names:
             counts = reported.get(name, {})
             totals[name] = {key: total for key, total in totals[name].items() if key in counts}
@@ -170,6 +178,7 @@ def _request_counts(
 
 
 def _parse_counts(values: Mapping[str, str | None], prefix: str) -> dict[Partition, int | None]:
+    """Return the counts in the configs that are named `<prefix><topic>-<partition>`."""
     counts = {}
     for name, value in values.items():
         if name.startswith(prefix):

@@ -30,6 +30,7 @@ T = TypeVar("T")
 _RETRY_S: Final = 0.2
 _BATCHED_COORDINATORS_VERSION: Final = 4
 _KEYS_PER_REQUEST: Final = 1000
+# The versions of each API that this client can send.
 _VERSIONS: Final = {
     ApiKey.METADATA: range(4, 13),
     ApiKey.FIND_COORDINATOR: range(1, 5),
@@ -178,18 +179,17 @@ class ProtocolAdmin:
     def by_coordinator(self, keys: Collection[str], key_type: KeyType) -> dict[int, list[str]]:
         """Group the ids of groups or transactions by their coordinator's id. Call this inside `retrying`."""
         is_batched = self.supports(ApiKey.FIND_COORDINATOR, _BATCHED_COORDINATORS_VERSION)
-        names, step = sorted(set(keys)), _KEYS_PER_REQUEST if is_batched else 1
+        batch_size = _KEYS_PER_REQUEST if is_batched else 1
+        names = sorted(set(keys))
         coordinators: dict[str, int] = {}
-        for start in range(0, len(names), step):
-            body = {
-                "key_type": key_type,
-                "key": names[start],
-                "coordinator_keys": names[start : start + step],
-            }
+        for start in range(0, len(names), batch_size):
+            batch = names[start : start + batch_size]
+            # Older versions have one `key`, and their response is the only row. Newer ones have lists of both.
+            body = {"key_type": key_type, "key": batch[0], "coordinator_keys": batch}
             response = self.send_once(ApiKey.FIND_COORDINATOR, body)
             for row in getattr(response, "coordinators", [response]):
                 check(row)
-                coordinators[getattr(row, "key", names[start])] = row.node_id
+                coordinators[getattr(row, "key", batch[0])] = row.node_id
         grouped: dict[int, list[str]] = {}
         for name in names:
             if name not in coordinators:
@@ -199,15 +199,16 @@ class ProtocolAdmin:
 
     def by_leader(self, partitions: Collection[Partition]) -> dict[int, dict[str, list[int]]]:
         """Group partition numbers by their leader's id and their topic. Call this inside `retrying`."""
+        topic_names = {name for name, _ in partitions}
+        metadata = self._run(lambda router: _read_metadata(router, topic_names))
         leaders: dict[Partition, int] = {}
-        for topic in self._run(
-            lambda router: _read_metadata(router, {name for name, _ in partitions})
-        ).topics:
+        for topic in metadata.topics:
             check(topic, topic.name)
             leaders |= {(topic.name, row.partition_index): row.leader_id for row in topic.partitions}
         grouped: dict[int, dict[str, list[int]]] = {}
         for name, number in partitions:
-            if (leader := leaders.get((name, number), -1)) < 0:
+            leader = leaders.get((name, number))
+            if leader is None or leader < 0:
                 raise error_of(ErrorCode.LEADER_NOT_AVAILABLE, None, f"{name}-{number}")
             grouped.setdefault(leader, {}).setdefault(name, []).append(number)
         return grouped
@@ -228,7 +229,8 @@ class ProtocolAdmin:
                 return await exchange(router)
 
         with self._lock:
-            self._router = self._router or self._create_router()
+            if self._router is None:
+                self._router = self._create_router()
             try:
                 return self._runner.run(run(self._router))
             except TimeoutError:
@@ -250,7 +252,8 @@ class ProtocolAdmin:
         from strandline_cli.client.protocol.router import Router
 
         if not self._target.clients:
-            # All commands reject the same settings and explain a wrong address or password in the same way.
+            # Connect with librdkafka first, so that all commands reject the same settings, and explain a wrong address
+            # or password in the same way.
             self._target.admin()
         endpoint = Endpoint(self._target.addresses, self._target.settings)
         connections = Connections(

@@ -4,9 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
+from typing import Any, Final
 
 from strandline_broker.wire.apis import ApiKey
 from strandline_cli.client.admin.protocol_admin import ProtocolAdmin, check
+
+# The match types of DescribeClientQuotas.
+_MATCH_NAME: Final = 0
+_MATCH_DEFAULT: Final = 1
 
 Entity = Mapping[str, str | None]
 """Names by entity type (`user`, `client-id`, `ip`). None stands for the type's default."""
@@ -23,32 +28,26 @@ class Quota:
 def list_quotas(admin: ProtocolAdmin, entity: Entity, *, exact: bool = False) -> list[Quota]:
     """Return the quotas whose entity includes `entity`, or with `exact` equals it."""
     components = [
-        # Match type 0 selects a name, and 1 selects the default.
-        {"entity_type": kind, "match_type": int(name is None), "match": name}
+        {"entity_type": kind, "match_type": _MATCH_DEFAULT if name is None else _MATCH_NAME, "match": name}
         for kind, name in entity.items()
     ]
     response = admin.send(ApiKey.DESCRIBE_CLIENT_QUOTAS, {"components": components, "strict": exact})
     check(response)
-    found = [
-        Quota(
-            dict(
-                sorted(
-                    ((component.entity_type, component.entity_name) for component in entry.entity),
-                    reverse=True,
-                )
-            ),
-            dict(sorted((limit.key, limit.value) for limit in entry.values)),
-        )
-        for entry in response.entries or ()
-    ]
-    return sorted(found, key=lambda quota: [(kind, name or "") for kind, name in quota.entity.items()])
+    quotas = [_quota(entry) for entry in response.entries or ()]
+    return sorted(quotas, key=lambda quota: [(kind, name or "") for kind, name in quota.entity.items()])
+
+
+def _quota(entry: Any) -> Quota:
+    # The reverse order puts `user` before `client-id`.
+    names = sorted(((part.entity_type, part.entity_name) for part in entry.entity), reverse=True)
+    limits = sorted((limit.key, limit.value) for limit in entry.values)
+    return Quota(dict(names), dict(limits))
 
 
 def alter_quota(admin: ProtocolAdmin, entity: Entity, limits: Mapping[str, float | None]) -> None:
     """Set limits of an entity. None removes a limit."""
     names = [{"entity_type": kind, "entity_name": name} for kind, name in entity.items()]
     changes = [{"key": key, "value": value or 0.0, "remove": value is None} for key, value in limits.items()]
-    for result in admin.send(
-        ApiKey.ALTER_CLIENT_QUOTAS, {"entries": [{"entity": names, "ops": changes}]}
-    ).entries:
+    response = admin.send(ApiKey.ALTER_CLIENT_QUOTAS, {"entries": [{"entity": names, "ops": changes}]})
+    for result in response.entries:
         check(result)

@@ -36,13 +36,13 @@ def is_supported(admin: ProtocolAdmin) -> bool:
 
 def describe_group(admin: ProtocolAdmin, name: str) -> Group | None:
     """Return a share group, or None if there is no share group of this name."""
-    coordinator, found = admin.send_to_coordinator(
+    coordinator, description = admin.send_to_coordinator(
         name, ApiKey.SHARE_GROUP_DESCRIBE, {"group_ids": [name]}, _only_group
     )
     # UNSUPPORTED_VERSION means that the cluster has share groups disabled.
-    if found.error_code in (ErrorCode.GROUP_ID_NOT_FOUND, ErrorCode.UNSUPPORTED_VERSION):
+    if description.error_code in (ErrorCode.GROUP_ID_NOT_FOUND, ErrorCode.UNSUPPORTED_VERSION):
         return None
-    check(found)
+    check(description)
     members = [
         Member(
             member.member_id,
@@ -55,24 +55,28 @@ def describe_group(admin: ProtocolAdmin, name: str) -> Group | None:
                 for number in topic.partitions
             ),
         )
-        for member in found.members
+        for member in description.members
     ]
-    return Group(name, SHARE, found.group_state.lower(), coordinator, found.assignor_name, members)
+    return Group(
+        name, SHARE, description.group_state.lower(), coordinator, description.assignor_name, members
+    )
 
 
 def start_offsets(admin: ProtocolAdmin, name: str) -> dict[Partition, ShareOffset]:
     """Return a group's progress in each of its partitions that the user may describe."""
     body = {"groups": [{"group_id": name, "topics": None}]}
-    _, found = admin.send_to_coordinator(name, ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS, body, _only_group)
-    check(found)
-    # A partition has an error while its leader or its share coordinator is unavailable.
-    return {
-        (topic.topic_name, row.partition_index): ShareOffset(None, None)
-        if row.error_code
-        else ShareOffset(_known(row.start_offset), _known(getattr(row, "lag", -1)))
-        for topic in found.topics
-        for row in topic.partitions
-    }
+    _, group = admin.send_to_coordinator(name, ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS, body, _only_group)
+    check(group)
+    offsets = {}
+    for topic in group.topics:
+        for row in topic.partitions:
+            if row.error_code:
+                # A partition has an error while its leader or its share coordinator is unavailable.
+                offset = ShareOffset(start=None, lag=None)
+            else:
+                offset = ShareOffset(start=_known(row.start_offset), lag=_known(getattr(row, "lag", -1)))
+            offsets[topic.topic_name, row.partition_index] = offset
+    return offsets
 
 
 def dropped_records(
@@ -85,7 +89,7 @@ def dropped_records(
     counts: dict[Partition, int] = {}
     with contextlib.suppress(click.ClickException):
         for leader, topics in admin.by_leader(partitions).items():
-            keys = {
+            partitions_by_config = {
                 f"{DROPPED_PREFIX}{topic}-{number}": (topic, number)
                 for topic in topics
                 for number in topics[topic]
@@ -93,13 +97,15 @@ def dropped_records(
             resource = {
                 "resource_type": _GROUP_RESOURCE,
                 "resource_name": name,
-                "configuration_keys": list(keys),
+                "configuration_keys": list(partitions_by_config),
             }
             response = admin.send_once(
                 ApiKey.DESCRIBE_CONFIGS, {"resources": [resource]}, leader, _DROPPED_TIMEOUT_S
             )
             counts |= {
-                keys[row.name]: int(row.value) for row in response.results[0].configs if row.name in keys
+                partitions_by_config[row.name]: int(row.value)
+                for row in response.results[0].configs
+                if row.name in partitions_by_config
             }
     return counts
 

@@ -1,9 +1,14 @@
-"""Queries and aborts transactions (KIP-664)."""
+"""Queries and aborts transactions (KIP-664).
+
+A transaction is known in two places. Its coordinator has the state of the transactional id (`Transaction`), and each
+partition's leader has the first offset that the transaction wrote there (`OpenWrite`). A write *hangs* if its leader
+reports it as open, but no coordinator will complete it.
+"""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Final
 
@@ -83,7 +88,8 @@ def describe_transactions(admin: ProtocolAdmin, ids: Collection[str]) -> list[Tr
         from strandline_cluster.validation.schema import did_you_mean
 
         known = list_ids(admin)
-        name = min(set(ids).difference(known) or ids)
+        missing = set(ids).difference(known)
+        name = min(missing) if missing else min(ids)
         raise click.ClickException(
             f"there is no transactional id {name}{did_you_mean(name, known)}; list them with: strandline transactions"
         ) from None
@@ -126,46 +132,55 @@ def _start_ms(row: Any) -> int | None:
 
 def open_writes(admin: ProtocolAdmin, partitions: Collection[Partition]) -> list[OpenWrite]:
     """Return the open transactions of these partitions, each with the transactional id that will complete it."""
-    before = _open_writes(admin, partitions)
-    if not before:
+    writes = _query_leaders(admin, partitions)
+    if not writes:
         return []
-    owners = {
-        (transaction.producer_id, partition): transaction.transactional_id
-        for transaction in describe_transactions(
-            admin, list_ids(admin, {open_.producer_id for open_ in before})
-        )
-        if transaction.state in OPEN_STATES
-        for partition in transaction.partitions
-    }
+    transactional_ids = list_ids(admin, {write.producer_id for write in writes})
+    owners: dict[tuple[int, Partition], str] = {}
+    for transaction in describe_transactions(admin, transactional_ids):
+        if transaction.state in OPEN_STATES:
+            for partition in transaction.partitions:
+                owners[transaction.producer_id, partition] = transaction.transactional_id
     # Query the leaders again, because a transaction that completed since the first query would appear to hang.
+    still_open = writes & _query_leaders(admin, {write.partition for write in writes})
     return [
         replace(write, transactional_id=owners.get((write.producer_id, write.partition)))
-        for write in sorted(before & _open_writes(admin, {open_.partition for open_ in before}))
+        for write in sorted(still_open)
     ]
 
 
-def _open_writes(admin: ProtocolAdmin, partitions: Collection[Partition]) -> set[OpenWrite]:
+def _query_leaders(admin: ProtocolAdmin, partitions: Collection[Partition]) -> set[OpenWrite]:
+    """Return the open transactions that the partitions' leaders report, without transactional ids."""
+
     def attempt() -> set[OpenWrite]:
         writes: set[OpenWrite] = set()
-        for leader, led in admin.by_leader(partitions).items():
-            topics = [{"name": name, "partition_indexes": numbers} for name, numbers in led.items()]
-            for topic in admin.send_once(ApiKey.DESCRIBE_PRODUCERS, {"topics": topics}, leader).topics:
+        for leader, numbers_by_topic in admin.by_leader(partitions).items():
+            topics = [
+                {"name": name, "partition_indexes": numbers} for name, numbers in numbers_by_topic.items()
+            ]
+            response = admin.send_once(ApiKey.DESCRIBE_PRODUCERS, {"topics": topics}, leader)
+            for topic in response.topics:
                 for row in topic.partitions:
                     check(row, f"{topic.name}-{row.partition_index}")
-                    writes.update(
-                        OpenWrite(
-                            (topic.name, row.partition_index),
-                            producer.current_txn_start_offset,
-                            producer.producer_id,
-                            producer.producer_epoch,
-                            producer.coordinator_epoch,
-                        )
-                        for producer in row.active_producers
-                        if producer.current_txn_start_offset >= 0
-                    )
+                    writes.update(_writes_of((topic.name, row.partition_index), row.active_producers))
         return writes
 
     return admin.retrying(attempt)
+
+
+def _writes_of(partition: Partition, producers: Iterable[Any]) -> list[OpenWrite]:
+    """Return a write for each producer of a DescribeProducers response that has an open transaction."""
+    return [
+        OpenWrite(
+            partition,
+            producer.current_txn_start_offset,
+            producer.producer_id,
+            producer.producer_epoch,
+            producer.coordinator_epoch,
+        )
+        for producer in producers
+        if producer.current_txn_start_offset >= 0
+    ]
 
 
 def has_offline_coordinator(admin: AdminClient) -> bool:
@@ -180,12 +195,14 @@ def begin_abort(admin: ProtocolAdmin, transaction: Transaction) -> bool:
     The first InitProducerId aborts an open transaction, and the next one erases the outcome. A producer sends both, so
     this function sends only the first, and then reads the outcome. Raises ClickException.
     """
-    name, deadline = transaction.transactional_id, time.monotonic() + TIMEOUT_S
+    name = transaction.transactional_id
+    deadline = time.monotonic() + TIMEOUT_S
+    # The error of the previous InitProducerId. It matters only if the transaction is still open after that request.
     error_code = ErrorCode.NONE
     while True:
         coordinator, current = _describe(admin, [name])[name]
         if _start_ms(current) != transaction.start_ms:
-            return False
+            return False  # The coordinator no longer has this transaction, so its outcome is unknown.
         if current.transaction_state != "Ongoing":
             return current.transaction_state in _ABORTED_STATES
         if error_code and (error_code not in RETRIABLE or time.monotonic() >= deadline):

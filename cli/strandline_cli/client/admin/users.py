@@ -16,6 +16,7 @@ from strandline_broker.wire.apis import ApiKey
 from strandline_cli.client.admin.protocol_admin import ProtocolAdmin, check
 
 _MECHANISMS: Final = {"SCRAM-SHA-256": 1, "SCRAM-SHA-512": 2}
+"""The number of each mechanism in Kafka's protocol."""
 _SALT_BYTES: Final = 32
 
 
@@ -23,14 +24,11 @@ def list_users(admin: ProtocolAdmin) -> dict[str, list[str]]:
     """Return each user's mechanisms. This needs the permission Describe on the cluster."""
     response = admin.send(ApiKey.DESCRIBE_USER_SCRAM_CREDENTIALS, {"users": None})
     check(response)
-    return {
-        user.user: [
-            name
-            for name, number in _MECHANISMS.items()
-            if any(credential.mechanism == number for credential in user.credential_infos)
-        ]
-        for user in response.results
-    }
+    mechanisms_by_user = {}
+    for user in response.results:
+        numbers = {credential.mechanism for credential in user.credential_infos}
+        mechanisms_by_user[user.user] = [name for name, number in _MECHANISMS.items() if number in numbers]
+    return mechanisms_by_user
 
 
 def set_password(admin: ProtocolAdmin, name: str, password: str, mechanism: str, iterations: int) -> None:
