@@ -28,7 +28,10 @@ _JOINED: Final = re.compile(r"""[^"'].*(\s(or|\|\|)\s.*[=<>~]|\sand$)""", re.IGN
 """A value without quotes that is more likely a mistake than a text."""
 _NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]{1,6})?")
 _ESCAPES: Final = re.compile(rb'(?:\\u[0-9a-fA-F]{4}|\\["\\/bfnrt])+')
-_ORDERS: Final[dict[str, Callable[[Any, Any], bool]]] = {
+_COMPARISONS: Final[dict[str, Callable[[Any, Any], bool]]] = {
+    "=": operator.eq,
+    "==": operator.eq,
+    "!=": operator.ne,
     "<": operator.lt,
     "<=": operator.le,
     ">": operator.gt,
@@ -55,16 +58,22 @@ class Condition(NamedTuple):
     number: Decimal | None
 
     def holds(self, field: Any) -> bool:
-        """Compare one value. Numbers are compared exactly, also those in strings, as Protobuf's 64-bit numbers are."""
-        text = field if isinstance(field, str) else exact_json.dumps(field).decode()
+        """Compare one value. Numbers are compared exactly, even if the JSON has them in strings.
+
+        Protobuf's JSON format writes 64-bit numbers as strings.
+        """
+        field_text = field if isinstance(field, str) else exact_json.dumps(field).decode()
         if self.operator == "~":
-            return self.text.casefold() in text.casefold()
-        number = _number(text)
-        pair = (text, self.text) if number is None or self.number is None else (number, self.number)
-        if self.operator not in _ORDERS:
-            return (pair[0] == pair[1]) != (self.operator == "!=")
-        is_comparable = isinstance(field, str) if self.number is None else number is not None
-        return is_comparable and _ORDERS[self.operator](*pair)
+            return self.text.casefold() in field_text.casefold()
+        compare = _COMPARISONS[self.operator]
+        field_number = _number(field_text)
+        if self.number is not None and field_number is not None:
+            return compare(field_number, self.number)
+        is_ordering = self.operator not in ("=", "==", "!=")
+        are_both_strings = self.number is None and isinstance(field, str)
+        if is_ordering and not are_both_strings:
+            return False  # Only two numbers or two strings have an order.
+        return compare(field_text, self.text)
 
 
 def parse(text: str) -> tuple[Condition, ...]:
@@ -101,13 +110,17 @@ def _parse_path(text: str) -> tuple[str, ...]:
 
 def matches(conditions: Sequence[Condition], key: bytes | None, value: bytes | None) -> bool:
     """Return whether all conditions hold for a record. A path that begins with `@key` applies to the key."""
-    documents: dict[bool, Any] = {}
+    # The key and the value are each parsed once, and only if a condition needs them.
+    documents: dict[str, Any] = {}
     try:
         for condition in conditions:
-            is_key = condition.path[0] == KEY
-            if is_key not in documents:
-                documents[is_key] = exact_json.loads((key if is_key else value) or b"")
-            if not any(map(condition.holds, _reach(documents[is_key], condition.path[is_key:]))):
+            if condition.path[0] == KEY:
+                part, data, path = "key", key, condition.path[1:]
+            else:
+                part, data, path = "value", value, condition.path
+            if part not in documents:
+                documents[part] = exact_json.loads(data or b"")
+            if not any(map(condition.holds, _reach(documents[part], path))):
                 return False
     except (ValueError, RecursionError):
         return False
@@ -115,9 +128,12 @@ def matches(conditions: Sequence[Condition], key: bytes | None, value: bytes | N
 
 
 def _reach(value: Any, path: Sequence[str]) -> Iterator[Any]:
+    """Yield each value that a path reaches. In an array, a numeric step selects one item, and other steps apply to all."""
     if isinstance(value, list):
         if path and re.fullmatch(r"[0-9]{1,9}", path[0]):
-            value, path = value[int(path[0]) : int(path[0]) + 1], path[1:]
+            index = int(path[0])
+            value = value[index : index + 1]  # empty if the array is too short
+            path = path[1:]
         for item in value:
             yield from _reach(item, path)
     elif not path:
@@ -131,8 +147,13 @@ def _number(text: str) -> Decimal | None:
 
 
 def _unquote(text: str) -> str:
+    """Remove single quotes, or parse double quotes as a JSON string. Raises ValueError."""
+    if text[0] == "'":
+        return text[1:-1]
+    if text[0] != '"':
+        return text
     try:
-        return str(json.loads(text)) if text[0] == '"' else text[1:-1] if text[0] == "'" else text
+        return str(json.loads(text))
     except ValueError:
         raise ValueError(
             f"{text} in the field filter is not a JSON string; write a backslash twice"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
+from strandline_cli.client.advertised import format_address
 from strandline_cli.store import summary
 from strandline_cli.store.layout import INTERNAL_LISTENER
 from strandline_cluster.model import CLUSTER, LEASE, REBALANCE, USER, http_endpoint
@@ -46,30 +47,40 @@ class StoreObjects:
 
     async def status_urls(self) -> list[str]:
         """Return the URLs of the running brokers' HTTP ports."""
-        leases = summary.read_leases((await self._store.list(LEASE))[0])
-        own = (lease for lease in leases if lease.held and lease.cluster == self.cluster)
-        endpoints = filter(None, (http_endpoint(lease, INTERNAL_LISTENER) for lease in own))
-        return [
-            f"http://[{host}]:{port}" if ":" in host else f"http://{host}:{port}" for host, port in endpoints
-        ]
+        objects, _ = await self._store.list(LEASE)
+        urls = []
+        for lease in summary.read_leases(objects):
+            if not lease.held or lease.cluster != self.cluster:
+                continue
+            endpoint = http_endpoint(lease, INTERNAL_LISTENER)
+            if endpoint is not None:
+                host, port = endpoint
+                urls.append(f"http://{format_address(host, port)}")
+        return urls
 
     async def _list(self, kind: str) -> list[Object]:
+        """Return the objects of a kind that belong to this Cluster."""
         objects, _ = await self._store.list(kind)
-        return [
-            obj
-            for obj in objects
-            if ((obj.get("spec") or {}).get("clusterRef") or {}).get("name") == self.cluster
-        ]
+        return [obj for obj in objects if _cluster_of(obj) == self.cluster]
+
+
+def _cluster_of(obj: Object) -> str | None:
+    spec = obj.get("spec") or {}
+    reference = spec.get("clusterRef") or {}
+    name: str | None = reference.get("name")
+    return name
 
 
 def _user(obj: Object) -> dict[str, Any]:
     spec, status = obj["spec"], obj.get("status") or {}
+    authentication = (spec.get("authentication") or {}).get("type")
+    if not authentication:
+        authentication = "oauth" if spec.get("serviceAccountName") else None
     return {
         "name": obj["metadata"]["name"],
         "namespace": obj["metadata"].get("namespace"),
         "username": status.get("username") or spec.get("username") or obj["metadata"]["name"],
-        "authentication": (spec.get("authentication") or {}).get("type")
-        or ("oauth" if spec.get("serviceAccountName") else None),
+        "authentication": authentication,
         "quotas": spec.get("quotas") or {},
         "ready": summary.condition(status, "Ready").get("status", "Unknown"),
         "message": summary.reason(status),

@@ -51,15 +51,15 @@ def _with_decoding(part: Part, limit: int) -> dict[str, Any] | None:
 
     The decoded JSON travels as text, because a browser would round its large numbers.
     """
-    found = payload(part.data, limit)
-    if found is None or part.data is None:
+    stored = payload(part.data, limit)
+    if stored is None or part.data is None:
         return None
     if part.json is not None:
-        return {**found, "decoded": payload(part.json, limit), "schema": part.schema}
+        return {**stored, "decoded": payload(part.json, limit), "schema": part.schema}
     if part.error is not None:
-        return {**found, "error": part.error}
+        return {**stored, "error": part.error}
     schema_id = schema_id_of(part.data)
-    return found if schema_id is None else {**found, "possibleSchemaId": schema_id}
+    return stored if schema_id is None else {**stored, "possibleSchemaId": schema_id}
 
 
 def payload(data: bytes | None, limit: int) -> dict[str, Any] | None:
@@ -67,14 +67,14 @@ def payload(data: bytes | None, limit: int) -> dict[str, Any] | None:
     if data is None:
         return None
     head, truncated = data[:limit], len(data) > limit
-    found = {"size": len(data), "truncated": truncated}
+    size_fields = {"size": len(data), "truncated": truncated}
     if b"\0" not in head:
         try:
             # The incremental decoder accepts a character that the limit has cut.
             return {
-                **found,
+                **size_fields,
                 "text": codecs.getincrementaldecoder("utf-8")().decode(head, final=not truncated),
             }
         except UnicodeDecodeError:
             pass
-    return {**found, "hex": head.hex()}
+    return {**size_fields, "hex": head.hex()}

@@ -59,8 +59,10 @@ class Queries:
         self._protocol: ProtocolAdmin | None = None
         self._lock = threading.Lock()
         self._counts: dict[tuple[Partition, range], int] = {}
+        """The cached number of records in a range of a partition. The whole cache expires at once."""
         self._counts_expire_at = 0.0
         self._latest_topics: Mapping[str, TopicMetadata] = {}
+        """The topics as of the last overview."""
 
     @property
     def username(self) -> str | None:
@@ -85,6 +87,7 @@ class Queries:
             return self._copy_target(), self._admin
 
     def _copy_target(self) -> Target:
+        """Return a target with its own clients and failures, so that concurrent requests do not share them."""
         return replace(self._target, clients=[], failures=deque(maxlen=self._target.failures.maxlen))
 
     def _groups(self) -> AllGroups:

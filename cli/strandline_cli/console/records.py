@@ -13,7 +13,7 @@ from __future__ import annotations
 import heapq
 import time
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
@@ -34,7 +34,7 @@ from strandline_cli.client.offsets import LOOKAHEAD_OFFSETS
 from strandline_cli.client.positions import Position, known_offsets, list_offsets
 from strandline_cli.console import filters, payloads
 from strandline_cli.schemas import key_types
-from strandline_cli.schemas.records import Decoder, is_text, json_line
+from strandline_cli.schemas.records import Decoder, Part, is_text, json_line
 
 if TYPE_CHECKING:
     from confluent_kafka import Consumer, Message
@@ -75,10 +75,12 @@ class Search:
     position: Position
     backward: bool = False
     partition: int | None = None
+    """The only partition to search, or None for all."""
     cursor: Mapping[int, int] = field(default_factory=dict)
     floor: Mapping[int, int] = field(default_factory=dict)
     """The lowest offset to read, by partition."""
     key: bytes | None = None
+    """The key that a record must have."""
     text: bytes = b""
     """Text in the key, the value or a header. The case of ASCII letters is ignored."""
     conditions: Sequence[filters.Condition] = ()
@@ -89,6 +91,7 @@ class Search:
     uncommitted: bool | None = None
     """Whether to include aborted and open transactions. None leaves that to the user's `isolation.level`."""
     is_export: bool = False
+    """Whether the page has whole records as JSON lines, instead of previews."""
     decoder: Decoder = field(default_factory=Decoder)
     undecoded: dict[str, None] = field(default_factory=dict)
     """The first reason why a filter could not look into a record. `select` adds it."""
@@ -106,20 +109,11 @@ class Search:
             return None
         headers = read_headers(message)
         key, value = self.decoder.key(message.key()), self.decoder.value(message.value())
-        if (
-            value.error
-            and (self.text or self.conditions)
-            and not self.undecoded
-            and not is_text(value.data or b"")
-        ):
-            self.undecoded[value.error] = None
-        if key.error and not self.undecoded and any(rule.path[0] == filters.KEY for rule in self.conditions):
-            self.undecoded[key.error] = None
+        if (key.error or value.error) and not self.undecoded:
+            self._note_undecoded(key, value)
         contents = key.json or key.data, value.json or value.data
-        if wanted := self.text.lower():
-            pairs = (name.encode() + b"=" + (data or b"") for name, data in headers or ())
-            if not any(filters.contains(data or b"", wanted) for data in (*contents, *pairs)):
-                return None
+        if self.text and not self._contains_text(contents, headers):
+            return None
         if not filters.matches(self.conditions, *contents):
             return None
         if not self.is_export:
@@ -131,6 +125,21 @@ class Search:
             "timestamp": message.timestamp()[1],
             "line": line.decode() if len(line) <= _MAX_LINE_BYTES else None,
         }
+
+    def _note_undecoded(self, key: Part, value: Part) -> None:
+        """Add a record's decoding error to `undecoded` if the error hides content from a filter."""
+        filters_content = bool(self.text or self.conditions)
+        filters_key = any(condition.path[0] == filters.KEY for condition in self.conditions)
+        if value.error and filters_content and not is_text(value.data or b""):
+            self.undecoded[value.error] = None
+        elif key.error and filters_key:
+            self.undecoded[key.error] = None
+
+    def _contains_text(self, contents: Iterable[bytes | None], headers: payloads.Headers | None) -> bool:
+        """Return whether the key, the value or a header has the text. A header is searched as `name=value`."""
+        lowered = self.text.lower()
+        header_texts = (name.encode() + b"=" + (data or b"") for name, data in headers or ())
+        return any(filters.contains(data or b"", lowered) for data in (*contents, *header_texts))
 
 
 def decoder_for(topic: str, codec: Codec | None, key_type: str | None) -> Decoder:
@@ -154,9 +163,8 @@ def parse_search(topic: str, body: Any, now_ms: int, codec: Codec | None = None)
     for name, value in body.items():
         if type(value) is not types.get(name):
             raise ValueError(f"{name} is not a field of a search, or has the wrong type")
-    cursor, floor = (
-        {int(number): at for number, at in body.get(name, {}).items()} for name in ("cursor", "floor")
-    )
+    cursor = {int(number): offset for number, offset in body.get("cursor", {}).items()}
+    floor = {int(number): offset for number, offset in body.get("floor", {}).items()}
     if not all(type(offset) is int for offset in (*cursor.values(), *floor.values())):
         raise ValueError("cursor and floor must map partitions to offsets")
     until = positions.parse(body["until"], now_ms) if "until" in body else None
@@ -188,23 +196,11 @@ def search(target: Target, admin: AdminClient, wanted: Search) -> Json:
     uncommitted = not target.reads_committed if wanted.uncommitted is None else wanted.uncommitted
     ends = list_offsets(admin, [(topic, number) for number in online], "latest", committed=not uncommitted)
     stops = _stops(admin, wanted, ends)
-    after_until = sum(ends[partition] - stop for partition, stop in stops.items())
+    offsets_after_stops = sum(ends[partition] - stop for partition, stop in stops.items())
     ends |= stops
-    # The newest records can be read even if the earliest offset is unknown, because the bucket is unavailable.
-    starts = dict.fromkeys(ends, 0) | known_offsets(admin, ends, "earliest")
-    bounds = {
-        partition[1]: range(max(starts[partition], wanted.floor.get(partition[1], 0)), end)
-        for partition, end in ends.items()
-    }
-    unplaced = [partition for partition in ends if partition[1] not in wanted.cursor]
+    bounds = _read_bounds(admin, ends, wanted.floor)
     clamps: list[str] = []
-    resolved = positions.resolve(admin, unplaced, wanted.position, clamps.append)
-    placed = {partition[1]: at for partition, at in resolved.items()}
-    placed |= wanted.cursor
-    origin = {
-        number: min(max(placed.get(number, offsets.stop), offsets.start), offsets.stop)
-        for number, offsets in bounds.items()
-    }
+    origin = _find_origin(admin, wanted, bounds, clamps.append)
     scan = Scan(wanted, bounds, origin)
     if scan.remaining():
         with target.consumer(_settings(uncommitted=uncommitted)) as consumer:
@@ -223,9 +219,37 @@ def search(target: Target, admin: AdminClient, wanted: Search) -> Json:
         "remaining": scan.remaining(),
         "offline": offline,
         "undecoded": next(iter(wanted.undecoded), wanted.decoder.key_failure),
-        "afterUntil": after_until,
+        "afterUntil": offsets_after_stops,
         "warnings": warnings,
     }
+
+
+def _read_bounds(
+    admin: AdminClient, ends: Mapping[positions.Partition, int], floor: Mapping[int, int]
+) -> dict[int, range]:
+    """Return the offsets that a search may read, by partition number."""
+    log_starts = known_offsets(admin, ends, "earliest")
+    bounds = {}
+    for (topic, number), end in ends.items():
+        # The newest records can be read even if the earliest offset is unknown, because the bucket is unavailable.
+        log_start = log_starts.get((topic, number), 0)
+        bounds[number] = range(max(log_start, floor.get(number, 0)), end)
+    return bounds
+
+
+def _find_origin(
+    admin: AdminClient, wanted: Search, bounds: Mapping[int, range], on_clamp: Callable[[str], None]
+) -> dict[int, int]:
+    """Return the offset at which this page begins in each partition: the cursor, or else the search's position."""
+    without_cursor = [(wanted.topic, number) for number in bounds if number not in wanted.cursor]
+    resolved = positions.resolve(admin, without_cursor, wanted.position, on_clamp)
+    requested = {number: offset for (_, number), offset in resolved.items()}
+    requested.update(wanted.cursor)
+    origin = {}
+    for number, offsets in bounds.items():
+        offset = requested.get(number, offsets.stop)
+        origin[number] = min(max(offset, offsets.start), offsets.stop)
+    return origin
 
 
 def _stops(
@@ -234,11 +258,14 @@ def _stops(
     """Return the offsets at which the end time stops a search before the end of a partition."""
     if wanted.until_ms is None or wanted.reads_all:
         return {}
-    return {
-        partition: offset + LOOKAHEAD_OFFSETS
-        for partition, offset in list_offsets(admin, ends, wanted.until_ms).items()
-        if 0 <= offset < ends[partition] - LOOKAHEAD_OFFSETS
-    }
+    stops = {}
+    for partition, offset in list_offsets(admin, ends, wanted.until_ms).items():
+        if offset < 0:
+            continue  # All records are older than the end time.
+        stop = offset + LOOKAHEAD_OFFSETS
+        if stop < ends[partition]:
+            stops[partition] = stop
+    return stops
 
 
 def _settings(*, uncommitted: bool) -> Json:
@@ -251,7 +278,11 @@ def _mark_transactions(target: Target, admin: AdminClient, topic: str, records: 
     for record in records:
         offsets.setdefault(record["partition"], []).append(record["offset"])
     stable = list_offsets(admin, [(topic, number) for number in offsets], "latest", committed=True)
-    ranges = {n: range(min(offsets[n]), min(max(offsets[n]) + 1, end)) for (_, n), end in stable.items()}
+    # The part of the page before each partition's last stable offset. Its transactions are committed or aborted.
+    ranges = {}
+    for (_, number), stable_offset in stable.items():
+        stop = min(max(offsets[number]) + 1, stable_offset)
+        ranges[number] = range(min(offsets[number]), stop)
     committed = offsets_in(target, topic, ranges, uncommitted=False)
     for record in records:
         number, offset = record["partition"], record["offset"]
@@ -263,15 +294,16 @@ def offsets_in(
     target: Target, topic: str, ranges: Mapping[int, range], *, uncommitted: bool
 ) -> dict[int, set[int]]:
     """Return the offsets in `ranges` at which a consumer receives a record. Raises ClickException."""
-    found: dict[int, set[int]] = {number: set() for number in ranges}
+    received: dict[int, set[int]] = {number: set() for number in ranges}
 
     def visit(message: Message) -> None:
-        found[message.partition() or 0].add(message.offset() or 0)
+        received[message.partition() or 0].add(message.offset() or 0)
 
-    if wanted := {number: offsets for number, offsets in ranges.items() if offsets}:
+    wanted = {number: offsets for number, offsets in ranges.items() if offsets}
+    if wanted:
         with target.consumer(_settings(uncommitted=uncommitted)) as consumer:
             _read(consumer, topic, wanted, visit, lambda _: False)
-    return found
+    return received
 
 
 def read_record(
@@ -279,16 +311,17 @@ def read_record(
 ) -> Message:
     """Return the record at an offset. `uncommitted` overrides the user's `isolation.level`. Raises ClickException."""
     settings = _settings(uncommitted=uncommitted or not target.reads_committed)
-    found: list[Message] = []
-    if _partitions(admin, topic, partition)[0]:
+    messages: list[Message] = []
+    online, _offline = _partitions(admin, topic, partition)
+    if online:
         # With this reset policy, an offset outside the log yields the end of the partition instead of other records.
         with target.consumer({**settings, "auto.offset.reset": "latest"}) as consumer:
-            _read(consumer, topic, {partition: range(offset, offset + 1)}, found.append, lambda _: False)
-    if not found:
+            _read(consumer, topic, {partition: range(offset, offset + 1)}, messages.append, lambda _: False)
+    if not messages:
         raise click.ClickException(
             f"{topic}-{partition} has no record at offset {offset}; it was deleted, or the partition is offline"
         )
-    return found[0]
+    return messages[0]
 
 
 def _partitions(admin: AdminClient, topic: str, only: int | None) -> tuple[list[int], list[int]]:
@@ -310,9 +343,13 @@ class Scan:
         self._wanted = wanted
         self._bounds = bounds
         self.cursor = dict(cursor)
+        """By partition number, the boundary between the offsets that were searched and the rest."""
         self._matches: dict[int, list[Json]] = {number: [] for number in bounds}
+        """Each partition's matches, in the search's direction."""
         unfinished = sum(bool(self._unread(number)) for number in bounds)
-        self._quota = min(wanted.page_records, max(1, MAX_CANDIDATES // max(1, unfinished)))
+        equal_share = MAX_CANDIDATES // max(1, unfinished)
+        self._quota = min(wanted.page_records, max(1, equal_share))
+        """The most matches that are collected in one partition."""
 
     def _unread(self, number: int) -> range:
         bounds, cursor = self._bounds[number], self.cursor[number]
@@ -324,50 +361,74 @@ class Scan:
 
     def run(self, consumer: Consumer) -> None:
         """Read until each partition has its quota of matches or no more records, or until the time is up."""
-        deadline, window = time.monotonic() + SEARCH_S, min(self._quota, PAGE_RECORDS)
-        while pending := [n for n in self._bounds if self._unread(n) and len(self._matches[n]) < self._quota]:
+        deadline = time.monotonic() + SEARCH_S
+        window = min(self._quota, PAGE_RECORDS)
+        while True:
+            pending = self._pending_ranges()
+            if not pending:
+                return
             if self._wanted.backward:
-                self._read_backward(consumer, {n: self._unread(n)[-window:] for n in pending}, deadline)
+                windows = {number: unread[-window:] for number, unread in pending.items()}
+                self._read_backward(consumer, windows, deadline)
             else:
-                self._read_forward(consumer, {n: self._unread(n) for n in pending}, deadline)
+                self._read_forward(consumer, pending, deadline)
             if time.monotonic() > deadline:
                 return
             window = min(4 * window, _MAX_WINDOW)
+
+    def _pending_ranges(self) -> dict[int, range]:
+        """Return the unread offsets of each partition that has any and needs more matches."""
+        pending = {}
+        for number in self._bounds:
+            unread = self._unread(number)
+            if unread and len(self._matches[number]) < self._quota:
+                pending[number] = unread
+        return pending
 
     def _read_forward(self, consumer: Consumer, ranges: Mapping[int, range], deadline: float) -> None:
         def visit(message: Message) -> bool:
             number = message.partition() or 0
             self.cursor[number] = (message.offset() or 0) + 1
-            if record := self._wanted.select(message):
+            record = self._wanted.select(message)
+            if record:
                 self._matches[number].append(record)
             return len(self._matches[number]) >= self._quota
 
         def should_stop(complete: set[int]) -> bool:
             if time.monotonic() < deadline:
                 return False
-            return bool(complete) or any(self.cursor[n] > offsets.start for n, offsets in ranges.items())
+            # After the deadline, stop as soon as the search has made any progress.
+            if complete:
+                return True
+            return any(self.cursor[number] > offsets.start for number, offsets in ranges.items())
 
         for number in _read(consumer, self._wanted.topic, ranges, visit, should_stop):
             self.cursor[number] = ranges[number].stop
 
     def _read_backward(self, consumer: Consumer, ranges: Mapping[int, range], deadline: float) -> None:
-        newest = {n: deque[Json](maxlen=self._quota - len(self._matches[n])) for n in ranges}
-        # A partly read window is discarded, so the first round ignores the deadline until it completes a window. Only
-        # later rounds have longer windows.
-        has_advanced = any(len(offsets) > min(self._quota, PAGE_RECORDS) for offsets in ranges.values())
+        # A window is read forwards, so a deque with a maximum length keeps the newest matches.
+        newest = {number: deque[Json](maxlen=self._quota - len(self._matches[number])) for number in ranges}
+        # A partly read window is discarded, so the first round ignores the deadline until it completes a window. A
+        # window that is longer than the first one shows that an earlier round has made progress.
+        first_window = min(self._quota, PAGE_RECORDS)
+        has_advanced = any(len(offsets) > first_window for offsets in ranges.values())
 
         def visit(message: Message) -> None:
-            if record := self._wanted.select(message):
+            record = self._wanted.select(message)
+            if record:
                 newest[message.partition() or 0].append(record)
 
         def should_stop(complete: set[int]) -> bool:
             return time.monotonic() > deadline and (has_advanced or bool(complete))
 
         for number in _read(consumer, self._wanted.topic, ranges, visit, should_stop):
-            found = newest[number]
-            self._matches[number] += reversed(found)
-            # A full deque may have dropped older matches, which the next page must read again.
-            self.cursor[number] = found[0]["offset"] if len(found) == found.maxlen else ranges[number].start
+            matches = newest[number]
+            self._matches[number] += reversed(matches)
+            if len(matches) == matches.maxlen:
+                # A full deque may have dropped older matches, which the next page must read again.
+                self.cursor[number] = matches[0]["offset"]
+            else:
+                self.cursor[number] = ranges[number].start
 
     def take_page(self) -> list[Json]:
         """Return the first matches in the search's direction, and move the cursor back to the first one left over."""
@@ -384,7 +445,9 @@ class Scan:
                 break
         for number, matches in self._matches.items():
             if taken[number] < len(matches):
-                self.cursor[number] = matches[taken[number]]["offset"] + backward
+                next_offset = matches[taken[number]]["offset"]
+                # A backward search reads the offsets before its cursor.
+                self.cursor[number] = next_offset + 1 if backward else next_offset
         return page
 
 
@@ -410,11 +473,18 @@ def _read(
         message = consumer.poll(0.1)
         if message is None:
             continue
-        number, offset, error = message.partition() or 0, message.offset() or 0, message.error()
-        if (error is not None and not is_end((topic, number), error)) or number not in pending:
-            continue
-        has_enough = error is None and offset in ranges[number] and visit(message)
-        if error is not None or offset + 1 >= ranges[number].stop:
+        number = message.partition() or 0
+        offset = message.offset() or 0
+        error = message.error()
+        if error is not None and not is_end((topic, number), error):
+            continue  # The error is transient, and librdkafka retries.
+        if number not in pending:
+            continue  # The partition is finished, but the consumer had fetched ahead.
+        is_partition_end = error is not None
+        has_enough = False
+        if not is_partition_end and offset in ranges[number]:
+            has_enough = bool(visit(message))
+        if is_partition_end or offset + 1 >= ranges[number].stop:
             complete.add(number)
         if has_enough or number in complete:
             pending.remove(number)

@@ -103,9 +103,11 @@ def groups_json(groups: GroupList) -> Json:
     rows = []
     for listing in groups.listings:
         row: Json = {"name": listing.name, "type": listing.type, "state": listing.state}
-        if (group := groups.described.get(listing.name)) is not None:
+        group = groups.described.get(listing.name)
+        if group is not None:
             row |= {"members": len(group.members), "lags": None, "losses": None}
-        if (by_topic := groups.progress.get(listing.name)) is not None:
+        by_topic = groups.progress.get(listing.name)
+        if by_topic is not None:
             row["lags"] = {topic: progress.lag for topic, progress in by_topic.items()}
             row["losses"] = {topic: progress.lost for topic, progress in by_topic.items()}
             row["skips"] = {topic: progress.skipped for topic, progress in by_topic.items()}
@@ -118,7 +120,7 @@ def groups_json(groups: GroupList) -> Json:
 def group_json(details: GroupDetails) -> Json:
     """Return the response of `/v1/group`."""
     group = details.group
-    return {
+    response: Json = {
         "name": group.name,
         "type": group.type,
         "state": group.state,
@@ -127,8 +129,10 @@ def group_json(details: GroupDetails) -> Json:
         "settings": None if details.share_settings is None else _settings(details.share_settings),
         "members": [_member(member) for member in group.members],
         "partitions": [_progress(progress, is_shared=group.type == SHARE) for progress in details.partitions],
-        **(_failed(total_failed(row.failed for row in details.partitions)) if group.type == SHARE else {}),
     }
+    if group.type == SHARE:
+        response |= _failed(total_failed(row.failed for row in details.partitions))
+    return response
 
 
 def _failed(failed: FailedRecords | None) -> Json:

@@ -15,7 +15,7 @@ import time
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 import click
 import orjson
@@ -63,12 +63,29 @@ class _BusyError(Exception):
     """All threads for this kind of request are in use."""
 
 
+class _CachedResponse(NamedTuple):
+    """The JSON of a response, and the monotonic time until which it may be reused."""
+
+    body: bytes
+    expires_at: float
+
+
+def _is_reusable(task: asyncio.Task[_CachedResponse]) -> bool:
+    """Return whether a task is still computing its response, or has one that has not expired."""
+    if not task.done():
+        return True
+    if task.exception() is not None:
+        return False
+    return time.monotonic() <= task.result().expires_at
+
+
 class _Workers:
     """Runs blocking calls on a fixed number of threads, with an equally long queue."""
 
     def __init__(self, threads: int) -> None:
         self._executor = ThreadPoolExecutor(threads, thread_name_prefix="console")
         self._capacity = 2 * threads
+        """How many more calls may run or wait."""
 
     async def run(self, call: Callable[[], _T]) -> _T:
         """Return the result of `call`. Raises _BusyError."""
@@ -102,7 +119,8 @@ class ConsoleServer:
         # Separate pools, so that slow searches cannot block the other views.
         self._query_workers = _Workers(MAX_QUERIES)
         self._search_workers = _Workers(MAX_SEARCHES)
-        self._cache: OrderedDict[str, asyncio.Task[tuple[bytes, float]]] = OrderedDict()
+        self._cache: OrderedDict[str, asyncio.Task[_CachedResponse]] = OrderedDict()
+        """The task that computes each URL's response, from the least to the most recently requested."""
 
     def application(self) -> web.Application:
         """Return the routes. Names of groups are query parameters, because a name such as `..` cannot be in a path."""
@@ -121,7 +139,8 @@ class ConsoleServer:
             "group": self._group,
             "acls": lambda _: run(lambda: acls_json(queries.acls())),
         }
-        if (objects := self._objects) is not None:
+        objects = self._objects
+        if objects is not None:
             cached["users"] = lambda _: objects.users()
             cached["tenants"] = lambda _: objects.tenants()
             cached["rebalances"] = lambda _: objects.rebalances()
@@ -146,6 +165,7 @@ class ConsoleServer:
         assert server is not None, "the runner is set up"
 
         def accept() -> asyncio.BaseProtocol:
+            # Keep only the newest connections, with room for the new one.
             for oldest in server.connections[: -MAX_CONNECTIONS + 1]:
                 oldest.force_close()
             return server()
@@ -168,20 +188,24 @@ class ConsoleServer:
     def _cached(self, build: Callable[[web.Request], Awaitable[Any]]) -> _Handler:
         """Return a handler whose concurrent and recent requests for one URL share a response."""
 
-        async def compute(request: web.Request) -> tuple[bytes, float]:
+        async def compute(request: web.Request) -> _CachedResponse:
             began = time.monotonic()
             body = orjson.dumps(await build(request))
             now = time.monotonic()
-            return body, now + min(max(_CACHE_S, _CACHE_FACTOR * (now - began)), _MAX_CACHE_S)
+            lifetime_s = min(max(_CACHE_S, _CACHE_FACTOR * (now - began)), _MAX_CACHE_S)
+            return _CachedResponse(body, expires_at=now + lifetime_s)
 
         async def handle(request: web.Request) -> web.Response:
+            # Removing and inserting the entry makes it the most recent one.
             task = self._cache.pop(request.path_qs, None)
-            if task is None or (task.done() and (task.exception() or task.result()[1] < time.monotonic())):
+            if task is None or not _is_reusable(task):
                 task = asyncio.create_task(compute(request))
             self._cache[request.path_qs] = task
             if len(self._cache) > _MAX_CACHED:
                 self._cache.popitem(last=False)
-            return _json((await asyncio.shield(task))[0])
+            # Other requests may wait for the same task, so a cancelled request must not cancel it.
+            response = await asyncio.shield(task)
+            return _json(response.body)
 
         return handle
 
@@ -271,8 +295,8 @@ class ConsoleServer:
 
 def _position(request: web.Request) -> tuple[str, int, int]:
     """Return the topic, the partition and the offset in a record's URL."""
-    found = request.match_info
-    return found["name"], int(found["partition"]), int(found["offset"])
+    parameters = request.match_info
+    return parameters["name"], int(parameters["partition"]), int(parameters["offset"])
 
 
 @web.middleware

@@ -40,6 +40,7 @@ def plan(
         return {"problem": "a share group needs no command, because it drops a record at its delivery limit"}
     if "\0" in group.name:
         return {"problem": "a shell cannot pass this group's name, because it contains a zero byte"}
+    # This raises ClickException unless the record exists and the user may read it.
     records.read_record(target, admin, topic, partition, offset, uncommitted=True)
     committed = committed_offsets(admin, [group.name])[group.name].get((topic, partition))
     if committed is not None and committed > offset:
@@ -48,14 +49,7 @@ def plan(
     offsets = range(max(first, committed or 0), offset + 1)
     counts: dict[str, int | None] = {"records": None, "uncommitted": None}
     if len(offsets) <= MAX_COUNTED_OFFSETS:
-        # A consumer with read_committed receives nothing, not even the end, after an open transaction begins.
-        stable = list_offsets(admin, [(topic, partition)], "latest", committed=True).get(
-            (topic, partition), 0
-        )
-        decided = range(offsets.start, min(offsets.stop, stable))
-        visible = len(records.offsets_in(target, topic, {partition: decided}, uncommitted=False)[partition])
-        stored = len(records.offsets_in(target, topic, {partition: offsets}, uncommitted=True)[partition])
-        counts = {"records": visible, "uncommitted": stored - visible}
+        counts = _count_records(target, admin, topic, partition, offsets)
     return {
         "command": command(group.name, topic, partition, offset, options),
         "omitted": options.omitted,
@@ -64,3 +58,16 @@ def plan(
         "members": len(group.members),
         **counts,
     }
+
+
+def _count_records(
+    target: Target, admin: AdminClient, topic: str, partition: int, offsets: range
+) -> dict[str, int | None]:
+    """Count the committed records in a range, and those of aborted or open transactions."""
+    # A consumer with read_committed receives nothing, not even the end, after an open transaction begins.
+    stable_offsets = list_offsets(admin, [(topic, partition)], "latest", committed=True)
+    stable_offset = stable_offsets.get((topic, partition), 0)
+    decided = range(offsets.start, min(offsets.stop, stable_offset))
+    committed = records.offsets_in(target, topic, {partition: decided}, uncommitted=False)[partition]
+    stored = records.offsets_in(target, topic, {partition: offsets}, uncommitted=True)[partition]
+    return {"records": len(committed), "uncommitted": len(stored) - len(committed)}

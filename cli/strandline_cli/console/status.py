@@ -44,7 +44,9 @@ class BrokerStatus:
         self._objects = objects
         self._session = aiohttp.ClientSession()
         self._candidates: list[str] = []
+        """The URLs to try, in order. A URL is removed when it fails."""
         self._retry_at = 0.0
+        """The monotonic time from which an empty `_candidates` is filled again."""
 
     async def close(self) -> None:
         """Close the connections."""
@@ -52,18 +54,18 @@ class BrokerStatus:
 
     async def extend_overview(self, overview: Json) -> Json:
         """Return an overview with the fields of the broker's `/v1/overview`. `status` reports whether it has them."""
-        found = await self._get("/v1/overview", "topics")
-        if found is None:
+        reported = await self._get("/v1/overview", "topics")
+        if reported is None:
             return {**overview, "status": "unreachable" if self._url or self._objects else "none"}
-        topics = {topic["name"]: topic for topic in found["topics"]}
+        topics = {topic["name"]: topic for topic in reported["topics"]}
         brokers = {broker["id"]: broker for broker in overview["brokers"]}
-        for broker in found["brokers"]:
+        for broker in reported["brokers"]:
             # The addresses from Kafka's protocol are those of the listener that this user connects to.
             addresses = brokers.get(broker["id"], {}).get("addresses") or broker.get("addresses", [])
             brokers[broker["id"]] = {**broker, "addresses": addresses}
         return {
             **overview,
-            **{name: found[name] for name in _CLUSTER_FIELDS if name in found},
+            **{name: reported[name] for name in _CLUSTER_FIELDS if name in reported},
             "status": "available",
             "brokers": [brokers[broker_id] for broker_id in sorted(brokers)],
             "topics": [{**topic, **topics.get(topic["name"], {})} for topic in overview["topics"]],
@@ -71,11 +73,11 @@ class BrokerStatus:
 
     async def extend_topic(self, topic: Json) -> Json:
         """Return a topic's details with each partition's size and the boundary between bucket and volume."""
-        found = await self._get(f"/v1/topics/{topic['name']}", "partitions") or {"partitions": []}
-        tiers = {
-            partition["partition"]: {name: partition[name] for name in _TIER_FIELDS if name in partition}
-            for partition in found["partitions"]
-        }
+        reported = await self._get(f"/v1/topics/{topic['name']}", "partitions")
+        tiers = {}
+        if reported is not None:
+            for row in reported["partitions"]:
+                tiers[row["partition"]] = {name: row[name] for name in _TIER_FIELDS if name in row}
         return {
             **topic,
             "partitions": [
@@ -90,11 +92,15 @@ class BrokerStatus:
         topics = sorted({partition["topic"] for partition in group["partitions"]})[:_MAX_SHARE_TOPICS]
         paths = [f"/v1/deliveries?{urlencode({'group': group['name'], 'topic': topic})}" for topic in topics]
         responses = await asyncio.gather(*(self._get(path, "partitions") for path in paths))
-        counts = {
-            (topic, row["partition"]): {"inFlight": row.get("inFlight"), "dropped": row.get("dropped")}
-            for topic, found in zip(topics, responses, strict=True)
-            for row in (found["partitions"] if found else ())
-        }
+        counts = {}
+        for topic, response in zip(topics, responses, strict=True):
+            if response is None:
+                continue
+            for row in response["partitions"]:
+                counts[topic, row["partition"]] = {
+                    "inFlight": row.get("inFlight"),
+                    "dropped": row.get("dropped"),
+                }
         return {
             **group,
             "partitions": [
@@ -128,14 +134,16 @@ class BrokerStatus:
                 body += piece
                 if len(body) > _MAX_BYTES:
                     raise ValueError("the response is too large")
-        found = orjson.loads(body)
-        if not isinstance(found, dict) or expected_field not in found:
+        document = orjson.loads(body)
+        if not isinstance(document, dict) or expected_field not in document:
             raise ValueError("the server is not a broker")
-        return found
+        return document
 
     async def _find_urls(self) -> list[str]:
-        if self._url is not None or self._objects is None:
+        if self._url is not None:
             return [self._url] if self._url else []
+        if self._objects is None:
+            return []
         try:
             async with asyncio.timeout(_TIMEOUT_S):
                 return await self._objects.status_urls()
