@@ -59,9 +59,8 @@ def print_object(output: str, value: Any, names: Iterable[str] = ()) -> bool:
 
 def print_table(columns: Sequence[str], rows: Iterable[Iterable[object]]) -> None:
     """Print a table. A missing value appears as `-`."""
-    click.echo(
-        format_table(columns, [tuple("-" if cell is None else str(cell) for cell in row) for row in rows])
-    )
+    text_rows = [tuple("-" if cell is None else str(cell) for cell in row) for row in rows]
+    click.echo(format_table(columns, text_rows))
 
 
 yes_option = click.option(

@@ -71,5 +71,10 @@ def _amount(loss: Loss) -> str:
         return f"an unknown part of its {records}"
     if loss.affected >= loss.total:
         return "its only record" if loss.total == 1 else f"all {records}"
-    qualifier = "at least " if loss.is_partial else "about " if loss.hazard.cause is Cause.SIZE else ""
+    if loss.is_partial:
+        qualifier = "at least "
+    elif loss.hazard.cause is Cause.SIZE:
+        qualifier = "about "  # The count is estimated from the average size of a record.
+    else:
+        qualifier = ""
     return f"{qualifier}{loss.affected:,} of its {records}"

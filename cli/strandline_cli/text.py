@@ -12,6 +12,7 @@ from collections.abc import Iterable, Sequence
 
 # Control characters except tab, Unicode line separators, and bidirectional overrides.
 _UNSAFE = re.compile("[\x00-\x08\x0a-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
+# The same without the newline, for text of several lines.
 UNSAFE_IN_LINES = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
 _TIME_UNITS = (
     ("day", 86_400_000),
@@ -40,7 +41,7 @@ def plural(count: int, noun: str) -> str:
 
 def duration(time_ms: int) -> str:
     """Return a time in the largest unit that divides it, such as `7 days` or `90 minutes`."""
-    unit, unit_ms = next(entry for entry in _TIME_UNITS if time_ms % entry[1] == 0)
+    unit, unit_ms = next((name, length_ms) for name, length_ms in _TIME_UNITS if time_ms % length_ms == 0)
     return plural(time_ms // unit_ms, unit)
 
 
@@ -79,6 +80,9 @@ def safe(text: str) -> str:
     return UNSAFE_IN_LINES.sub(_escape, text)
 
 
-def _escape(found: re.Match[str]) -> str:
-    code = ord(found[0])
-    return _SHORT.get(found[0]) or (f"\\x{code:02x}" if code < 256 else f"\\u{code:04x}")
+def _escape(match: re.Match[str]) -> str:
+    character = match[0]
+    if character in _SHORT:
+        return _SHORT[character]
+    code = ord(character)
+    return f"\\x{code:02x}" if code < 256 else f"\\u{code:04x}"

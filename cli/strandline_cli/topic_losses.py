@@ -47,7 +47,9 @@ class Loss:
 
     hazard: Hazard
     total: int | None = None
+    """The records that the topic has."""
     affected: int | None = None
+    """The records that the hazard deletes or separates from their key's history."""
     is_partial: bool = False
     """Whether only some records were examined, so that more may be affected."""
 
@@ -74,6 +76,7 @@ def hazards_of(change: TopicChange) -> list[Hazard]:
     old_policy, new_policy = before["cleanup.policy"], after["cleanup.policy"]
     hazards = []
     for cause, setting in ((Cause.AGE, "retention.ms"), (Cause.SIZE, "retention.bytes")):
+        # A negative limit means unlimited. Without the policy `delete`, no limit applies.
         old_limit = int(before[setting]) if "delete" in old_policy else -1
         new_limit = int(after[setting]) if "delete" in new_policy else -1
         if new_limit >= 0 and (old_limit < 0 or new_limit < old_limit):

@@ -85,9 +85,11 @@ class ServedResource:
 
     async def first_read(self) -> Object:
         """Return the resource as soon as the API server responds. Raises NotFound."""
-        while (resource := await self.read()) is None:  # noqa: ASYNC110 - polls the API server
+        while True:
+            resource = await self.read()
+            if resource is not None:
+                return resource
             await asyncio.sleep(POLL_S)
-        return resource
 
     async def read(self) -> Object | None:
         """Return the resource, or None if the API server is unavailable. Raises NotFound."""
@@ -106,8 +108,9 @@ class ServedResource:
         """Store the report if an urgent part changed, or if it is due."""
         now = asyncio.get_running_loop().time()
         reasons = [entry["reason"] for entry in report["findings"]]
-        essence = ([report.get(name) for name in self._urgent_fields], reasons)
-        if essence == self._published and now - self._published_at < REPORT_INTERVAL_S - POLL_S:
+        urgent_parts = ([report.get(name) for name in self._urgent_fields], reasons)
+        is_due = now - self._published_at >= REPORT_INTERVAL_S - POLL_S
+        if urgent_parts == self._published and not is_due:
             return
         operations = [{"op": "add", "path": f"/status/{self._worker.role}", "value": report}]
         try:
@@ -122,7 +125,9 @@ class ServedResource:
         except StoreError as error:
             self._log_failure(error)
         else:
-            self._published, self._published_at, self._is_store_failing = essence, now, False
+            self._published = urgent_parts
+            self._published_at = now
+            self._is_store_failing = False
 
     def _log_failure(self, error: StoreError) -> None:
         if not self._is_store_failing:

@@ -74,6 +74,7 @@ _SET_BY_COMMANDS = frozenset(
 _LABELLED_MANIFEST = json.dumps(
     {"metadata": {"labels": {LABEL_CREATED_BY: CREATED_BY_KAFKA_ADMIN}}, "spec": {}}
 )
+# The errors of a write whose object has changed since it was planned.
 _CHANGED = (AlreadyExists, Conflict, NotFound)
 
 
@@ -98,7 +99,8 @@ def declared_groups_warning(name: str, groups: Sequence[Mapping[str, Any]]) -> s
 
 def manifest_warning(name: str, annotations: Mapping[str, str]) -> str | None:
     """Return the warning for a change to an object that `strandline dev --manifests` has applied."""
-    if not (source := annotations.get(ANNOTATION_SOURCE)):
+    source = annotations.get(ANNOTATION_SOURCE)
+    if not source:
         return None
     return (
         f"{source} in the --manifests directory declares {name} too, so the next start undoes this change unless that "
@@ -107,7 +109,10 @@ def manifest_warning(name: str, annotations: Mapping[str, str]) -> str | None:
 
 
 def localize(manifest: Object, cluster: str, namespace: str = "") -> Object:
-    """Return the manifest with the name of the store's only Cluster, and without a namespace unless one is given."""
+    """Return a copy of a manifest that refers to the store's only Cluster, whose name is `cluster`.
+
+    `namespace` is given for a tenant's object, which keeps its namespace. Any other object loses its namespace.
+    """
     local = copy.deepcopy(manifest)
     if namespace:
         local["spec"]["clusterRef"] = {"name": cluster, "namespace": DEFAULT_NAMESPACE}
@@ -153,18 +158,17 @@ class ObjectChange:
 
     def lines(self) -> list[str]:
         """Return a diff with the old and new value of each changed field."""
-        name = "/".join(
-            filter(None, (self.new["kind"].lower(), self.namespace, self.new["metadata"]["name"]))
-        )
+        kind, name = self.new["kind"].lower(), self.new["metadata"]["name"]
+        label = "/".join(part for part in (kind, self.namespace, name) if part)
         before, after = _fields(self.old or {}), _fields(self.new)
-        lines = ["--- /dev/null" if self.old is None else f"--- {name}", f"+++ {name}"]
+        lines = ["--- /dev/null" if self.old is None else f"--- {label}", f"+++ {label}"]
         for path in sorted({*before, *after}):
-            if before.get(path) != after.get(path):
-                lines += [
-                    f"{sign}{path}: {fields[path]}"
-                    for sign, fields in (("-", before), ("+", after))
-                    if path in fields
-                ]
+            if before.get(path) == after.get(path):
+                continue
+            if path in before:
+                lines.append(f"-{path}: {before[path]}")
+            if path in after:
+                lines.append(f"+{path}: {after[path]}")
         return lines
 
 
@@ -174,26 +178,33 @@ def _config_of(obj: Object | None) -> dict[str, str]:
 
 def _tenant_retention(obj: Object | None) -> Iterator[str]:
     """Yield each retention limit in a Cluster's `spec.tenants` in words."""
-    for entry in (obj["spec"].get("tenants") or ()) if obj else ():
+    if not obj:
+        return
+    for entry in obj["spec"].get("tenants") or ():
         tenant = f"tenant {entry['namespace']}" if "namespace" in entry else "the selected tenants"
+        limits = entry.get("limits") or {}
         for field, setting in (("retentionMs", "retention.ms"), ("retentionBytes", "retention.bytes")):
-            if (limit := (entry.get("limits") or {}).get(field)) is not None:
+            limit = limits.get(field)
+            if limit is not None:
                 yield f"limits.{field}={limit} of {tenant} is {limit_in_words(setting, limit)}"
 
 
 def _fields(obj: Object) -> dict[str, str]:
     """Flatten spec, labels and annotations into a map from field path to JSON value."""
-    found: dict[str, str] = {}
+    values_by_path: dict[str, str] = {}
     metadata = obj.get("metadata") or {}
-    waiting: list[tuple[str, Any]] = [("spec", obj.get("spec"))]
-    waiting += [(f"metadata.{name}", metadata.get(name)) for name in ("labels", "annotations")]
-    while waiting:
-        path, value = waiting.pop()
+    unvisited: list[tuple[str, Any]] = [
+        ("spec", obj.get("spec")),
+        ("metadata.labels", metadata.get("labels")),
+        ("metadata.annotations", metadata.get("annotations")),
+    ]
+    while unvisited:
+        path, value = unvisited.pop()
         if isinstance(value, dict) and value:
-            waiting += [(child_path(path, key), inner) for key, inner in value.items()]
+            unvisited += [(child_path(path, key), inner) for key, inner in value.items()]
         elif value is not None:
-            found[path] = escape_json(json.dumps(value, ensure_ascii=False))
-    return found
+            values_by_path[path] = escape_json(json.dumps(value, ensure_ascii=False))
+    return values_by_path
 
 
 class ApplyPlanner:
@@ -221,9 +232,10 @@ class ApplyPlanner:
         `namespaces` has the labels of the Namespaces that will be written with the documents.
         """
         world = await read_world(store, await store.cluster_name(CLUSTER_NAME))
-        stored = (obj["metadata"] for obj in (await store.list(NAMESPACE))[0])
-        labels = {metadata["name"]: metadata.get("labels") or {} for metadata in stored}
-        return cls(store, replace(world, namespaces={**labels, **(namespaces or {})}), documents, force=force)
+        stored_namespaces, _ = await store.list(NAMESPACE)
+        labels = {obj["metadata"]["name"]: obj["metadata"].get("labels") or {} for obj in stored_namespaces}
+        labels.update(namespaces or {})
+        return cls(store, replace(world, namespaces=labels), documents, force=force)
 
     async def plan(self, document: Document, old: Object | None = None) -> ObjectChange:
         """Return what a manifest changes in the stored object, or in `old` if that is given. Writes nothing.
@@ -233,16 +245,19 @@ class ApplyPlanner:
         namespace = self._namespace_of(document)
         wanted = localize(document.object, self._world.cluster_name, namespace)
         kind, name = wanted["kind"], wanted["metadata"]["name"]
-        with contextlib.suppress(NotFound):
-            if not namespace or self._store.has_namespace(namespace):
-                old = old or await store_in(self._store, namespace).get(kind, name)
+        namespace_exists = not namespace or self._store.has_namespace(namespace)
+        if namespace_exists and not old:
+            with contextlib.suppress(NotFound):
+                old = await store_in(self._store, namespace).get(kind, name)
         if old is not None and old["metadata"].get("deletionTimestamp"):
             raise _rejection(document, "is being deleted; apply it again when it is gone")
         try:
             if kind == CLUSTER:
                 change = self._plan_cluster(document, old, wanted)
+            elif kind == TOPIC:
+                change = self._plan_topic(document, old, wanted)
             else:
-                change = self._plan_topic(document, old, wanted) if kind == TOPIC else _change(old, wanted)
+                change = _change(old, wanted)
         except ManifestError as error:
             raise ManifestError([problem.at(document.file) for problem in error.problems]) from None
         warnings = (*change.warnings, *self._surprises(change), *self._name_warnings(document, change))
@@ -292,15 +307,18 @@ class ApplyPlanner:
     def _future_cluster(self) -> Cluster | None:
         """The Cluster after these manifests are applied."""
         cluster = self._world.cluster
-        annotations = cluster.meta.annotations if cluster is not None else {}
+        if cluster is None:
+            return None
+        annotations = cluster.meta.annotations
         for document in self._documents:
-            if document.key[0] == CLUSTER and cluster is not None:
-                wanted = localize(document.object, cluster.name)
-                _keep_dev_defaults(wanted, dev_defaults(annotations, cluster.spec))
-                declared = Cluster.from_object(wanted)
-                cluster = (
-                    declared if "replicas" in document.given else replace(declared, replicas=cluster.replicas)
-                )
+            if document.key.kind != CLUSTER:
+                continue
+            wanted = localize(document.object, cluster.name)
+            _keep_dev_defaults(wanted, dev_defaults(annotations, cluster.spec))
+            declared = Cluster.from_object(wanted)
+            if "replicas" not in document.given:
+                declared = replace(declared, replicas=cluster.replicas)
+            cluster = declared
         return cluster
 
     @property
@@ -322,17 +340,20 @@ class ApplyPlanner:
         ).granted
 
     def _with_tenant_limits(self, existing: TopicSets, config: Mapping[str, str]) -> Mapping[str, str]:
+        """Return `config` with its retention capped by the limits that the topic's tenant will have, if it has one."""
         tenant = tenancy.tenant_of_topic(self._future_tenants, existing.topic_name, existing.head.owner)
         return config if tenant is None else tenancy.cap_retention(tenant, config)
 
     def _tenant_losses(self) -> Iterator[str]:
         """Yield a sentence for each way in which the tenants' limits shorten the retention of existing topics."""
-        topics: dict[str, list[str]] = {}
+        topics_by_loss: dict[str, list[str]] = {}
         for sets in self._world.sets:
-            if not sets.head.deleting:
-                for loss in config_losses(sets.head.config, self._with_tenant_limits(sets, sets.head.config)):
-                    topics.setdefault(loss, []).append(sets.topic_name)
-        for loss, names in topics.items():
+            if sets.head.deleting:
+                continue
+            limited = self._with_tenant_limits(sets, sets.head.config)
+            for loss in config_losses(sets.head.config, limited):
+                topics_by_loss.setdefault(loss, []).append(sets.topic_name)
+        for loss, names in topics_by_loss.items():
             yield f"a tenant's limit applies to {first_names(sorted(names))}: {loss}"
 
     def topic_changes(self, changes: Sequence[ObjectChange]) -> list[TopicChange]:
@@ -353,22 +374,24 @@ class ApplyPlanner:
         effects = []
         for name in sorted(names.difference(INTERNAL_TOPICS)):
             topic = declared.get(name) or world.owner(name)
-            existing = world.live_sets(name) or (undelete_target(world, topic) if topic else None)
-            if existing is not None:
-                after = self._with_tenant_limits(existing, self._future_config(existing, topic, defaults))
-                partition_count = sum(len(slice_.partitions) for slice_ in existing.slices)
-                adds_partitions = name in declared and declared[name].partitions > partition_count
-                effects.append(TopicChange(name, existing.head.config, after, adds_partitions))
+            existing = world.live_sets(name)
+            if existing is None and topic is not None:
+                existing = undelete_target(world, topic)
+            if existing is None:
+                continue  # A new topic has no records that a change could affect.
+            after = self._with_tenant_limits(existing, self._future_config(existing, topic, defaults))
+            partition_count = sum(len(slice_.partitions) for slice_ in existing.slices)
+            adds_partitions = name in declared and declared[name].partitions > partition_count
+            effects.append(TopicChange(name, existing.head.config, after, adds_partitions))
         return effects
 
     def _future_config(
         self, existing: TopicSets, topic: Topic | None, defaults: Mapping[str, str]
     ) -> Mapping[str, str]:
+        """Return the settings that a topic will have under the new `defaults`. `topic` is its Topic, if one is known."""
         if topic is not None:
-            return {
-                **defaults,
-                **topic_config.usable(topic.config, defaults=defaults, tiering=has_tiering(self._world)),
-            }
+            own = topic_config.usable(topic.config, defaults=defaults, tiering=has_tiering(self._world))
+            return {**defaults, **own}
         if existing.head.owner is None or not existing.head.owner.topic:
             return existing.head.config
         # The planner does not read tenants' Topics, so it assumes that a value equal to the default is inherited.
@@ -376,22 +399,13 @@ class ApplyPlanner:
 
     async def write(self, document: Document, planned: ObjectChange) -> ObjectChange:
         """Write a planned change, and plan it again if the object has changed meanwhile. Raises the errors of `plan`."""
-        unused = [planned]
+        is_first_attempt = True
 
         async def attempt() -> ObjectChange:
-            change = unused.pop() if unused else await self.plan(document)
-            kind, old = change.new["kind"], change.old
-            store = self._store.in_namespace(change.namespace) if change.namespace else self._store
-            if old is None:
-                if change.namespace:
-                    await put_namespace(self._store, change.namespace)
-                await store.create(kind, change.new)
-            elif change.operations:
-                name = old["metadata"]["name"]
-                # The plan for a second Cluster manifest may start from an object that was not stored yet.
-                uid = old["metadata"].get("uid", "")
-                tests = [("/spec", old["spec"]), ("/metadata/deletionTimestamp", None)]
-                await store.patch_if(kind, name, uid=uid, tests=tests, operations=change.operations)
+            nonlocal is_first_attempt
+            change = planned if is_first_attempt else await self.plan(document)
+            is_first_attempt = False
+            await self._write_once(change)
             return change
 
         try:
@@ -399,18 +413,27 @@ class ApplyPlanner:
         except _CHANGED:
             raise _rejection(document, "is being modified concurrently; try again") from None
 
+    async def _write_once(self, change: ObjectChange) -> None:
+        """Create or patch the object. Raises one of `_CHANGED` if the object is no longer as it was planned."""
+        kind, old = change.new["kind"], change.old
+        store = self._store.in_namespace(change.namespace) if change.namespace else self._store
+        if old is None:
+            if change.namespace:
+                await put_namespace(self._store, change.namespace)
+            await store.create(kind, change.new)
+        elif change.operations:
+            name = old["metadata"]["name"]
+            # The plan for a second Cluster manifest may start from an object that was not stored yet.
+            uid = old["metadata"].get("uid", "")
+            tests = [("/spec", old["spec"]), ("/metadata/deletionTimestamp", None)]
+            await store.patch_if(kind, name, uid=uid, tests=tests, operations=change.operations)
+
     def _namespace_of(self, document: Document) -> str:
         """Return the namespace of a tenant's object, or an empty string. Raises ManifestError."""
         kind, metadata = document.key.kind, document.object["metadata"]
         namespace = metadata.get("namespace") or DEFAULT_NAMESPACE
-        if kind == CLUSTER or namespace in self._own_namespaces:
-            is_separate = False
-        else:
-            is_separate = self._has_tenants or (
-                is_namespace_name(namespace) and self._store.has_namespace(namespace)
-            )
-        if not is_separate:
-            if self._names[kind, metadata["name"]] > 1 and document.key.namespace:
+        if kind == CLUSTER or not self._has_separate_store(namespace):
+            if self._name_counts[kind, metadata["name"]] > 1 and document.key.namespace:
                 raise _rejection(
                     document, "is declared in another namespace too, and the Cluster has no tenants"
                 )
@@ -428,8 +451,17 @@ class ApplyPlanner:
             )
         return str(namespace)
 
+    def _has_separate_store(self, namespace: str) -> bool:
+        """Return whether a namespace's objects are kept apart from those of the Cluster's own namespace."""
+        if namespace in self._own_namespaces:
+            return False
+        if self._has_tenants:
+            return True
+        return is_namespace_name(namespace) and self._store.has_namespace(namespace)
+
     @cached_property
     def _clusters(self) -> list[Object]:
+        """The Cluster manifests among the documents."""
         return [document.object for document in self._documents if document.key.kind == CLUSTER]
 
     @cached_property
@@ -441,13 +473,15 @@ class ApplyPlanner:
 
     @cached_property
     def _has_tenants(self) -> bool:
-        stored = [self._world.cluster.spec] if self._world.cluster is not None else []
-        return any(
-            spec.get("tenants") for spec in (*stored, *(cluster["spec"] for cluster in self._clusters))
-        )
+        """Whether the stored Cluster or a Cluster manifest has `spec.tenants`."""
+        stored = self._world.cluster
+        if stored is not None and stored.spec.get("tenants"):
+            return True
+        return any(cluster["spec"].get("tenants") for cluster in self._clusters)
 
     @cached_property
-    def _names(self) -> Counter[tuple[str, str]]:
+    def _name_counts(self) -> Counter[tuple[str, str]]:
+        """How many documents have each kind and name, across all namespaces."""
         return Counter(
             (document.key.kind, document.object["metadata"]["name"]) for document in self._documents
         )
@@ -472,24 +506,31 @@ class ApplyPlanner:
             notes.append(
                 "spec.tiering is ignored, because the data directory keeps its bucket (strandline dev --bucket)"
             )
-        kept = {"flush", "tiering"} | ({"replicas"} - document.given)
+        # A manifest cannot change these fields. It also keeps the number of brokers, unless it sets that number.
+        kept = {"flush", "tiering"}
+        if "replicas" not in document.given:
+            kept.add("replicas")
         wanted["spec"] |= {key: old["spec"][key] for key in kept if key in old["spec"]}
         _keep_dev_defaults(wanted, dev_defaults(_annotations(old), old["spec"]))
         change = _change(old, wanted)
         before, after = Cluster.from_object(old), Cluster.from_object(change.new)
         losses = list(cluster_losses(before, after))
-        if warning := scale_down_warning(self._world, after):
+        warning = scale_down_warning(self._world, after)
+        if warning:
             notes.append(warning)
-        if omitted := sorted(before.config.keys() - after.config.keys()):
+        omitted = sorted(before.config.keys() - after.config.keys())
+        if omitted:
             settings = ", ".join(f"{key}={before.config[key]}" for key in omitted)
             notes.append(f"this manifest unsets {settings}; to keep a setting, add it to spec.config")
         if self._has_topics:
-            defaults = (replace(self._world, cluster=version).topic_defaults for version in (before, after))
-            losses += (f"the default of {loss}" for loss in config_losses(*defaults))
+            old_defaults = replace(self._world, cluster=before).topic_defaults
+            new_defaults = replace(self._world, cluster=after).topic_defaults
+            losses += (f"the default of {loss}" for loss in config_losses(old_defaults, new_defaults))
         if before.spec.get("tenants") != after.spec.get("tenants"):
             losses += self._tenant_losses()
         owner = self._manifest_name(old, wanted)
-        if losses and owner not in (None, name) and not self._force:
+        has_other_name = owner is not None and owner != name
+        if losses and has_other_name and not self._force:
             raise _rejection(
                 document,
                 f"would replace the running Cluster {owner}: {'; '.join(losses)}. To change that Cluster, set "
@@ -517,8 +558,11 @@ class ApplyPlanner:
         existing = self._world.live_sets(topic.topic_name) or undelete_target(self._world, topic)
         if topic.is_foreign and old is None:
             # The controller decides whether the tenant may adopt a topic. If so, the tenant's limits apply to it.
-            current = existing.head.config if existing is not None else {}
-            limited = self._with_tenant_limits(existing, current) if existing is not None else current
+            current: Mapping[str, str] = {}
+            limited: Mapping[str, str] = {}
+            if existing is not None:
+                current = existing.head.config
+                limited = self._with_tenant_limits(existing, current)
             return ObjectChange(None, wanted, warnings=tuple(config_losses(current, limited)))
         if old is not None:
             _keep_undeclared(old, wanted, document.given)
@@ -529,7 +573,8 @@ class ApplyPlanner:
         if change.outcome is Applied.UNCHANGED:
             return change
         if _has_client_label(wanted):
-            # The operator would otherwise take the Topic for a client's, or the label for a leftover.
+            # Record that a manifest set the label. Otherwise the operator would conclude that a Kafka client created the
+            # Topic, or that the label is a leftover.
             _annotate(wanted, ANNOTATION_LAST_APPLIED, _LABELLED_MANIFEST)
             change = _change(old, wanted)
         if existing is None:
@@ -547,7 +592,8 @@ class ApplyPlanner:
         defaults = self._world.topic_defaults
         own = topic_config.usable(topic.config, defaults=defaults, tiering=has_tiering(self._world))
         yield from config_losses(existing.head.config, self._with_tenant_limits(existing, defaults | own))
-        if message := kept_retention(topic, defaults | own, defaults):
+        message = kept_retention(topic, defaults | own, defaults)
+        if message:
             yield message
 
 
@@ -560,11 +606,10 @@ def _keep_dev_defaults(wanted: Object, defaults: Mapping[str, str]) -> None:
 def _keep_undeclared(old: Object, wanted: Object, given: frozenset[str]) -> None:
     """Copy into a Topic's manifest the values that no manifest has declared, as `kubectl apply` preserves them."""
     spec, topic = wanted["spec"], Topic.from_object(old)
-    spec |= {
-        field: old["spec"][field]
-        for field in ("partitions", "replicas")
-        if field in old["spec"].keys() - given
-    }
+    for field in ("partitions", "replicas"):
+        if field in old["spec"] and field not in given:
+            spec[field] = old["spec"][field]
+    # The *adopted* settings are those that the topic had before a manifest declared it.
     recorded = _annotations(old)
     if ANNOTATION_ADOPTED_CONFIG in recorded:
         adopted = set(recorded[ANNOTATION_ADOPTED_CONFIG].split(","))
@@ -608,7 +653,7 @@ def _difference(old: Object, wanted: Object) -> list[Operation]:
                 {"op": "add", "path": pointer("metadata", field, key), "value": value}
                 for key, value in missing.items()
             ]
-    if ANNOTATION_PAUSED in _annotations(old).keys() - _annotations(wanted).keys():
+    if ANNOTATION_PAUSED in _annotations(old) and ANNOTATION_PAUSED not in _annotations(wanted):
         operations.append({"op": "remove", "path": pointer("metadata", "annotations", ANNOTATION_PAUSED)})
     if _has_client_label(old) and not _has_client_label(wanted):
         operations.append({"op": "remove", "path": pointer("metadata", "labels", LABEL_CREATED_BY)})

@@ -3,20 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-import itertools
 from collections.abc import AsyncIterator, Sequence
 
 from strandline_cli.store.apply_plan import ApplyPlanner, ObjectChange
 from strandline_cli.store.namespaces import put_namespace
 from strandline_cluster.model import CLUSTER, Object
 from strandline_cluster.sqlite_store import SqliteStore
-from strandline_cluster.store import (
-    StoreError,
-)
-from strandline_cluster.validation.manifests import (
-    Document,
-    FolderContent,
-)
+from strandline_cluster.store import StoreError
+from strandline_cluster.validation.manifests import Document, FolderContent
 from strandline_cluster.validation.schema import ManifestError, Problem
 
 Planned = tuple[Document, ObjectChange]
@@ -30,7 +24,8 @@ async def plan_checked(
     """Return the changes and the reasons for rejections, including a scale-down that the controller would reject."""
     planned, rejections = await plan_each(planner, documents)
     for document, change in planned:
-        if problem := planner.scale_down_problem(change):
+        problem = planner.scale_down_problem(change)
+        if problem:
             rejections.append(str(Problem(problem, "", str(document.key), document.file)))
     return planned, rejections
 
@@ -49,7 +44,8 @@ async def plan_each(planner: ApplyPlanner, documents: Sequence[Document]) -> tup
             rejections.append(str(error))
             continue
         planned.append((document, change))
-        cluster = change.new if is_cluster else cluster
+        if is_cluster:
+            cluster = change.new
     return planned, rejections
 
 
@@ -66,7 +62,7 @@ async def write_each(
 
     for first in range(0, len(planned), _WRITE_CONCURRENCY):
         batch = planned[first : first + _WRITE_CONCURRENCY]
-        results = await asyncio.gather(*itertools.starmap(write, batch))
+        results = await asyncio.gather(*(write(document, change) for document, change in batch))
         for (document, _), result in zip(batch, results, strict=True):
             yield document, result
 

@@ -44,7 +44,8 @@ def plan_approvals(
     if cluster_changes:
         # All Cluster manifests change the same object, one after the other.
         period = _shorter_period(period_ms, cluster_changes[-1].new)
-        if value := approval_for(*unapproved.values(), period=period):
+        value = approval_for(*unapproved.values(), period=period)
+        if value:
             approvals.append(Approval(cluster_changes[-1], value))
     return approvals
 

@@ -1,10 +1,13 @@
-"""Finds the actions that a status asks for. Messages name each action as an annotation with its value."""
+"""Finds the incidents in a status that wait for a user's decision, for `strandline recover`.
+
+The user resolves an incident by setting an annotation of the Cluster. The status has no field for that annotation. Its
+messages contain the text `ANNOTATION=NAME`, which this module extracts.
+"""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from itertools import chain
 from typing import Any, Final, NamedTuple
 
 from strandline_cluster.model import ANNOTATION_ACCEPT, ANNOTATION_RECOVER_FROM
@@ -24,13 +27,13 @@ class Incident(NamedTuple):
 def incidents_of(*statuses: Mapping[str, Any]) -> dict[Incident, str]:
     """Return the open incidents in statuses, each with the message that describes it."""
     messages = {}
-    # A problem's own condition follows the summary conditions, so its message wins.
-    for entry in chain.from_iterable(
-        status.get(key) or () for status in statuses for key in ("conditions", "problems")
-    ):
-        text = f"{entry.get('reason')}: {entry.get('message', '')} {entry.get('nextStep', '')}".rstrip()
-        for annotation, name in _ACTION.findall(text):
-            messages[Incident(annotation, name.lower())] = text
+    for status in statuses:
+        # A problem's own condition follows the summary conditions, so its message replaces theirs.
+        entries = [*(status.get("conditions") or ()), *(status.get("problems") or ())]
+        for entry in entries:
+            text = f"{entry.get('reason')}: {entry.get('message', '')} {entry.get('nextStep', '')}".rstrip()
+            for annotation, name in _ACTION.findall(text):
+                messages[Incident(annotation, name.lower())] = text
     return messages
 
 

@@ -34,6 +34,7 @@ CLUSTER_NAME = "demo"
 # The inter-broker listener. It binds a free port, which the broker publishes in its Lease.
 INTERNAL_LISTENER = "INTERNAL"
 DEFAULT_DATA_DIR = ".strandline"
+# A broker's HTTP port is this much higher than its Kafka port.
 HTTP_PORT_OFFSET = 1000
 _MAX_LOG_BYTES = 16 << 20
 _TOKEN_BYTES = 32
@@ -119,8 +120,11 @@ class DataDir:
 
     def any_broker_volume(self) -> Path | None:
         """Return the directory of any broker that has run, or None."""
-        directories = map(self.broker_dir, self.broker_ids())
-        return next((path for path in directories if (path / "data" / "meta.json").exists()), None)
+        for broker_id in self.broker_ids():
+            directory = self.broker_dir(broker_id)
+            if (directory / "data" / "meta.json").exists():
+                return directory
+        return None
 
     def broker_ids(self) -> list[int]:
         """Return the sorted ids of the brokers that have a directory."""
@@ -256,25 +260,31 @@ def choose_ports(
     ports = []
     with contextlib.ExitStack() as stack:
         # Keep every socket bound until all ports are chosen, so that no port is chosen twice.
-        sockets = {i: stack.enter_context(contextlib.ExitStack()) for i in range(first, first + brokers)}
-        for i, own in sockets.items():
-            kafka_bound = _bind(own, kafka_host, kafka_port + i if kafka_port else 0)
-            ports.append((kafka_bound, _bind(own, host, port + HTTP_PORT_OFFSET + i if port else 0)))
+        sockets_by_broker = {
+            broker_id: stack.enter_context(contextlib.ExitStack())
+            for broker_id in range(first, first + brokers)
+        }
+        for broker_id, sockets in sockets_by_broker.items():
+            wanted_kafka_port = kafka_port + broker_id if kafka_port else 0
+            wanted_http_port = port + HTTP_PORT_OFFSET + broker_id if port else 0
+            bound_kafka_port = _bind(sockets, kafka_host, wanted_kafka_port)
+            bound_http_port = _bind(sockets, host, wanted_http_port)
+            ports.append((bound_kafka_port, bound_http_port))
         if reserved is not None and can_reserve_ports():
-            for i, own in sockets.items():
-                if i in reserved:
-                    reserved[i].close()
-                reserved[i] = own.pop_all()
+            for broker_id, sockets in sockets_by_broker.items():
+                if broker_id in reserved:
+                    reserved[broker_id].close()
+                reserved[broker_id] = sockets.pop_all()
     return ports
 
 
 def _bind(stack: contextlib.ExitStack, host: str, port: int) -> int:
+    """Bind a socket that `stack` will close, and return its port. Raises LayoutError."""
     if port > 65535:
         raise LayoutError(f"port {port} does not exist; choose a lower --port")
     try:
-        family, kind, protocol, _, address = socket.getaddrinfo(host or None, port, type=socket.SOCK_STREAM)[
-            0
-        ]
+        candidates = socket.getaddrinfo(host or None, port, type=socket.SOCK_STREAM)
+        family, kind, protocol, _, address = candidates[0]
         listener = stack.enter_context(socket.socket(family, kind, protocol))
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         listener.bind(address)
@@ -296,7 +306,8 @@ async def open_store(data_dir: Path) -> AsyncIterator[SqliteStore]:
 
     layout = DataDir(data_dir)
     if not layout.store_file.exists():
-        if server := os.environ.get("STRANDLINE_SERVER"):
+        server = os.environ.get("STRANDLINE_SERVER")
+        if server:
             raise click.ClickException(
                 f"there is no cluster in {data_dir}. This command needs the data directory of strandline dev and "
                 f"cannot use STRANDLINE_SERVER ({server}); on Kubernetes, use kubectl"

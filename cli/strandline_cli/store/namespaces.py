@@ -37,9 +37,8 @@ def is_namespace_name(name: object) -> bool:
 def namespace_option(command: _Command) -> _Command:
     """Add `--namespace` to a command that reads or deletes objects."""
     help_text = "Namespace of a tenant, instead of the Cluster's own."
-    return click.option("-n", "--namespace", default=DEFAULT_NAMESPACE, metavar="NAME", help=help_text)(
-        command
-    )
+    add_option = click.option("-n", "--namespace", default=DEFAULT_NAMESPACE, metavar="NAME", help=help_text)
+    return add_option(command)
 
 
 def store_in(store: SqliteStore, namespace: str) -> SqliteStore:
@@ -55,13 +54,16 @@ def store_in(store: SqliteStore, namespace: str) -> SqliteStore:
 
 async def namespaced_objects(store: SqliteStore) -> list[Object]:
     """Return the Topics and Users outside the Cluster's namespace. Raises StoreError."""
-    names = [obj["metadata"]["name"] for obj in (await store.list(NAMESPACE))[0]]
-    return [
-        obj
-        for name in filter(store.has_namespace, names)
-        for kind in (TOPIC, USER)
-        for obj in (await store.in_namespace(name).list(kind))[0]
-    ]
+    namespaces, _ = await store.list(NAMESPACE)
+    objects: list[Object] = []
+    for namespace in namespaces:
+        name = namespace["metadata"]["name"]
+        if not store.has_namespace(name):
+            continue
+        for kind in (TOPIC, USER):
+            listed, _ = await store.in_namespace(name).list(kind)
+            objects += listed
+    return objects
 
 
 async def put_namespace(store: SqliteStore, name: str, labels: Mapping[str, str] | None = None) -> None:
@@ -80,16 +82,14 @@ async def keep_rejecting_outsiders(store: SqliteStore, view: ClusterView) -> Non
     await view.wait_until(lambda seen: seen.cluster is not None and "tenants" in seen.cluster.spec)
     while True:
         await asyncio.sleep(_POLL_INTERVAL_S)
-        for obj in (await store.list(NAMESPACE))[0]:
-            name = obj["metadata"]["name"]
-            if store.has_namespace(name):
-                reference, now_ms = (DEFAULT_NAMESPACE, view.cluster_name), time.time_ns() // 1_000_000
-                await reject_outsiders(
-                    store.in_namespace(name),
-                    name,
-                    reference,
-                    view.cluster,
-                    view.state,
-                    now_ms,
-                    obj["metadata"].get("labels") or {},
-                )
+        namespaces, _ = await store.list(NAMESPACE)
+        for namespace in namespaces:
+            name = namespace["metadata"]["name"]
+            if not store.has_namespace(name):
+                continue
+            reference = (DEFAULT_NAMESPACE, view.cluster_name)
+            now_ms = time.time_ns() // 1_000_000
+            labels = namespace["metadata"].get("labels") or {}
+            await reject_outsiders(
+                store.in_namespace(name), name, reference, view.cluster, view.state, now_ms, labels
+            )

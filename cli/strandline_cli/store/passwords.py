@@ -37,12 +37,13 @@ class FolderPasswords:
     def _file(self, user: User) -> Path:
         # No Kubernetes name has an underscore, so the names of different namespaces cannot collide.
         is_foreign = user.meta.namespace not in ("", user.cluster_namespace)
-        return self._folder / f"{f'{user.meta.namespace}_' if is_foreign else ''}{user.name}{_SUFFIX}"
+        prefix = f"{user.meta.namespace}_" if is_foreign else ""
+        return self._folder / f"{prefix}{user.name}{_SUFFIX}"
 
     async def metadata_of(self, user: User) -> StoredPassword | None:
         """See `Passwords.metadata_of`."""
-        found = self._read(user)
-        return StoredPassword(found["version"], found["settings"]) if found else None
+        state = self._read(user)
+        return StoredPassword(state["version"], state["settings"]) if state else None
 
     async def read(self, user: User) -> str:
         """See `Passwords.read`."""
@@ -54,8 +55,8 @@ class FolderPasswords:
         """See `Passwords.write`."""
         del old  # There is only one writer.
         version = os.urandom(8).hex()
-        known = {"user": user.uid, "version": version, "settings": settings, "password": values["password"]}
-        self._replace(self._file(user), f"# {json.dumps(known)}\n{values['client.properties']}")
+        state = {"user": user.uid, "version": version, "settings": settings, "password": values["password"]}
+        self._replace(self._file(user), f"# {json.dumps(state)}\n{values['client.properties']}")
         return StoredPassword(version, settings)
 
     async def ca_certificate(self, namespace: str, tls_secret: str) -> str:
@@ -84,13 +85,13 @@ class FolderPasswords:
         """Return the state in the first line. It is empty if the file is missing or belongs to another User."""
         try:
             with self._file(user).open(encoding="ascii", errors="replace") as file:
-                found = json.loads(file.readline().removeprefix("#"))
+                state = json.loads(file.readline().removeprefix("#"))
         except (FileNotFoundError, ValueError):
             return {}
         except OSError as error:
             raise Unavailable(f"{self._file(user)} cannot be read: {error.strerror}") from error
-        ours = isinstance(found, dict) and found.keys() == {"user", "version", "settings", "password"}
-        return found if ours and found["user"] == user.uid else {}
+        is_valid = isinstance(state, dict) and state.keys() == {"user", "version", "settings", "password"}
+        return state if is_valid and state["user"] == user.uid else {}
 
 
 def login_connection(

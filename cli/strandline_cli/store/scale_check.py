@@ -32,14 +32,15 @@ def scale_down_problem(world: World, new: Cluster, pending: Iterable[Topic] = ()
         return "no broker would remain to hold partitions"
     pending = tuple(pending)
     served = [sets for sets in world.sets if not sets.deleting]
-    declared = {
+    declared_factors = {
         topic.topic_name: topic.replicas for topic in (*world.topics, *pending) if topic.declares_replicas
     }
-    lowered = {
-        sets.topic_id: factor
-        for sets in served
-        if (factor := declared.get(sets.topic_name)) and factor < current_replicas(sets)
-    }
+    # A topic whose Topic lowers the replication factor needs only that many brokers.
+    lowered = {}
+    for sets in served:
+        factor = declared_factors.get(sets.topic_name)
+        if factor and factor < current_replicas(sets):
+            lowered[sets.topic_id] = factor
     brokers = tuple(BrokerIdentity(broker_id, 0, "") for broker_id in sorted(remaining))
     objective = planner.Objective(
         brokers,
@@ -61,13 +62,15 @@ def scale_down_warning(world: World, new: Cluster) -> str:
     reduced = [
         sets for sets in world.sets if sets.topic_id not in world.purged and current_replicas(sets) > count
     ]
-    following = {sets.topic_name for sets in reduced if not sets.deleting and sets.topic_id in floors}
+    with_default_factor = {
+        sets.topic_name for sets in reduced if not sets.deleting and sets.topic_id in floors
+    }
     deleted = {sets.topic_name for sets in reduced if sets.deleting}
     sentences = []
-    if following:
+    if with_default_factor:
         sentences.append(
             f"the replication factor of topics without spec.replicas falls to {count} until there are more brokers: "
-            f"{first_names(sorted(following), _MAX_NAMES)}"
+            f"{first_names(sorted(with_default_factor), _MAX_NAMES)}"
         )
     if deleted:
         sentences.append(
@@ -79,9 +82,14 @@ def scale_down_warning(world: World, new: Cluster) -> str:
 
 def brokers_with_replicas(topics: Iterable[TopicSets]) -> frozenset[int]:
     """Return the brokers that hold a replica or are about to get one."""
-    states = (state for sets in topics for slice_ in sets.slices for state, _ in slice_.groups)
-    return frozenset(broker_id for state in states for broker_id in (*state.replicas, *state.target))
+    broker_ids: set[int] = set()
+    for sets in topics:
+        for slice_ in sets.slices:
+            for state, _ in slice_.groups:
+                broker_ids.update(state.replicas, state.target)
+    return frozenset(broker_ids)
 
 
 def _remaining(cluster: Cluster) -> frozenset[int]:
+    """Return the brokers that may keep partitions: those that the spec neither removes nor drains."""
     return frozenset(range(cluster.replicas)) - cluster.drained

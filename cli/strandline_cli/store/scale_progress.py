@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from strandline_cli.store import summary
+from strandline_cli.text import plural
 from strandline_cluster import transitions
 from strandline_cluster.model import (
     BrokerLease,
@@ -44,29 +45,27 @@ class Snapshot:
     @property
     def brokers_to_empty(self) -> frozenset[int]:
         """The brokers that the Cluster's spec drains or removes."""
-        known = self.leases.keys() | (self.state.leaving.keys() if self.state is not None else set())
+        known = set(self.leases)
+        if self.state is not None:
+            known.update(self.state.leaving)
         return self.cluster.drained | {broker_id for broker_id in known if broker_id >= self.cluster.replicas}
 
     @property
     def rejected_rebalance(self) -> Rebalance | None:
         """The automatic Rebalance for these brokers, if the controller has rejected it."""
-        return next(
-            (
-                rebalance
-                for rebalance in self.rebalances
-                if is_rejected(rebalance)
-                and summary.is_automatic(rebalance)
-                and rebalance.leaving == self.brokers_to_empty
-            ),
-            None,
-        )
+        for rebalance in self.rebalances:
+            is_rejected_automatic = is_rejected(rebalance) and summary.is_automatic(rebalance)
+            if is_rejected_automatic and rebalance.leaving == self.brokers_to_empty:
+                return rebalance
+        return None
 
     @property
     def undo_commands(self) -> str:
         """The commands that cancel the drain or removal."""
         commands = []
-        if leaving := self.brokers_to_empty - set(range(self.cluster.replicas)):
-            commands.append(f"strandline scale {max(leaving) + 1}")
+        removed = self.brokers_to_empty - set(range(self.cluster.replicas))
+        if removed:
+            commands.append(f"strandline scale {max(removed) + 1}")
         if self.cluster.drained:
             commands.append(f"strandline uncordon {' '.join(map(str, sorted(self.cluster.drained)))}")
         return "; ".join(commands)
@@ -74,27 +73,38 @@ class Snapshot:
     def unfinished(self) -> str:
         """Describe the remaining work, or return an empty string if brokers and partitions match the Cluster's spec."""
         cluster = self.cluster
-        desired_ids = frozenset(range(cluster.replicas))
-        if active := self.active_rebalances:
+        active = self.active_rebalances
+        if active:
             return summary.rebalance_line(active[0], self.slices)
-        if missing := desired_ids - self.running_brokers:
+
+        not_running = frozenset(range(cluster.replicas)) - self.running_brokers
+        if not_running:
+            waiting = f"waiting for {summary.brokers_text(not_running)} to serve"
             reason = summary.condition(cluster.status, Reason.WAITING_FOR_BROKERS).get("message", "")
-            return f"waiting for {summary.brokers_text(missing)} to serve{f'; {reason}' if reason else ''}"
-        if occupied := self.brokers_to_empty & self._assigned_brokers():
-            return f"planning how to empty {summary.brokers_text(occupied)}"
-        if occupied := self.brokers_to_empty & self._brokers_with_deleted_topics():
-            reported = summary.condition(cluster.status, Reason.REBALANCING).get("message", "")
-            return (
-                reported
-                if "deleted topics" in reported
-                else f"moving deleted topics off {summary.brokers_text(occupied)}"
-            )
-        if leaving := self.brokers_to_empty - cluster.drained:
-            return f"waiting for {summary.brokers_text(leaving)} to stop"
-        if cluster.rebalance_automatic and (unused := self._unused_brokers()):
+            return f"{waiting}; {reason}" if reason else waiting
+
+        with_served_topics = self.brokers_to_empty & self._assigned_brokers()
+        if with_served_topics:
+            return f"planning how to empty {summary.brokers_text(with_served_topics)}"
+
+        with_deleted_topics = self.brokers_to_empty & self._brokers_with_deleted_topics()
+        if with_deleted_topics:
+            reported: str = summary.condition(cluster.status, Reason.REBALANCING).get("message", "")
+            if "deleted topics" in reported:
+                return reported
+            return f"moving deleted topics off {summary.brokers_text(with_deleted_topics)}"
+
+        # A drained broker keeps running, so only the removed ones must stop.
+        stopping = self.brokers_to_empty - cluster.drained
+        if stopping:
+            return f"waiting for {summary.brokers_text(stopping)} to stop"
+
+        unused = self._unused_brokers()
+        if unused and cluster.rebalance_automatic:
             return f"planning which partitions move to {summary.brokers_text(unused)}"
-        moving = len(summary.reassignments(self.slices))
-        return f"{moving} partition{'s' * (moving != 1)} being moved" if moving else ""
+
+        moving_count = len(summary.reassignments(self.slices))
+        return f"{plural(moving_count, 'partition')} being moved" if moving_count else ""
 
     @property
     def known_brokers(self) -> frozenset[int]:

@@ -32,23 +32,24 @@ async def read_world(store: ClusterStore, cluster: str) -> World:
     """Return the Cluster, its state, its Topics and its partitions as the controller sees them. Raises StoreError."""
 
     async def read(kind: str, parse: Callable[[Object], T]) -> list[T]:
-        found = []
-        for obj in (await store.list(kind))[0]:
+        objects, _ = await store.list(kind)
+        parsed = []
+        for obj in objects:
             with contextlib.suppress(*MALFORMED):  # The controller skips these too, and reports them.
-                found.append(parse(obj))
-        return found
+                parsed.append(parse(obj))
+        return parsed
 
     slices = await read(PARTITION_SET, lambda obj: (PartitionSet.from_object(obj), read_grace_period_ms(obj)))
+    clusters = await read(CLUSTER, Cluster.from_object)
+    states = await read(CLUSTER_STATE, ClusterState.from_object)
+    topics = await read(TOPIC, Topic.from_object)
     grace_periods_ms = {slice_.topic_id: grace_ms for slice_, grace_ms in slices}
     return World(
         cluster,
         now_ms=0,
-        cluster=next((obj for obj in await read(CLUSTER, Cluster.from_object) if obj.name == cluster), None),
-        state=next(
-            (obj for obj in await read(CLUSTER_STATE, ClusterState.from_object) if obj.cluster == cluster),
-            None,
-        ),
-        topics=tuple(topic for topic in await read(TOPIC, Topic.from_object) if topic.cluster == cluster),
+        cluster=next((stored for stored in clusters if stored.name == cluster), None),
+        state=next((state for state in states if state.cluster == cluster), None),
+        topics=tuple(topic for topic in topics if topic.cluster == cluster),
         sets=group_sets((slice_ for slice_, _ in slices if slice_.cluster == cluster), grace_periods_ms),
     )
 
@@ -66,26 +67,26 @@ def read_local_world(data_dir: Path) -> World:
 def inherited_defaults(world: World) -> dict[str, str]:
     """Return the topic defaults of a deleted Cluster, as far as its topics show them.
 
-    A value was a default if every topic has it whose Topic does not set it. Tenants' topics are skipped, because their
-    limits replace defaults.
+    A topic inherited each setting that its Topic does not declare. A value was a default if all topics that inherited
+    the setting have that value. Tenants' topics are skipped, because their limits replace defaults.
     """
     tenants = tenancy.recorded_tenants(world.state)
+    # For each topic, its effective settings and those that its Topic declares.
     configs = []
     for sets in world.sets:
         topic = world.owner(sets.topic_name)
-        if (
-            topic
-            and not sets.deleting
-            and not tenancy.tenant_of_topic(tenants, sets.topic_name, sets.head.owner)
-        ):
+        if topic is None or sets.deleting:
+            continue
+        if tenancy.tenant_of_topic(tenants, sets.topic_name, sets.head.owner) is None:
             configs.append((sets.head.config, topic.config))
     candidates: dict[str, str] = {}
     for effective, declared in configs:
         candidates |= {name: effective[name] for name in effective.keys() - declared.keys()}
-    return {
-        name: value
-        for name, value in sorted(cluster_settings.topic_defaults(candidates).items())
-        # The defaults that Kafka clients have set are in the ClusterState, which outlives the Cluster.
-        if name not in world.topic_defaults
-        and all(name in declared or effective.get(name) == value for effective, declared in configs)
-    }
+    defaults = {}
+    for name, value in sorted(cluster_settings.topic_defaults(candidates).items()):
+        if name in world.topic_defaults:
+            continue  # A Kafka client has set this default. It is in the ClusterState, which outlives the Cluster.
+        inherited = [effective.get(name) for effective, declared in configs if name not in declared]
+        if all(inherited_value == value for inherited_value in inherited):
+            defaults[name] = value
+    return defaults

@@ -1,4 +1,8 @@
-"""Formats stored topics, brokers and partitions for `topics`, `status` and the live table. Pure."""
+"""Formats stored topics, brokers and partitions for `topics`, `status` and the live table. This module does no I/O.
+
+A *slice* is a PartitionSet, which holds the state of consecutive partitions of one topic. A *status* is the `status`
+field of a stored object, with Kubernetes' conditions.
+"""
 
 from __future__ import annotations
 
@@ -81,11 +85,11 @@ def topic_table(
 ) -> list[Row]:
     """Return a header row and a row for every existing or pending topic, by Kafka name."""
     listed = list(objects)
-    found = [
-        (topic_name(obj), {**obj, "status": obj.get("status") or UNSEEN})
-        for obj in (*listed, *retained_topics(slices, map(topic_name, listed)))
+    stand_ins = retained_topics(slices, map(topic_name, listed))
+    topics = [
+        (topic_name(obj), {**obj, "status": obj.get("status") or UNSEEN}) for obj in (*listed, *stand_ins)
     ]
-    return object_table(TOPIC, found, now_ms, wide=wide)
+    return object_table(TOPIC, topics, now_ms, wide=wide)
 
 
 def object_table(
@@ -97,14 +101,16 @@ def object_table(
         for column in definitions()[kind].columns
         if column["name"] != _REASON and (wide or not column.get("priority"))
     ]
-    rows = [
-        (name, *(_cell(obj, column, now_ms) for column in columns), reason(obj.get("status") or {}))
-        for name, obj in named
-    ]
-    return [("NAME", *(column["name"].upper() for column in columns), _REASON.upper()), *sorted(rows)]
+    header = ("NAME", *(column["name"].upper() for column in columns), _REASON.upper())
+    rows = []
+    for name, obj in named:
+        cells = [_cell(obj, column, now_ms) for column in columns]
+        rows.append((name, *cells, reason(obj.get("status") or {})))
+    return [header, *sorted(rows)]
 
 
 def _cell(obj: Object, column: Mapping[str, Any], now_ms: int) -> str:
+    """Return the value at a printer column's jsonPath, or an empty string if the object lacks it."""
     value: Any = obj
     for key, field, wanted in _STEP.findall(column["jsonPath"]):
         value = (value or {}).get(key)
@@ -123,27 +129,30 @@ def reason(status: Mapping[str, Any]) -> str:
 
 def retained_topics(slices: Iterable[PartitionSet], topic_names: Iterable[str]) -> Iterator[Object]:
     """Yield stand-in Topic objects for the topics that have none."""
-    parts = list(slices)
-    tenants = declaring_tenants(parts)
-    for name in sorted({*without_topic_object(parts, topic_names), *tenants}):
+    all_slices = list(slices)
+    tenants = declaring_tenants(all_slices)
+    for name in sorted({*without_topic_object(all_slices, topic_names), *tenants}):
         message = f"its Topic is in namespace {tenants[name]}" if name in tenants else RETAINED
         states = [
             state
-            for part in parts
-            if part.topic_name == name and not part.deleting
-            for state in part.partitions
+            for slice_ in all_slices
+            if slice_.topic_name == name and not slice_.deleting
+            for state in slice_.partitions
         ]
         offline = sum(state.leader == NO_LEADER for state in states)
         status = {
             "partitions": len(states),
             "replicas": max((len(transitions.target_of(partition)) for partition in states), default=0),
-            "underReplicated": sum(
-                len(partition.isr) < len(partition.replicas) - len(partition.adding) for partition in states
-            ),
+            "underReplicated": sum(_is_under_replicated(partition) for partition in states),
             "offline": offline,
             "conditions": [{"type": "Ready", "status": str(not offline), "message": message}],
         }
         yield {"metadata": {"name": name}, "status": status}
+
+
+def _is_under_replicated(state: PartitionState) -> bool:
+    """Return whether the ISR is too small. Replicas that a reassignment is adding are not expected in the ISR."""
+    return len(state.isr) < len(state.replicas) - len(state.adding)
 
 
 def broker_marks(cluster: Cluster | None, state: ClusterState | None) -> dict[int, str]:
@@ -202,20 +211,20 @@ def partition_objects(slices: Iterable[PartitionSet]) -> list[dict[str, Any]]:
 
 def partition_state(slice_: PartitionSet, state: PartitionState) -> list[str]:
     """Describe the problems and the running reassignment of a partition."""
-    found = []
+    remarks = []
     if state.leader == NO_LEADER:
-        found.append("offline")
-    if len(state.isr) < len(state.replicas) - len(state.adding):
+        remarks.append("offline")
+    if _is_under_replicated(state):
         under_min = len(state.isr) < transitions.effective_min_isr(slice_.min_insync_replicas, state)
-        found.append("under min.insync.replicas" if under_min else "under-replicated")
+        remarks.append("under min.insync.replicas" if under_min else "under-replicated")
     if state.target:
-        found.append(f"waits to move to {_ids(state.target)}")
+        remarks.append(f"waits to move to {_ids(state.target)}")
     if transitions.is_moving(state):
         missing = [broker_id for broker_id in state.adding if broker_id not in state.isr_ids]
-        found.append(f"moving to {_ids(transitions.target_of(state))}")
+        remarks.append(f"moving to {_ids(transitions.target_of(state))}")
         if missing:
-            found.append(f"waiting for {_ids(missing)}")
-    return found
+            remarks.append(f"waiting for {_ids(missing)}")
+    return remarks
 
 
 def reassignments(slices: Iterable[PartitionSet]) -> list[str]:
@@ -234,32 +243,33 @@ def is_automatic(rebalance: Rebalance) -> bool:
 
 def is_active(rebalance: Rebalance) -> bool:
     """Return whether a Rebalance is moving partitions or is about to."""
-    over = rebalance.ended or rebalance.status.get("phase") == "Refused" or rebalance.plan == ()
-    return rebalance.mode is not RebalanceMode.DRY_RUN and not over
+    is_over = rebalance.ended or rebalance.status.get("phase") == "Refused" or rebalance.plan == ()
+    return rebalance.mode is not RebalanceMode.DRY_RUN and not is_over
 
 
 def rebalance_line(rebalance: Rebalance, slices: Iterable[PartitionSet]) -> str:
     """Describe a Rebalance and its progress. This uses the partitions, because the status lags behind them."""
-    what = (
-        f"emptying {brokers_text(rebalance.leaving)}"
-        if rebalance.leaving
-        else "spreading partitions over all brokers"
-    )
+    if rebalance.leaving:
+        purpose = f"emptying {brokers_text(rebalance.leaving)}"
+    else:
+        purpose = "spreading partitions over all brokers"
     if rebalance.plan is None:
-        return f"{what}: a plan is being computed"
-    found = {
+        return f"{purpose}: a plan is being computed"
+    states = {
         (slice_.topic_name, number): state
         for slice_, number, state in partitions(slices)
         if not slice_.deleting
     }
-    states = [(move, found.get((move.topic, move.partition))) for move in rebalance.plan]
-    unfinished = [
-        index
-        for index, (move, state) in enumerate(states)
-        if state is not None and (state.replicas != move.after or transitions.is_reassigning(state))
-    ]
+    unfinished = []  # indexes into the plan
+    for index, move in enumerate(rebalance.plan):
+        state = states.get((move.topic, move.partition))
+        if state is None:
+            continue  # The topic was deleted, so nothing is left to move.
+        if state.replicas != move.after or transitions.is_reassigning(state):
+            unfinished.append(index)
     moved = max(len(rebalance.plan) - len(unfinished), rebalance.status.get("moved", 0))
-    return f"{what}: {moved} of {plural(len(rebalance.plan), 'partition')} moved, {remaining_work(rebalance, unfinished)}"
+    total = plural(len(rebalance.plan), "partition")
+    return f"{purpose}: {moved} of {total} moved, {remaining_work(rebalance, unfinished)}"
 
 
 def plan_line(rebalance: Rebalance) -> str:
@@ -290,9 +300,9 @@ def brokers_text(broker_ids: Iterable[int]) -> str:
 
 def without_topic_object(slices: Iterable[PartitionSet], topic_names: Iterable[str]) -> list[str]:
     """Return the topics that have no Topic object, except internal topics."""
-    parts = [slice_ for slice_ in slices if not slice_.deleting]
-    served = {slice_.topic_name for slice_ in parts}
-    return sorted(served.difference(topic_names, INTERNAL_TOPICS, declaring_tenants(parts)))
+    served_slices = [slice_ for slice_ in slices if not slice_.deleting]
+    served = {slice_.topic_name for slice_ in served_slices}
+    return sorted(served.difference(topic_names, INTERNAL_TOPICS, declaring_tenants(served_slices)))
 
 
 def declaring_tenants(slices: Iterable[PartitionSet]) -> dict[str, str]:
@@ -307,7 +317,7 @@ def declaring_tenants(slices: Iterable[PartitionSet]) -> dict[str, str]:
 
 def partitions(slices: Iterable[PartitionSet]) -> Iterator[tuple[PartitionSet, int, PartitionState]]:
     """Yield each partition with its slice and number, by topic and number."""
-    for slice_ in sorted(slices, key=lambda s: (s.topic_name, s.slice_index)):
+    for slice_ in sorted(slices, key=lambda slice_: (slice_.topic_name, slice_.slice_index)):
         for number, state in enumerate(slice_.partitions, slice_.first_partition):
             yield slice_, number, state
 
@@ -334,18 +344,18 @@ def leads(slices: Iterable[PartitionSet]) -> dict[int, int]:
 
 def read_leases(objects: Iterable[Object]) -> list[BrokerLease]:
     """Return the brokers' Leases ordered by id. Other Leases are skipped."""
-    found = []
+    leases = []
     for obj in objects:
         try:
-            found.append(BrokerLease.from_object(obj))
+            leases.append(BrokerLease.from_object(obj))
         except MALFORMED:
             continue
-    return sorted(found, key=lambda lease: lease.broker_id)
+    return sorted(leases, key=lambda lease: lease.broker_id)
 
 
 def condition(status: Mapping[str, Any], kind: str) -> dict[str, Any]:
     """Return the condition of a type, or an empty dict."""
-    return next((c for c in status.get("conditions") or () if c.get("type") == kind), {})
+    return next((entry for entry in status.get("conditions") or () if entry.get("type") == kind), {})
 
 
 def problems(objects: Iterable[Object]) -> list[str]:
@@ -358,30 +368,44 @@ def problems(objects: Iterable[Object]) -> list[str]:
             continue  # The Cluster's line covers all topics.
         entries = status.get("problems") or ()
         messages = [describe(entry) for entry in entries]
-        # Conditions repeat these entries.
-        conditions = [
-            c for c in status.get("conditions") or () if not c["message"].startswith(tuple(messages))
-        ]
-        name = topic_name(obj) if obj["kind"] == TOPIC else obj["metadata"]["name"]
-        name = f"{obj['kind']} {'/'.join(filter(None, (obj['metadata'].get('namespace'), name)))}"
-        found = [c for c in conditions if c["type"] == "Ready" and c["status"] == "False"]
-        reported = {c["reason"] for c in found}
-        found += [
-            c
-            for c in conditions
-            if c["status"] == ("False" if c["type"] in POSITIVE else "True")
-            and c["type"] not in _SUMMARIES
-            and c["reason"] not in reported
-        ]
-        # The reasons of `Restored` describe the source cluster, so they would mislead after this Cluster's name.
-        lines += [
-            f"{name}: {RESTORED if c['type'] == RESTORED else c['reason']}: {c['message']}" for c in found
-        ]
+        label = _label_of(obj)
+        for abnormal in _abnormal_conditions(status, messages):
+            # The reasons of `Restored` describe the source cluster, so they would mislead after this Cluster's name.
+            heading = RESTORED if abnormal["type"] == RESTORED else abnormal["reason"]
+            lines.append(f"{label}: {heading}: {abnormal['message']}")
         for entry, message in zip(entries, messages, strict=True):
             if message not in seen:
-                lines.append(f"{name}: {entry['reason']}: {message}")
+                lines.append(f"{label}: {entry['reason']}: {message}")
         seen.update(messages)
     return lines
+
+
+def _label_of(obj: Object) -> str:
+    """Return the kind and the name of an object, as in `Topic orders` or `Topic team-a/orders`."""
+    name = topic_name(obj) if obj["kind"] == TOPIC else obj["metadata"]["name"]
+    namespace = obj["metadata"].get("namespace")
+    return f"{obj['kind']} {namespace}/{name}" if namespace else f"{obj['kind']} {name}"
+
+
+def _abnormal_conditions(status: Mapping[str, Any], problem_messages: Iterable[str]) -> list[dict[str, Any]]:
+    """Return a failing Ready condition, and the other abnormal conditions that have a different reason.
+
+    A condition is omitted if it repeats one of the messages of `status.problems`.
+    """
+    repeated = tuple(problem_messages)
+    conditions = [
+        entry for entry in status.get("conditions") or () if not entry["message"].startswith(repeated)
+    ]
+    abnormal = [entry for entry in conditions if entry["type"] == "Ready" and entry["status"] == "False"]
+    ready_reasons = {entry["reason"] for entry in abnormal}
+    for entry in conditions:
+        # A positive condition is true when all is well. Any other condition names a problem.
+        abnormal_status = "False" if entry["type"] in POSITIVE else "True"
+        if entry["status"] != abnormal_status or entry["type"] in _SUMMARIES:
+            continue
+        if entry["reason"] not in ready_reasons:
+            abnormal.append(entry)
+    return abnormal
 
 
 def tenant_line(tenant: Mapping[str, Any]) -> str:
@@ -401,10 +425,15 @@ def bucket_line(status: Mapping[str, Any]) -> str:
         return "bucket: unknown, because a broker cannot be polled"
     if reachable.get("status") not in ("True", "False"):
         return ""
-    parts = ["reachable" if reachable["status"] == "True" else f"cannot be used ({reachable['reason']})"]
+    is_reachable = reachable["status"] == "True"
     if reachable["reason"] == Reason.BUCKET_OPERATION_FAILING:
         parts = ["an operation is failing"]
-    if reachable["status"] == "True" or protected.get("status") != "True":
+    elif is_reachable:
+        parts = ["reachable"]
+    else:
+        parts = [f"cannot be used ({reachable['reason']})"]
+    # Uploads are not reported as healthy next to a bucket that cannot be used.
+    if is_reachable or protected.get("status") != "True":
         parts.append(_PROTECTION.get(protected.get("reason", ""), "the state of uploads is unknown"))
     pressure = condition(status, DISK_PRESSURE)
     if pressure:
@@ -419,8 +448,10 @@ def bucket_line(status: Mapping[str, Any]) -> str:
 
 def bucket_problems(status: Mapping[str, Any]) -> list[str]:
     """Return the messages of a Cluster's failing bucket conditions."""
-    found = [condition(status, kind) for kind in POSITIVE]
-    return [f"{entry['reason']}: {entry['message']}" for entry in found if entry.get("status") == "False"]
+    conditions = [condition(status, kind) for kind in POSITIVE]
+    return [
+        f"{entry['reason']}: {entry['message']}" for entry in conditions if entry.get("status") == "False"
+    ]
 
 
 def age(created: str | None, now_ms: int) -> str:
