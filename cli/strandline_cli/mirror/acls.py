@@ -1,6 +1,8 @@
 """Makes the target's ACLs equal to the source's for the selected names, until a promotion is requested.
 
-An Allow rule has no copy while a User of the target declares that access, because the copy would outlive the declaration.
+Each pass reads the rules of both clusters, creates the *missing* rules in the target, and deletes the *surplus* rules.
+The target has rules of two origins: those that User resources *declare*, and those that Kafka clients such as the copier
+have created. An Allow rule is not copied while a User declares that access, because the copy would outlive the declaration.
 """
 
 from __future__ import annotations
@@ -73,9 +75,9 @@ async def describe_acls(cluster: Cluster, principal: str | None = None) -> set[A
 class BothAcls(NamedTuple):
     """The ACLs of both clusters. The copier, `plan` and the comparison all start from this."""
 
-    theirs: set[AclRule] | None
+    in_source: set[AclRule] | None
     """All rules of the source, or None if it has no authorization."""
-    ours: set[AclRule] | None
+    in_target: set[AclRule] | None
     """The same for the target."""
     selected: set[AclRule]
     """The source's rules, narrowed to the selection."""
@@ -89,17 +91,21 @@ class BothAcls(NamedTuple):
 
 async def read_acls(mirror: Mirror) -> BothAcls:
     """Read the ACLs of both clusters. Raises RequestError."""
-    theirs, ours = await describe_acls(mirror.source), await describe_acls(mirror.target)
-    selected = {narrowed for rule in theirs or () for narrowed in rules.narrow(rule, mirror.spec)}
+    in_source = await describe_acls(mirror.source)
+    in_target = await describe_acls(mirror.target)
+    selected = {narrowed for rule in in_source or () for narrowed in rules.narrow(rule, mirror.spec)}
     wanted = rules.wanted_rules(selected)
-    if ours is None or theirs is None:
-        return BothAcls(theirs, ours, selected, wanted, set(), set())
-    missing = wanted - ours
-    surplus = rules.surplus_rules(ours, wanted, mirror.spec, mirror.target.connections.user)
-    if (missing or surplus) and (declared := await describe_acls(mirror.target, ACLS_OF_USERS)):
-        missing -= rules.covered_rules(missing, declared)
-        surplus &= await describe_acls(mirror.target, ACLS_OF_CLIENTS) or set()
-    return BothAcls(theirs, ours, selected, wanted, missing, surplus)
+    if in_target is None or in_source is None:
+        return BothAcls(in_source, in_target, selected, wanted, missing=set(), surplus=set())
+    missing = wanted - in_target
+    surplus = rules.surplus_rules(in_target, wanted, mirror.spec, mirror.target.connections.user)
+    if missing or surplus:
+        declared = await describe_acls(mirror.target, ACLS_OF_USERS)
+        if declared:
+            missing -= rules.covered_rules(missing, declared)
+            created_by_clients = await describe_acls(mirror.target, ACLS_OF_CLIENTS)
+            surplus &= created_by_clients or set()
+    return BothAcls(in_source, in_target, selected, wanted, missing, surplus)
 
 
 def check_rules(wanted: Collection[AclRule]) -> Problem | None:
@@ -142,51 +148,65 @@ class Acls:
     async def _hand_over(self) -> None:
         """Delete the copies whose access a User has declared since. That changes no access, so it needs no source."""
         target, spec = self._mirror.target, self._mirror.spec
-        if declared := await describe_acls(target, ACLS_OF_USERS):
-            covered = rules.covered_rules(await describe_acls(target, ACLS_OF_CLIENTS) or (), declared)
-            copies = [rule for rule in covered if rule in rules.narrow(rule, spec)]
-            await self._delete(copies, "a User declares")
+        declared = await describe_acls(target, ACLS_OF_USERS)
+        if not declared:
+            return
+        created_by_clients = await describe_acls(target, ACLS_OF_CLIENTS)
+        covered = rules.covered_rules(created_by_clients or (), declared)
+        copies = [rule for rule in covered if rule in rules.narrow(rule, spec)]
+        await self._delete(copies, "a User declares")
 
     async def _copy(self, topics: list[Topic], *, write: bool) -> Problem | None:
         mirror = self._mirror
         acls = await read_acls(mirror)
         if problem := self._check_clusters(topics):
             return problem
-        if acls.ours is None and acls.theirs:
+        if acls.in_target is None and acls.in_source:
             return AUTHORIZATION_DISABLED
-        if acls.ours is None or acls.theirs is None:
+        if acls.in_target is None or acls.in_source is None:
             self.count = 0
             return None
         # A user may fence the source as soon as a promotion is requested, so the requests are read after the rules.
         await self._read_requests()
-        if any(
-            topic.target and not topic.partitions and not topic.mismatch.problem
-            for topic in mirror.topics.values()
-        ):
-            raise RequestError(Side.TARGET, "it is unknown which topics are promoted")
-        promoted = [*mirror.spec.promote] + [
-            Selector(topic.name)
-            for topic in mirror.topics.values()
-            if topic.promoted or mirror.request(topic)
-        ]
-        self._of_users &= acls.ours
-        missing, surplus = rules.acl_changes(acls.missing, acls.surplus - self._of_users, promoted)
-        problem = await self._apply(acls.ours, missing, surplus) if write else check_rules(missing)
-        lacking = acls.missing - missing if write and not problem else acls.missing
-        self.count = len((acls.wanted & acls.selected) - lacking)
-        return problem or self._check_frozen(acls.missing - missing)
+        promoted = self._promoted_or_requested()
+        self._of_users &= acls.in_target
+        to_create, to_delete = rules.acl_changes(acls.missing, acls.surplus - self._of_users, promoted)
+        still_missing = acls.missing
+        if write:
+            problem = await self._apply(acls.in_target, to_create, to_delete)
+            if problem is None:
+                still_missing = acls.missing - to_create
+        else:
+            problem = check_rules(to_create)
+        self.count = len((acls.wanted & acls.selected) - still_missing)
+        if problem is not None:
+            return problem
+        return self._check_frozen(acls.missing - to_create)
+
+    def _promoted_or_requested(self) -> list[Selector]:
+        """Return the topics whose promotion is complete or requested. Raises RequestError if they are not known yet."""
+        mirror = self._mirror
+        selectors = list(mirror.spec.promote)
+        for topic in mirror.topics.values():
+            is_loading = topic.target is not None and not topic.partitions and not topic.mismatch.problem
+            if is_loading:
+                raise RequestError(Side.TARGET, "it is unknown which topics are promoted")
+            if topic.promoted or mirror.request(topic):
+                selectors.append(Selector(topic.name))
+        return selectors
 
     async def _apply(
-        self, ours: set[AclRule], missing: set[AclRule], surplus: set[AclRule]
+        self, in_target: set[AclRule], missing: set[AclRule], surplus: set[AclRule]
     ) -> Problem | None:
         """Change the target's rules. A rule that cannot be created holds back no revocation. Raises RequestError."""
         why = "the source does not have"
-        # In this order, the old rules or the new rules allow whatever is allowed, and no name is without a rule.
+        # The order is: create Deny, create Allow, delete Allow, delete Deny. No step in between then allows an access that
+        # both the old and the new rules deny, or leaves a name without a rule.
         try:
             await self._create([rule for rule in missing if rule.permission is Permission.DENY])
             await self._create([rule for rule in missing if rule.permission is Permission.ALLOW])
         except RequestError as error:
-            self._of_users |= await self._delete(rules.safe_revocations(ours, missing, surplus), why)
+            self._of_users |= await self._delete(rules.safe_revocations(in_target, missing, surplus), why)
             return check_rules(missing) or problem_of(error, "ACLs")
         for permission in (Permission.ALLOW, Permission.DENY):
             self._of_users |= await self._delete(
@@ -216,7 +236,7 @@ class Acls:
         A Deny rule may only fence the source, so it counts only for a topic that the target does not have yet.
         """
         topics = self._mirror.topics.values()
-        new = [
+        uncreated_topics = [
             Selector(topic.name)
             for topic in topics
             if topic.origin and topic.target is None and not topic.promoted
@@ -225,7 +245,7 @@ class Acls:
             rule
             for rule in missing
             if rule.permission is Permission.ALLOW
-            or (rule.resource_type is ResourceType.TOPIC and rules.overlaps(rule, new))
+            or (rule.resource_type is ResourceType.TOPIC and rules.overlaps(rule, uncreated_topics))
         )
         if not needed or all(topic.promoted for topic in topics):
             return None
@@ -235,8 +255,8 @@ class Acls:
             "create them, Deny rules first, or cancel the promotion until they are copied",
         )
 
-    async def _create(self, created: list[AclRule]) -> None:
-        if not created:
+    async def _create(self, new_rules: list[AclRule]) -> None:
+        if not new_rules:
             return
         creations = [
             {
@@ -248,11 +268,12 @@ class Acls:
                 "operation": rule.operation,
                 "permission_type": rule.permission,
             }
-            for rule in sorted(created)
+            for rule in sorted(new_rules)
         ]
-        for result in (await self._send(ApiKey.CREATE_ACLS, {"creations": creations})).results:
+        response = await self._send(ApiKey.CREATE_ACLS, {"creations": creations})
+        for result in response.results:
             check(Side.TARGET, result)
-        logger.info("created %d ACLs", len(created))
+        logger.info("created %d ACLs", len(new_rules))
 
     async def _delete(self, deleted: list[AclRule], why: str) -> set[AclRule]:
         """Delete rules of Kafka clients, and return those that still apply because a User declares them."""

@@ -41,6 +41,8 @@ _TOPIC_RESOURCE: Final = 2
 _READ_WAIT_MS: Final = 1000
 _READ_ATTEMPTS: Final = 5
 _SET_ON_TOPIC: Final = 1
+"""The `config_source` of a setting that the topic sets itself."""
+# The operations of IncrementalAlterConfigs.
 _SET: Final = 0
 _DELETE: Final = 1
 
@@ -70,24 +72,24 @@ async def describe_settings(
     cluster: Cluster, names: Iterable[str]
 ) -> dict[str, dict[str, Setting] | RequestError]:
     """Return the effective settings of each topic, or its error."""
-    found: dict[str, dict[str, Setting] | RequestError] = {}
+    settings_by_topic: dict[str, dict[str, Setting] | RequestError] = {}
     remaining = iter(names)
-    while part := list(itertools.islice(remaining, _TOPICS_PER_REQUEST)):
+    while next_names := list(itertools.islice(remaining, _TOPICS_PER_REQUEST)):
         resources = [
             {"resource_type": _TOPIC_RESOURCE, "resource_name": name, "configuration_keys": None}
-            for name in part
+            for name in next_names
         ]
-        for result in (await cluster.send(ApiKey.DESCRIBE_CONFIGS, {"resources": resources})).results:
-            found[result.resource_name] = (
-                error_of(cluster.side, result)
-                if result.error_code
-                else {
-                    config.name: Setting(config.value, config.config_source == _SET_ON_TOPIC)
-                    for config in result.configs
-                    if config.value is not None
-                }
-            )
-    return found
+        response = await cluster.send(ApiKey.DESCRIBE_CONFIGS, {"resources": resources})
+        for result in response.results:
+            if result.error_code:
+                settings_by_topic[result.resource_name] = error_of(cluster.side, result)
+                continue
+            settings_by_topic[result.resource_name] = {
+                config.name: Setting(config.value, is_explicit=config.config_source == _SET_ON_TOPIC)
+                for config in result.configs
+                if config.value is not None
+            }
+    return settings_by_topic
 
 
 async def is_promoted(cluster: Cluster, key: Key) -> bool:
@@ -112,9 +114,8 @@ async def alter_settings(cluster: Cluster, name: str, settings: Mapping[str, str
         for key, value in settings.items()
     ]
     body = {"resources": [{"resource_type": _TOPIC_RESOURCE, "resource_name": name, "configs": configs}]}
-    for result in (
-        await cluster.send(ApiKey.INCREMENTAL_ALTER_CONFIGS, body, None, ADMIN_TIMEOUT_S)
-    ).responses:
+    response = await cluster.send(ApiKey.INCREMENTAL_ALTER_CONFIGS, body, None, ADMIN_TIMEOUT_S)
+    for result in response.responses:
         check(cluster.side, result)
 
 
@@ -134,7 +135,8 @@ async def create_topic(
         "configs": [{"name": key, "value": value} for key, value in settings.items()],
     }
     body = {"topics": [topic], "timeout": ADMIN_TIMEOUT_MS, "validate_only": validate_only}
-    for result in (await cluster.send(ApiKey.CREATE_TOPICS, body, None, ADMIN_TIMEOUT_S)).topics:
+    response = await cluster.send(ApiKey.CREATE_TOPICS, body, None, ADMIN_TIMEOUT_S)
+    for result in response.topics:
         check(cluster.side, result)
 
 
@@ -181,7 +183,8 @@ async def read_batch(cluster: Cluster, topic: TopicInfo, key: Key, offset: int) 
     # A response can be empty while the leader reads from its bucket, or throttles the client.
     for _ in range(_READ_ATTEMPTS):
         position = Position(key, topic.id, leader.epoch, offset)
-        fetched = (await fetch(cluster, leader.broker, [position], 1, _READ_WAIT_MS)).get(key)
+        rows = await fetch(cluster, leader.broker, [position], 1, _READ_WAIT_MS)
+        fetched = rows.get(key)
         if fetched is None:
             continue
         check(cluster.side, fetched)

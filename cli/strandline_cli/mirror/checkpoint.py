@@ -1,4 +1,8 @@
-"""What the copier stores about a partition, as the metadata of a committed offset in the target (docs/formats.md)."""
+"""The *checkpoint* of a partition: what a copier must remember about it across restarts.
+
+The copier has no disk. It commits each checkpoint as a group offset in the target. `Checkpoint.offset` is the committed
+offset, and the other fields are JSON in that offset's metadata (docs/formats.md).
+"""
 
 from __future__ import annotations
 
@@ -15,6 +19,7 @@ INCOMPLETE_MS: Final = -1
 _MAX_MESSAGE_CHARACTERS: Final = 400
 _MAX_NUMBER: Final = (1 << 63) - 1
 _MAX_TIME_MS: Final = 253_402_300_799_999
+"""The end of the year 9999, the last time that `datetime` can represent."""
 
 
 class Checkpoint(NamedTuple):
@@ -37,6 +42,7 @@ class Checkpoint(NamedTuple):
     changed_ms: int | None = None
     """When the source first reported `source_end`."""
     saved_ms: int | None = None
+    """When a copier committed this checkpoint."""
     cut: int | None = None
     """The end of a topic copy."""
     expired_below: int | None = None
@@ -52,19 +58,23 @@ class Checkpoint(NamedTuple):
     final: bool = False
     """Whether this checkpoint was written immediately before `mirror.promoted`. The remaining fields need it."""
     forced: bool = False
+    """Whether the promotion was forced."""
     groups_copied: bool = False
+    """Whether the promotion has copied the group offsets."""
     open_transaction: int | None = None
+    """The first offset of the oldest transaction that was open at the promotion."""
     differences: tuple[str, ...] | None = None
     """Only for partition 0: the topic's differences at the promotion, as far as they fit."""
     omitted_differences: int | None = None
+    """The number of differences that did not fit."""
 
     def with_differences(self, differences: Sequence[str], max_characters: int) -> Checkpoint:
         """Return the checkpoint with the first differences that fit, and with the number of the others."""
-        sizes = accumulate(len(json.dumps(text)) + 1 for text in differences)
-        count = sum(size <= max_characters for size in sizes)
+        running_sizes = accumulate(len(json.dumps(text)) + 1 for text in differences)
+        fitting_count = sum(size <= max_characters for size in running_sizes)
         return self._replace(
-            differences=tuple(differences[:count]) or None,
-            omitted_differences=len(differences) - count or None,
+            differences=tuple(differences[:fitting_count]) or None,
+            omitted_differences=len(differences) - fitting_count or None,
         )
 
 
@@ -110,6 +120,9 @@ def decode(offset: int, metadata: str, topic_id: str) -> Checkpoint | None:
 
 
 def _number(name: str, value: Any) -> int:
-    if not -1 <= int(value) <= (_MAX_TIME_MS if name.endswith("_ms") else _MAX_NUMBER):
+    """Return the value of a numeric field. Raises ValueError if it is out of range."""
+    number = int(value)
+    limit = _MAX_TIME_MS if name.endswith("_ms") else _MAX_NUMBER
+    if not -1 <= number <= limit:
         raise ValueError(name)
-    return int(value)
+    return number

@@ -64,16 +64,23 @@ class Cluster(TopicRouter):
     ) -> T:
         """Send a request to a group's coordinator, and return `read(response)`, which may raise RequestError."""
         try:
-            if (address := self._coordinators.get(group)) is None:
-                found = await self.send(ApiKey.FIND_COORDINATOR, {"key": group, "key_type": 0})
-                check(self.side, found)
-                if len(self._coordinators) >= _MAX_COORDINATORS:
-                    self._coordinators.clear()
-                address = self._coordinators[group] = found.host, found.port
-            return read(await self._send(address, api, body, TIMEOUT_S))
+            address = self._coordinators.get(group)
+            if address is None:
+                address = await self._find_coordinator(group)
+            response = await self._send(address, api, body, TIMEOUT_S)
+            return read(response)
         except RequestError:
             self._coordinators.pop(group, None)
             raise
+
+    async def _find_coordinator(self, group: str) -> Address:
+        """Request the address of a group's coordinator, and cache it."""
+        response = await self.send(ApiKey.FIND_COORDINATOR, {"key": group, "key_type": 0})
+        check(self.side, response)
+        if len(self._coordinators) >= _MAX_COORDINATORS:
+            self._coordinators.clear()
+        self._coordinators[group] = (response.host, response.port)
+        return self._coordinators[group]
 
     async def append(
         self, broker: int, request: append_mirrored.AppendMirroredRequest

@@ -34,6 +34,7 @@ class Result:
     """The outcome of a comparison."""
 
     differences: dict[Topic, list[str]]
+    """One sentence for each difference. Every compared topic has an entry."""
     blockers: list[Problem] = field(default_factory=list)
     """What a promotion without `force` waits for: an unavailable cluster, and records that are not deleted yet."""
 
@@ -47,7 +48,7 @@ async def compare(
     result = await first.run(timeout_s)
     if not (final and first.may_succeed_later):
         return result
-    # A forced promotion does not start again, and one election should not cost it the comparison.
+    # A forced promotion stores its first result permanently. Retry once with new metadata, in case a leader has changed.
     mirror.source.stale.set()
     mirror.target.stale.set()
     await asyncio.sleep(_METADATA_WAIT_S)
@@ -55,6 +56,8 @@ async def compare(
 
 
 class _Comparison:
+    """One attempt to compare. `_topics` has only the topics whose source can be read."""
+
     def __init__(self, mirror: Mirror, groups: Groups, topics: list[Topic], *, final: bool) -> None:
         self._mirror, self._groups, self._final = mirror, groups, final
         self._result = Result({topic: [] for topic in topics})
@@ -73,7 +76,7 @@ class _Comparison:
 
     async def run(self, timeout_s: float | None) -> Result:
         for topic in self._result.differences:
-            self._name_known(topic)
+            self._add_known_differences(topic)
         parts = {
             "records": self._compare_records,
             "settings": self._compare_settings,
@@ -98,18 +101,19 @@ class _Comparison:
         except RequestError as error:
             self._fail(self._topics, part, problem_of(error))
 
-    def _name(self, topic: Topic, *texts: str) -> None:
+    def _add_differences(self, topic: Topic, *texts: str) -> None:
         self._result.differences[topic] += texts
 
     def _fail(self, topics: Iterable[Topic], part: str, problem: Problem) -> None:
+        """Report that a part of the comparison could not be read for these topics."""
         if problem.reason in UNAVAILABLE or part == "records":
             self._result.blockers.append(problem)
         for topic in topics:
             cause = rules.without_advice(problem).removeprefix(f"{topic.name}: ")
-            self._name(topic, f"{topic.name}: {part} not compared: {cause}")
+            self._add_differences(topic, f"{topic.name}: {part} not compared: {cause}")
 
-    def _name_known(self, topic: Topic) -> None:
-        """Name what needs no request. Until a promotion, the status has these as problems or as lag."""
+    def _add_known_differences(self, topic: Topic) -> None:
+        """Add the differences that need no request. Until a promotion, the status shows them as problems or as lag."""
         if not self._final:
             return
         if topic not in self._topics:
@@ -118,7 +122,7 @@ class _Comparison:
             self._fail([topic], "records, settings, groups and ACLs", cause)
         for partition in topic.existing:
             if (gap := partition.state.tombstone_gap) is not None:
-                self._name(
+                self._add_differences(
                     topic,
                     f"{partition.name}: the copy took longer than delete.retention.ms, so keys that were deleted at "
                     f"offset {gap} or later may have a value",
@@ -128,15 +132,16 @@ class _Comparison:
         in_source = await self._mirror.source.describe([topic.source_name for topic in self._topics])
         in_target = await self._mirror.target.describe([topic.name for topic in self._topics])
         for topic in self._topics:
-            theirs, ours = in_source.get(topic.source_name), in_target.get(topic.name)
-            origin = theirs and mirror_source(self._mirror.source.id or "", theirs.id_text)
+            source, target = in_source.get(topic.source_name), in_target.get(topic.name)
+            origin = mirror_source(self._mirror.source.id or "", source.id_text) if source else ""
             if not origin or older_sources.is_other_topic(topic.follows, origin):
-                self._name(topic, f"{topic.name}: the source topic was deleted or created again")
-            elif theirs and ours and len(theirs.leaders) != len(ours.leaders):
-                counts = f"{len(theirs.leaders)} in the source and {len(ours.leaders)} in the target"
-                self._name(topic, f"{topic.name}: the number of partitions is {counts}")
+                self._add_differences(topic, f"{topic.name}: the source topic was deleted or created again")
+            elif source and target and len(source.leaders) != len(target.leaders):
+                counts = f"{len(source.leaders)} in the source and {len(target.leaders)} in the target"
+                self._add_differences(topic, f"{topic.name}: the number of partitions is {counts}")
             # Another copier may have added partitions that this one has not seen yet.
-            for index in range(len(topic.existing), len(ours.leaders) if ours else 0):
+            target_count = len(target.leaders) if target else 0
+            for index in range(len(topic.existing), target_count):
                 self._fail([topic], "records", Problem(Reason.LAGGING, f"{topic.name}-{index} is new"))
 
     async def _compare_records(self) -> None:
@@ -144,20 +149,24 @@ class _Comparison:
         if self._final and mirror.spec.copy is None:
             await calls.for_each(partitions.values(), self._compare_history)
         # The target is read first, because a copier only moves it towards the source.
-        ours = await calls.list_ranges(mirror.target, [partition.key for partition in partitions.values()])
-        theirs = await calls.list_extents(mirror.source, list(partitions))
+        target_ranges = await calls.list_ranges(
+            mirror.target, [partition.key for partition in partitions.values()]
+        )
+        source_extents = await calls.list_extents(mirror.source, list(partitions))
         follows_deletions = "log start" in mirror.attempted and mirror.problem("log start") is None
 
         async def compare_log(partition: Partition) -> None:
             try:
-                source = calls.result_of(theirs[partition.source_key])
-                logs = differences.Logs(source, calls.result_of(ours[partition.key]), partition.state.cut)
+                source = calls.result_of(source_extents[partition.source_key])
+                logs = differences.Logs(
+                    source, calls.result_of(target_ranges[partition.key]), partition.state.cut
+                )
             except RequestError as error:
                 self._fail([partition.topic], "records", problem_of(error, partition.name))
                 return
             is_copying = follows_deletions and partition.verified_epoch is not None
             texts = differences.of_records(partition.name, logs, final=self._final, is_copying=is_copying)
-            self._name(partition.topic, *texts)
+            self._add_differences(partition.topic, *texts)
             if logs.purged:
                 message = f"{partition.name}: the records below offset {logs.purged.stop} are not deleted yet"
                 self._result.blockers.append(Problem(Reason.LAGGING, message))
@@ -171,7 +180,7 @@ class _Comparison:
         if partition.verified_epoch != self._mirror.source.leader(partition.source_key).epoch:
             await resume(self._mirror, partition)
         if partition.state.problem is not None:
-            self._name(partition.topic, rules.without_advice(partition.state.problem))
+            self._add_differences(partition.topic, rules.without_advice(partition.state.problem))
         elif partition.verified_epoch is None and partition.tracked.problem is not None:
             self._fail([partition.topic], "records", partition.tracked.problem)
 
@@ -182,57 +191,69 @@ class _Comparison:
         )
         in_target = await calls.describe_settings(mirror.target, [topic.name for topic in self._topics])
         for topic in self._topics:
-            theirs, ours = in_source[topic.source_name], in_target[topic.name]
-            if isinstance(theirs, RequestError):
-                self._fail([topic], "settings", problem_of(theirs))
-            elif isinstance(ours, RequestError):
-                self._fail([topic], "settings", problem_of(ours))
+            source, target = in_source[topic.source_name], in_target[topic.name]
+            if isinstance(source, RequestError):
+                self._fail([topic], "settings", problem_of(source))
+            elif isinstance(target, RequestError):
+                self._fail([topic], "settings", problem_of(target))
             else:
-                theirs = older_sources.translate_settings(theirs)
+                source = older_sources.translate_settings(source)
                 wanted = {
-                    **rules.copied_settings(theirs),
+                    **rules.copied_settings(source),
                     **(mirror.spec.copy.settings if mirror.spec.copy else {}),
                 }
-                self._name(topic, *differences.of_settings(topic.name, theirs, wanted, ours))
+                self._add_differences(topic, *differences.of_settings(topic.name, source, wanted, target))
 
     async def _compare_groups(self) -> None:
         groups, problems = await self._groups.read_both(self._partitions)
         for problem in problems:
             self._fail(self._topics, "groups", problem)
         # The ends are read last, so that a consumer's progress cannot look like an offset beyond the end.
-        read = [key for key in self._partitions if any(key in offsets.theirs for offsets in groups.values())]
-        ends = await calls.list_offsets(self._mirror.source, read, calls.LATEST)
+        committed_keys = [
+            key for key in self._partitions if any(key in offsets.in_source for offsets in groups.values())
+        ]
+        ends = await calls.list_offsets(self._mirror.source, committed_keys, calls.LATEST)
         for key, end in ends.items():
             if isinstance(end, RequestError):
                 self._fail([self._partitions[key].topic], "groups", problem_of(end))
         known_ends = {key: end for key, end in ends.items() if isinstance(end, int)}
         source_keys = {partition.key: key for key, partition in self._partitions.items()}
         for name, offsets in groups.items():
-            keys = offsets.theirs.keys() | {source_keys[key] for key in offsets.ours if key in source_keys}
+            keys = offsets.in_source.keys() | {
+                source_keys[key] for key in offsets.in_target if key in source_keys
+            }
             self._compare_group(name, offsets, sorted(keys), known_ends)
 
     def _compare_group(
         self, name: str, offsets: BothOffsets, keys: list[Key], ends: Mapping[Key, int]
     ) -> None:
-        places: dict[tuple[Topic, str], list[str]] = {}
+        """Report how a group's offsets differ. The partitions of a topic that differ in the same way share a sentence."""
+        partitions_by_difference: dict[tuple[Topic, str], list[str]] = {}
         for key in keys:
             partition = self._partitions[key]
-            theirs, ours, cut = offsets.theirs.get(key), offsets.ours.get(partition.key), partition.state.cut
-            if theirs and ours and ours.offset == cut and ours.offset < theirs.offset <= ends.get(key, 0):
-                continue  # the group has read the whole topic copy
-            if text := differences.of_group(theirs, ours, ends.get(key), final=self._final):
-                sides = (("source", theirs), ("target", ours))
-                values = ", ".join(f"{side} {committed.offset}" for side, committed in sides if committed)
-                places.setdefault((partition.topic, text), []).append(f"{partition.name} ({values})")
-        for (topic, text), partitions in places.items():
-            listed, others = partitions[:_MAX_PARTITIONS_PER_GROUP], partitions[_MAX_PARTITIONS_PER_GROUP:]
-            where = ", ".join(listed) + (f" and {len(others)} more" if others else "")
-            self._name(topic, f"group {name} {text.format(where)}")
+            source, target = offsets.in_source.get(key), offsets.in_target.get(partition.key)
+            if source and target:
+                is_at_end_of_copy = target.offset == partition.state.cut
+                if is_at_end_of_copy and target.offset < source.offset <= ends.get(key, 0):
+                    continue  # The group has read the whole topic copy, and later records in the source.
+            template = differences.of_group(source, target, ends.get(key), final=self._final)
+            if not template:
+                continue
+            sides = (("source", source), ("target", target))
+            values = ", ".join(f"{side} {committed.offset}" for side, committed in sides if committed)
+            partitions_by_difference.setdefault((partition.topic, template), []).append(
+                f"{partition.name} ({values})"
+            )
+        for (topic, template), partitions in partitions_by_difference.items():
+            listed = ", ".join(partitions[:_MAX_PARTITIONS_PER_GROUP])
+            if len(partitions) > _MAX_PARTITIONS_PER_GROUP:
+                listed += f" and {len(partitions) - _MAX_PARTITIONS_PER_GROUP} more"
+            self._add_differences(topic, f"group {name} {template.format(listed)}")
 
     async def _compare_acls(self) -> None:
         for rule, text in differences.of_acls(await read_acls(self._mirror)):
             if (topic := self._topic_of(rule)) is not None:
-                self._name(topic, text)
+                self._add_differences(topic, text)
 
     def _topic_of(self, rule: AclRule | None) -> Topic | None:
         """Return the topic under which a rule is named, or None if the rule concerns only other topics."""

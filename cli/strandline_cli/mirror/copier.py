@@ -27,7 +27,7 @@ from strandline_cli.mirror.promotion import Promotions
 from strandline_cli.mirror.records import Records
 from strandline_cli.mirror.resume import resume
 from strandline_cli.mirror.spec import MirrorSpec
-from strandline_cli.mirror.state import Mirror
+from strandline_cli.mirror.state import Mirror, Partition
 from strandline_cli.mirror.status import UNAVAILABLE, MirrorStatus, Problem, Reason, TopicStatus, format_time
 from strandline_cli.mirror.topics import Topics
 
@@ -43,6 +43,7 @@ _RETENTION_S: Final = 10.0
 _COMPARISON_S: Final = 30.0
 _NOT_RUNNING_MS: Final = 120_000
 _SUBJECTS: Final = {"acls": "ACLs", "log start": "deleting records", "promotions": "group cut-over.state"}
+"""The prefix of the message when a request of a step fails."""
 
 
 class Copier:
@@ -76,9 +77,10 @@ class Copier:
     @property
     def ready(self) -> bool:
         """Whether the copier has tried both clusters. Until then, the status lacks what earlier copiers have done."""
-        return {"source", "target"} <= self.mirror.attempted and (
-            "promotions" in self.mirror.attempted or self.mirror.problem("target") is not None
-        )
+        attempted = self.mirror.attempted
+        if "source" not in attempted or "target" not in attempted:
+            return False
+        return "promotions" in attempted or self.mirror.problem("target") is not None
 
     def update(self, spec: MirrorSpec) -> None:
         """Continue with a changed spec."""
@@ -136,29 +138,33 @@ class Copier:
 
     async def inspect(self) -> MirrorStatus:
         """Read both clusters once, change nothing, and return the status."""
-        mirror = self.mirror
         await self.discover()
-        problems = []
-        if mirror.problem("target") is None:
-            await self._attempt("promotions", self.promotions.read_requests)
-            partitions = [partition for topic in mirror.following() for partition in topic.existing]
-            await calls.for_each(partitions, lambda partition: resume(mirror, partition))
-            if mirror.problem("source") is None:
-                await self._attempt("groups", lambda: self.groups.copy(mirror.following(), write=False))
-                await self._attempt("acls", lambda: self.acls.copy(write=False))
-                await self._compare_log_starts()
-                await self._compare()
-                await self._watch_source()
-            for partition in partitions:
-                # One reading cannot show that the source is idle, so the running copier's observation counts.
-                idle_ms = (partition.state.observed_ms or 0) - (partition.state.changed_ms or math.inf)
-                partition.changed_at = partition.confirmed_at - idle_ms / 1000
-            saved_ms = max((entry.saved.saved_ms or 0 for entry in partitions if entry.saved), default=0)
-            if saved_ms and mirror.clock.now_ms() - saved_ms > _NOT_RUNNING_MS:
-                message = f"no copier has saved a checkpoint since {format_time(saved_ms)}; start one"
-                problems.append(Problem(Reason.COPIER_NOT_RUNNING, message))
+        if self.mirror.problem("target") is not None:
+            return self._status(math.inf)
+        partitions = await self._inspect_partitions()
+        not_running = _check_copier_runs(partitions, self.mirror.clock)
         status = self._status(math.inf)
-        return replace(status, problems=(*status.problems, *problems))
+        if not_running is None:
+            return status
+        return replace(status, problems=(*status.problems, not_running))
+
+    async def _inspect_partitions(self) -> list[Partition]:
+        """Run the steps once without their writes, and return the partitions of the following topics."""
+        mirror = self.mirror
+        await self._attempt("promotions", self.promotions.read_requests)
+        partitions = [partition for topic in mirror.following() for partition in topic.existing]
+        await calls.for_each(partitions, lambda partition: resume(mirror, partition))
+        if mirror.problem("source") is None:
+            await self._attempt("groups", lambda: self.groups.copy(mirror.following(), write=False))
+            await self._attempt("acls", lambda: self.acls.copy(write=False))
+            await self._compare_log_starts()
+            await self._compare()
+            await self._watch_source()
+        for partition in partitions:
+            # One reading cannot show that the source is idle, so the idle time comes from the running copier's checkpoint.
+            idle_ms = (partition.state.observed_ms or 0) - (partition.state.changed_ms or math.inf)
+            partition.changed_at = partition.confirmed_at - idle_ms / 1000
+        return partitions
 
     async def outcome(self) -> MirrorStatus:
         """Return the status immediately after a promotion, with all differences. Raises RequestError."""
@@ -196,13 +202,17 @@ class Copier:
         return self._status(self.mirror.clock.monotonic())
 
     def _status(self, now: float) -> MirrorStatus:
+        """Return the status with the problems that are lasting at `now`. With `math.inf`, every problem is lasting."""
         mirror = self.mirror
         problems: list[Problem] = []
-        # An unavailable cluster fails every step, and is reported once.
-        for step in sorted(mirror.step_problems, key=lambda step: step not in ("source", "target")):
+        surveys_first = sorted(mirror.step_problems, key=lambda step: step not in ("source", "target"))
+        for step in surveys_first:
             problem = mirror.step_problems[step].lasting(now)
-            if problem and not any(problem.reason == other.reason in UNAVAILABLE for other in problems):
-                problems.append(problem)
+            if problem is None:
+                continue
+            if problem.reason in UNAVAILABLE and any(other.reason == problem.reason for other in problems):
+                continue  # An unavailable cluster fails every step, and is reported once.
+            problems.append(problem)
         topics = tuple(progress.topic_status(mirror, topic, now) for topic in mirror.topics.values())
         if not topics and all(side in mirror.attempted and not mirror.problem(side) for side in Side):
             message = "the source has no selected topic that the copier may describe; check spec.topics and the ACLs"
@@ -211,31 +221,33 @@ class Copier:
             mirror.clock.now_ms(),
             topics,
             tuple(problems),
-            len(self.groups.copied),
-            tuple(sorted(self.groups.ahead)),
-            self.acls.count,
-            mirror.copied_bytes,
+            groups=len(self.groups.copied),
+            groups_ahead=tuple(sorted(self.groups.ahead)),
+            acls=self.acls.count,
+            copied_bytes=mirror.copied_bytes,
         )
 
     async def _attempt(self, name: str, step: Step) -> None:
+        """Run a step once, and record its outcome under `name`."""
         try:
             self.mirror.note(name, await step())
         except RequestError as error:
-            if not (name == "acls" and progress.is_paused(self.mirror)):
-                self.mirror.note(name, problem_of(error, _SUBJECTS.get(name, "")))
+            if name == "acls" and progress.is_paused(self.mirror):
+                return  # The step's current problem pauses the copy, and a failed request must not end that pause.
+            self.mirror.note(name, problem_of(error, _SUBJECTS.get(name, "")))
 
     async def _repeat(self, name: str, step: Step, interval_s: float) -> None:
         while True:
             await self._attempt(name, step)
             problem = self.mirror.problem(name)
-            await asyncio.sleep(
-                min(interval_s, _RETRY_S) if problem and problem.reason in UNAVAILABLE else interval_s
-            )
+            is_unavailable = problem is not None and problem.reason in UNAVAILABLE
+            await asyncio.sleep(min(interval_s, _RETRY_S) if is_unavailable else interval_s)
 
     async def _survey_once(self, cluster: Cluster) -> None:
         await self._attempt(cluster.side.value, lambda: self.topics.survey(cluster))
 
     async def _survey(self, cluster: Cluster) -> None:
+        """Read a cluster's metadata regularly, and earlier if a request has failed or a step has marked it as stale."""
         while True:
             cluster.stale.clear()
             await self._survey_once(cluster)
@@ -265,5 +277,15 @@ class Copier:
 
     async def _watch_source(self) -> None:
         # The other steps report failures. After a promotion, the source may be gone.
-        if await offsets.watch_source(self.mirror, self.mirror.handled()):
+        failures = await offsets.watch_source(self.mirror, self.mirror.handled())
+        if failures:
             self.mirror.source.stale.set()
+
+
+def _check_copier_runs(partitions: list[Partition], clock: Clock) -> Problem | None:
+    """Return a problem if the newest checkpoint is so old that no copier can be running."""
+    saved_ms = max((partition.saved.saved_ms or 0 for partition in partitions if partition.saved), default=0)
+    if saved_ms and clock.now_ms() - saved_ms > _NOT_RUNNING_MS:
+        message = f"no copier has saved a checkpoint since {format_time(saved_ms)}; start one"
+        return Problem(Reason.COPIER_NOT_RUNNING, message)
+    return None

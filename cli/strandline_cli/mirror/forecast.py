@@ -47,8 +47,10 @@ async def stalls(mirror: Mirror, topics: Sequence[Topic], sizes: Mapping[Key, in
         note(topic, older_sources.check_message_format(topic.name, topic.source_settings or {}))
         if _outlasts_tombstones(topic, sizes):
             note(topic, Problem(Reason.TOMBSTONES_MAY_BE_MISSING, _short_retention(topic, "will")))
-        indexes = topic.source.leaders if topic.source else ()
-        partitions += topic.partitions or [Partition(topic, index) for index in sorted(indexes)]
+        if topic.partitions:
+            partitions += topic.partitions
+        elif topic.source is not None:
+            partitions += [Partition(topic, index) for index in sorted(topic.source.leaders)]
     await calls.for_each(partitions, try_partition)
     return sorted(problems.values())
 
@@ -65,10 +67,11 @@ def _outlasts_tombstones(topic: Topic, sizes: Mapping[Key, int]) -> bool:
     """Return whether even a fast first pass takes longer than the source keeps tombstones."""
     if topic.target is not None or topic.source is None:
         return False
-    largest = max(sizes.get((topic.name, index), 0) for index in topic.source.leaders)
-    return largest > FETCH_BYTES and rules.may_lack_tombstones(
-        0, largest // _FAST_BYTES_PER_MS, topic.settings
-    )
+    largest_bytes = max(sizes.get((topic.name, index), 0) for index in topic.source.leaders)
+    if largest_bytes <= FETCH_BYTES:
+        return False
+    first_pass_ms = largest_bytes // _FAST_BYTES_PER_MS
+    return rules.may_lack_tombstones(0, first_pass_ms, topic.settings)
 
 
 def _short_retention(topic: Topic, verb: str) -> str:
@@ -88,29 +91,34 @@ async def _try_next_step(mirror: Mirror, partition: Partition) -> Problem | None
         if partition.verified_epoch is None:
             return partition.tracked.problem
     position, leader = partition.copied or 0, source.leader(key)
-    offset = max(position, await calls.list_offset(source, key, calls.EARLIEST))
-    is_behind = offset < await calls.list_offset(source, key, calls.LATEST)
-    wanted = [calls.Position(key, topic.source.id, leader.epoch, offset)]
-    rows = await calls.fetch(source, leader.broker, wanted, _SAMPLE_BYTES, _FETCH_WAIT_MS if is_behind else 0)
+    log_start = await calls.list_offset(source, key, calls.EARLIEST)
+    log_end = await calls.list_offset(source, key, calls.LATEST)
+    offset = max(position, log_start)
+    wait_ms = _FETCH_WAIT_MS if offset < log_end else 0
+    positions = [calls.Position(key, topic.source.id, leader.epoch, offset)]
+    rows = await calls.fetch(source, leader.broker, positions, _SAMPLE_BYTES, wait_ms)
+    row = rows.get(key)
     # The source may throttle the fetch, or retention may have passed the offset meanwhile.
-    if (row := rows.get(key)) is None or row.error_code == ErrorCode.OFFSET_OUT_OF_RANGE:
+    if row is None or row.error_code == ErrorCode.OFFSET_OUT_OF_RANGE:
         return None
     check(Side.SOURCE, row)
     chunk = rules.take_batches(partition.name, row.records or b"", position, None)
     if not isinstance(chunk, rules.Chunk):
         return chunk
-    gap, now_ms = chunk.first_gap if position else None, mirror.clock.now_ms()
+    # An empty target has no record that a missing tombstone would have deleted.
+    gap = chunk.first_gap if position else None
+    now_ms = mirror.clock.now_ms()
     problem = rules.check_tombstones(partition.name, gap, partition.state.complete_ms, now_ms, topic.settings)
     return problem or _check_append(partition, chunk)
 
 
 def _check_append(partition: Partition, chunk: rules.Chunk) -> Problem | None:
     """Validate batches as the target's leader would, once it has the source's settings."""
-    ours = partition.topic.target_settings or {}
-    settings = {name: setting.value for name, setting in ours.items()}
+    target_settings = partition.topic.target_settings or {}
+    settings = {name: setting.value for name, setting in target_settings.items()}
     try:
         config = LogConfig.from_topic_config(
-            settings | rules.changed_settings(partition.topic.settings, ours)
+            settings | rules.changed_settings(partition.topic.settings, target_settings)
         )
     except ValueError:
         return None  # the plan reports that the target rejects these settings

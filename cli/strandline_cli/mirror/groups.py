@@ -1,4 +1,9 @@
-"""Copies the offsets of the selected groups in the following topics, only forwards and only up to the copied records."""
+"""Copies the committed offsets of the selected consumer groups and share groups to the target.
+
+Records keep their offsets, so a group's offset needs no translation. It only moves forwards in the target, and never
+beyond the copied records. For example, if a group is at offset 120 in the source and the copy ends at 100, the group gets
+offset 100 now, and 120 in a later pass. Promoted topics are left alone.
+"""
 
 from __future__ import annotations
 
@@ -20,6 +25,7 @@ from strandline_cluster.mirroring import is_copier_group
 
 _RECOMMIT_S: Final = 3600.0
 """Unchanged offsets are committed again, because they would expire in a standby."""
+_NO_OFFSET: Final = Committed(-1)
 _HAS_MEMBERS: Final = (ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.ILLEGAL_GENERATION, ErrorCode.NON_EMPTY_GROUP)
 _NOT_IN_SOURCE: Final = (ErrorCode.GROUP_AUTHORIZATION_FAILED, ErrorCode.UNSUPPORTED_VERSION)
 """How a source can reject the request for a group that only the target has."""
@@ -28,8 +34,8 @@ _NOT_IN_SOURCE: Final = (ErrorCode.GROUP_AUTHORIZATION_FAILED, ErrorCode.UNSUPPO
 class BothOffsets(NamedTuple):
     """A group's offsets in both clusters, by the partition's key in each."""
 
-    theirs: Mapping[Key, Committed]
-    ours: Mapping[Key, Committed]
+    in_source: Mapping[Key, Committed]
+    in_target: Mapping[Key, Committed]
 
 
 class Groups:
@@ -43,20 +49,14 @@ class Groups:
         self.copied: set[str] = set()
         """The groups that have offsets in mirrored topics."""
         self.ahead: set[str] = set()
+        """The groups that have a higher offset in the target than in the source."""
 
     async def copy(
         self, topics: Iterable[Topic], *, final: bool = False, write: bool = True
     ) -> Problem | None:
         """Copy the offsets in these topics, and return the first problem. `final` waits for open transactions."""
         async with self._passing:
-            partitions = {
-                partition.source_key: partition
-                for topic in topics
-                if topic.source is not None and topic.is_following
-                for partition in topic.existing
-                # After a truncation, the source's offsets refer to other records.
-                if not (partition.state.problem and partition.state.problem.reason in rules.CHANGED_HISTORY)
-            }
+            partitions = _copyable_partitions(topics)
             if not partitions:
                 return None
             groups, problems = await self.list_groups()
@@ -67,8 +67,8 @@ class Groups:
             unlisted: dict[str, bool] = {}
             if final and not problems:
                 # A listing omits groups whose coordinator is moving or offline. Earlier passes have copied their names.
-                known, problems = await _list_groups(self._mirror.target, self._mirror.spec.groups)
-                unlisted = {name: is_share for name, is_share in known.items() if name not in groups}
+                target_groups, problems = await _list_groups(self._mirror.target, self._mirror.spec.groups)
+                unlisted = {name: is_share for name, is_share in target_groups.items() if name not in groups}
                 groups |= unlisted
 
             async def copy_group(name: str) -> None:
@@ -77,13 +77,13 @@ class Groups:
                 except RequestError as error:
                     if name in unlisted and error.code in _NOT_IN_SOURCE:
                         return
-                    message = f"group {name} has members in the target and is behind the source; stop them"
-                    has_members = error.code in _HAS_MEMBERS
-                    problems.append(
-                        Problem(Reason.GROUPS_NOT_COPIED, message)
-                        if has_members
-                        else problem_of(error, f"group {name}")
-                    )
+                    if error.code in _HAS_MEMBERS:
+                        message = (
+                            f"group {name} has members in the target and is behind the source; stop them"
+                        )
+                        problems.append(Problem(Reason.GROUPS_NOT_COPIED, message))
+                    else:
+                        problems.append(problem_of(error, f"group {name}"))
 
             await calls.for_each(sorted(groups), copy_group)
             return min(problems, default=None)
@@ -102,12 +102,14 @@ class Groups:
             try:
                 # The target is read first. Otherwise, a copier could move it past the offsets read in the source.
                 read = _share_offsets if in_target.get(name, is_share) else calls.fetch_offsets
-                ours = await read(mirror.target, self._target_name(name))
-                theirs = await self._read_source(name, partitions, is_share=in_source.get(name, is_share))
+                target_offsets = await read(mirror.target, self._target_name(name))
+                source_offsets = await self._read_source(
+                    name, partitions, is_share=in_source.get(name, is_share)
+                )
             except RequestError as error:
                 problems.append(problem_of(error, f"group {name}"))
             else:
-                groups[name] = BothOffsets(theirs, ours)
+                groups[name] = BothOffsets(source_offsets, target_offsets)
 
         await calls.for_each(sorted(in_source | in_target), read_group)
         return groups, problems + target_problems
@@ -130,65 +132,88 @@ class Groups:
         """Return whether each selected group of the source is a share group, and the problems of the listing."""
         spec, source = self._mirror.spec, self._mirror.source
         selectors = tuple(map(Selector, spec.copy.groups)) if spec.copy else spec.groups
-        found, problems = await _list_groups(source, selectors)
-        if not problems:
-            # The listing hides groups that the copier may not describe. A request by name reports the denial.
-            empty = [
-                entry.text for entry in selectors if entry.is_prefix and not any(map(entry.matches, found))
-            ]
-            problems = await _check_prefixes(source, empty)
-            names = [
-                entry.text for entry in selectors if not entry.is_prefix and not is_copier_group(entry.text)
-            ]
-            found = dict.fromkeys(names, False) | found
-        return found, problems
+        listed, problems = await _list_groups(source, selectors)
+        if problems:
+            return listed, problems
+        # The listing hides groups that the copier may not describe. A request by name reports the denial.
+        unmatched_prefixes = []
+        exact_names = []
+        for selector in selectors:
+            if selector.is_prefix:
+                if not any(selector.matches(name) for name in listed):
+                    unmatched_prefixes.append(selector.text)
+            elif not is_copier_group(selector.text):
+                exact_names.append(selector.text)
+        problems = await _check_prefixes(source, unmatched_prefixes)
+        return dict.fromkeys(exact_names, False) | listed, problems
 
     async def _copy(
         self, name: str, partitions: Mapping[Key, Partition], *, is_share: bool, final: bool, write: bool
     ) -> None:
         mirror, target_name = self._mirror, self._target_name(name)
-        theirs = await self._read_source(name, partitions, is_share=is_share, stable=final)
-        if not theirs:
+        source_offsets = await self._read_source(name, partitions, is_share=is_share, stable=final)
+        if not source_offsets:
             self.copied.discard(name)
             self.ahead.discard(name)
             return
-        ours = await (_share_offsets if is_share else calls.fetch_offsets)(mirror.target, target_name)
+        read_offsets = _share_offsets if is_share else calls.fetch_offsets
+        target_offsets = await read_offsets(mirror.target, target_name)
         now = mirror.clock.monotonic()
-        is_old = not is_share and now >= self._committed_at.get(name, -math.inf) + _RECOMMIT_S
-        moved, unchanged, is_ahead = {}, {}, False
-        for key, committed in theirs.items():
+        needs_renewal = not is_share and now >= self._committed_at.get(name, -math.inf) + _RECOMMIT_S
+        moved: dict[Key, Committed] = {}
+        unchanged: dict[Key, Committed] = {}
+        is_ahead = False
+        for key, committed in source_offsets.items():
             partition = partitions[key]
-            current = ours.get(partition.key, Committed(-1))
-            is_ahead |= current.offset > committed.offset
+            current = target_offsets.get(partition.key, _NO_OFFSET)
+            if current.offset > committed.offset:
+                is_ahead = True
             if partition.copied is None or partition.topic.promoted:
                 continue
-            if (offset := min(committed.offset, partition.copied)) > current.offset:
+            offset = min(committed.offset, partition.copied)
+            if offset > current.offset:
                 moved[partition.key] = committed._replace(offset=offset)
-            elif committed.offset == current.offset and committed != current:
-                unchanged[partition.key] = committed  # only the metadata is new
-            elif is_old and offset == current.offset:
+            elif committed.offset == current.offset and committed.metadata != current.metadata:
+                unchanged[partition.key] = committed
+            elif needs_renewal and offset == current.offset:
                 unchanged[partition.key] = current
         self.copied.add(name)
-        (self.ahead.add if is_ahead else self.ahead.discard)(name)
+        if is_ahead:
+            self.ahead.add(name)
+        else:
+            self.ahead.discard(name)
         if not write or not (moved or unchanged):
             return
+        write_offsets = _alter_share_offsets if is_share else calls.commit_offsets
         try:
-            await (_alter_share_offsets if is_share else calls.commit_offsets)(
-                mirror.target, target_name, moved | unchanged
-            )
+            await write_offsets(mirror.target, target_name, moved | unchanged)
         except RequestError as error:
-            # The offsets of a group with members do not expire.
+            # A group with members rejects the commit. Its offsets do not expire, so that matters only if one moves.
             if moved or error.code not in _HAS_MEMBERS:
                 raise
-        if is_old:
+        if needs_renewal:
             self._committed_at[name] = now
+
+
+def _copyable_partitions(topics: Iterable[Topic]) -> dict[Key, Partition]:
+    """Return the partitions in which group offsets are copied, by their key in the source."""
+    partitions = {}
+    for topic in topics:
+        if topic.source is None or not topic.is_following:
+            continue
+        for partition in topic.existing:
+            problem = partition.state.problem
+            if problem is not None and problem.reason in rules.CHANGED_HISTORY:
+                continue  # After a truncation, the source's offsets refer to other records.
+            partitions[partition.source_key] = partition
+    return partitions
 
 
 async def _list_groups(
     cluster: Cluster, selectors: Sequence[Selector]
 ) -> tuple[dict[str, bool], list[Problem]]:
     """Return whether each selected group that the brokers list is a share group, and the failures."""
-    found: dict[str, bool] = {}
+    is_share_by_name: dict[str, bool] = {}
     problems: list[Problem] = []
 
     async def list_broker(broker: int) -> None:
@@ -200,14 +225,12 @@ async def _list_groups(
             return
         for group in response.groups:
             if selects(selectors, group.group_id) and not is_copier_group(group.group_id):
-                found[group.group_id] = "share" in (
-                    group.protocol_type,
-                    getattr(group, "group_type", "").lower(),
-                )
+                group_type = getattr(group, "group_type", "").lower()  # Older versions lack this field.
+                is_share_by_name[group.group_id] = "share" in (group.protocol_type, group_type)
 
     if selectors:
         await calls.for_each(cluster.brokers, list_broker)
-    return found, problems
+    return is_share_by_name, problems
 
 
 async def _check_prefixes(source: Cluster, prefixes: Sequence[str]) -> list[Problem]:
@@ -241,7 +264,7 @@ async def _share_offsets(
     """
 
     def read(response: Any) -> dict[Key, Committed]:
-        found = {}
+        start_offsets = {}
         for described in response.groups:
             if described.error_code == ErrorCode.GROUP_ID_NOT_FOUND:
                 continue
@@ -250,10 +273,13 @@ async def _share_offsets(
                 for row in topic.partitions:
                     check(cluster.side, row)
                     key = topic.topic_name, row.partition_index
-                    finished = (ends or {}).get(key, 0) if getattr(row, "lag", -1) == 0 else 0
-                    if row.start_offset >= 0:
-                        found[key] = Committed(max(row.start_offset, finished))
-        return found
+                    if row.start_offset < 0:
+                        continue
+                    offset = row.start_offset
+                    if ends and getattr(row, "lag", -1) == 0:
+                        offset = max(offset, ends.get(key, 0))
+                    start_offsets[key] = Committed(offset)
+        return start_offsets
 
     body = {"groups": [{"group_id": group, "topics": None}]}
     return await cluster.send_to_coordinator(group, ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS, body, read)

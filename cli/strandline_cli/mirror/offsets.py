@@ -14,6 +14,16 @@ from strandline_cli.mirror.state import Mirror, Partition, Topic
 from strandline_cluster.mirroring import checkpoint_group
 
 _IDLE_SAVE_MS: Final = 60_000
+_SAVED_ON_CHANGE: Final = (
+    "offset",
+    "source_end",
+    "first_offset",
+    "epoch",
+    "problem",
+    "expired_below",
+    "missing_below",
+)
+"""A checkpoint is saved in the next pass if one of these fields has changed."""
 _ALLOW_DELETION: Final = (
     "to delete them here, the Cluster needs `kafkaAdmin: All` and brokers as new as the copier"
 )
@@ -27,41 +37,50 @@ async def watch_source(mirror: Mirror, topics: Iterable[Topic]) -> list[RequestE
         mirror.source, [partition.source_key for partition in partitions], calls.LATEST
     )
     for partition in partitions:
-        if isinstance(end := ends[partition.source_key], int) and partition.topic.source:
+        end = ends[partition.source_key]
+        if isinstance(end, int) and partition.topic.source:
             partition.observe_source(end, sent_at, mirror.clock)
     return [end for end in ends.values() if isinstance(end, RequestError)]
 
 
 async def watch_target(mirror: Mirror) -> None:
     """Notice when the target's log changes without this copier, which no append reveals while the source is idle."""
-    before = {
+    copied_before = {
         partition: partition.copied
         for topic in mirror.following()
         for partition in topic.existing
         if partition.copied is not None and not partition.appending
     }
-    ends = await calls.list_offsets(mirror.target, [partition.key for partition in before], calls.LATEST)
-    for partition, copied in before.items():
+    ends = await calls.list_offsets(
+        mirror.target, [partition.key for partition in copied_before], calls.LATEST
+    )
+    for partition, copied in copied_before.items():
         end = ends[partition.key]
-        if isinstance(end, int) and end != copied == partition.copied and not partition.busy:
-            partition.verified_epoch = partition.copied = None
+        if not isinstance(end, int):
+            continue
+        if partition.busy or partition.copied != copied:
+            continue  # This copier may have moved the end itself during the request.
+        if end != copied:
+            partition.verified_epoch = None
+            partition.copied = None
             mirror.work.set()
 
 
 async def follow_log_start(mirror: Mirror, topics: Iterable[Topic]) -> None:
     """Delete the records that the source has deleted, whatever its cleanup policy is by now. Raises RequestError."""
-    starts = {
-        partition.key: start
-        for topic in topics
-        for partition in topic.existing
-        if (start := _wanted_start(partition)) > partition.target_start
-    }
+    starts = {}
+    for topic in topics:
+        for partition in topic.existing:
+            start = _wanted_start(partition)
+            if start > partition.target_start:
+                starts[partition.key] = start
     partitions = {partition.key: partition for topic in mirror.following() for partition in topic.existing}
     failures = []
     for broker, keys in calls.by_leader(mirror.target, starts).items():
         body = {"topics": by_topic((key, {"offset": starts[key]}) for key in keys), "timeout": 5000}
         try:
-            rows = calls.rows_of((await mirror.target.send(ApiKey.DELETE_RECORDS, body, broker)).topics)
+            response = await mirror.target.send(ApiKey.DELETE_RECORDS, body, broker)
+            rows = calls.rows_of(response.topics)
             for key, row in rows.items():
                 if not row.error_code and key in partitions:
                     partitions[key].target_start = row.low_watermark
@@ -77,6 +96,7 @@ async def follow_log_start(mirror: Mirror, topics: Iterable[Topic]) -> None:
 
 
 def _wanted_start(partition: Partition) -> int:
+    """Return the offset below which the target should delete its records. 0 deletes nothing."""
     if partition.state.cut is not None:
         # A topic copy keeps what the source deletes later.
         return min(partition.state.first_offset or 0, partition.copied or 0)
@@ -96,25 +116,30 @@ async def compare_log_starts(mirror: Mirror, topics: Iterable[Topic]) -> list[Re
     failures = [start for start in starts.values() if isinstance(start, RequestError)]
 
     async def compare(topic: Topic) -> None:
-        moved = {
-            partition: start
-            for partition in existing[topic]
-            if isinstance(start := starts[partition.key], int)
-            and (start > (partition.state.expired_below or 0) or partition.state.missing_below is not None)
-        }
-        source = topic.settings
-        target = {name: setting.value for name, setting in (topic.target_settings or {}).items()}
-        since_ms = rules.retained_since_ms(source, mirror.clock.now_ms())
+        unexplained_starts = {}
+        for partition in existing[topic]:
+            start = starts[partition.key]
+            if not isinstance(start, int):
+                continue
+            has_moved = start > (partition.state.expired_below or 0)
+            if has_moved or partition.state.missing_below is not None:
+                unexplained_starts[partition] = start
+        source_settings = topic.settings
+        target_settings = {name: setting.value for name, setting in (topic.target_settings or {}).items()}
+        since_ms = rules.retained_since_ms(source_settings, mirror.clock.now_ms())
         retained = await calls.list_offsets(
             mirror.source,
-            [partition.source_key for partition in moved],
+            [partition.source_key for partition in unexplained_starts],
             calls.EARLIEST if since_ms is None else since_ms,
         )
-        for partition, start in moved.items():
-            if isinstance(first := retained[partition.source_key], RequestError):
-                failures.append(first)
+        for partition, start in unexplained_starts.items():
+            retained_from = retained[partition.source_key]
+            if isinstance(retained_from, RequestError):
+                failures.append(retained_from)
             elif topic.source and not topic.promoted:
-                partition.state = rules.judge_log_start(partition.state, start, first, source, target)
+                partition.state = rules.judge_log_start(
+                    partition.state, start, retained_from, source_settings, target_settings
+                )
 
     await calls.for_each(existing, compare)
     return failures
@@ -128,17 +153,10 @@ async def save_checkpoints(mirror: Mirror) -> None:
         saved, state = partition.saved, partition.state
         if saved is None or not 0 <= now_ms - (saved.saved_ms or 0) < _IDLE_SAVE_MS:
             return True
-        fields = (
-            "offset",
-            "source_end",
-            "first_offset",
-            "epoch",
-            "problem",
-            "expired_below",
-            "missing_below",
-        )
         has_lost_source = partition.tracked.problem is not None and saved.observed_ms != state.observed_ms
-        return has_lost_source or any(getattr(saved, name) != getattr(state, name) for name in fields)
+        return has_lost_source or any(
+            getattr(saved, name) != getattr(state, name) for name in _SAVED_ON_CHANGE
+        )
 
     async def save(topic: Topic) -> None:
         problem = None

@@ -111,7 +111,9 @@ async def make_plan(copier: Copier) -> Plan:
     """Read both clusters, and return the plan."""
     mirror, plan = copier.mirror, Plan()
     await copier.discover()
-    if problems := [problem for step in ("source", "target") if (problem := mirror.problem(step))]:
+    survey_results = (mirror.problem("source"), mirror.problem("target"))
+    problems = [problem for problem in survey_results if problem is not None]
+    if problems:
         return Plan(problems=problems)
     status = copier.status()
     plan.problems += status.problems
@@ -167,13 +169,14 @@ async def _read_sizes(source: Cluster, topics: Collection[Topic]) -> dict[Key, i
     """Return the bytes of each partition on its leader's disk."""
     sizes: dict[Key, int] = {}
     keys = list(chain.from_iterable(map(_source_partitions, topics)))
-    for broker, led in calls.by_leader(source, keys).items():
+    for broker, broker_keys in calls.by_leader(source, keys).items():
         indexes: dict[str, list[int]] = {}
-        for name, index in led:
+        for name, index in broker_keys:
             indexes.setdefault(name, []).append(index)
         body = {"topics": [{"topic": name, "partitions": partitions} for name, partitions in indexes.items()]}
         with contextlib.suppress(RequestError):  # the plan shows the size as unknown
-            for directory in (await source.send(ApiKey.DESCRIBE_LOG_DIRS, body, broker)).results:
+            response = await source.send(ApiKey.DESCRIBE_LOG_DIRS, body, broker)
+            for directory in response.results:
                 sizes |= {key: row.partition_size for key, row in calls.rows_of(directory.topics).items()}
     return sizes
 
@@ -277,10 +280,10 @@ async def _add_acls(copier: Copier, plan: Plan) -> None:
     mirror = copier.mirror
     acls = await read_acls(mirror)
     plan.acls, plan.deleted_acls = sorted(acls.wanted & acls.selected), sorted(acls.surplus)
-    plan.skipped_acls = sum(not rules.narrow(rule, mirror.spec) for rule in acls.theirs or ())
+    plan.skipped_acls = sum(not rules.narrow(rule, mirror.spec) for rule in acls.in_source or ())
     plan.warnings += [text for _, text in differences.omitted_acls(acls)]
-    if acls.ours is None or acls.theirs is None:
-        if acls.theirs:
+    if acls.in_target is None or acls.in_source is None:
+        if acls.in_source:
             plan.problems.append(AUTHORIZATION_DISABLED)
         return
     problem = check_rules(acls.missing)

@@ -83,14 +83,20 @@ class MirrorPod:
         copier.remember_promoted(self._promoted_names)
         task = asyncio.create_task(copier.run())
         try:
-            while not (await asyncio.wait([task], timeout=POLL_S))[0]:
+            while True:
+                finished, _ = await asyncio.wait([task], timeout=POLL_S)
+                if finished:
+                    break
                 mirror = await self._mirror.read() or mirror
-                wanted = MirrorSpec.from_manifest(mirror)
-                if dataclasses.replace(wanted, promote=spec.promote) != spec:
+                new_spec = MirrorSpec.from_manifest(mirror)
+                # The running copier can apply a change of `promote`. Any other change needs a new copier.
+                has_new_selection = dataclasses.replace(new_spec, promote=spec.promote) != spec
+                if has_new_selection:
                     self._promoted_names = copier.promoted_names()
                     return mirror
-                if wanted != spec:
-                    copier.update(spec := wanted)
+                if new_spec != spec:
+                    spec = new_spec
+                    copier.update(spec)
                 if copier.ready:
                     await self._publish(copier, spec, mirror["metadata"]["generation"])
             task.result()

@@ -32,28 +32,38 @@ _FRESH_S: Final = 5.0
 
 def topic_status(mirror: Mirror, topic: Topic, now: float) -> TopicStatus:
     """Return a topic's status. Failures are reported if they are lasting at the time `now`."""
-    sources = (topic.mismatch, *topic.step_problems.values())
-    problems = [problem for tracked in sources if (problem := tracked.lasting(now))]
     if topic.promoted and (topic.partitions or topic.target is None):
         return _promoted_status(mirror, topic)
+    problems = []
+    for tracked in (topic.mismatch, *topic.step_problems.values()):
+        problem = tracked.lasting(now)
+        if problem is not None:
+            problems.append(problem)
     partitions = tuple(_partition_status(partition, now) for partition in topic.partitions)
-    reasons = [
-        problem.reason for problem in (*problems, *(partition.problem for partition in partitions)) if problem
-    ]
-    if any(reason not in _NOT_STALLED for reason in reasons) or is_paused(mirror):
-        state = TopicState.STALLED
-    elif not topic.partitions:
-        state = TopicState.PENDING
-    else:
-        state = (
-            TopicState.PROMOTING if mirror.request(topic) and not mirror.spec.copy else TopicState.FOLLOWING
-        )
-    waiting = blockers(mirror, topic)
-    if (failure := topic.step_problems.get("promote")) and failure.problem:
-        waiting.append(failure.problem)
+    partition_problems = [partition.problem for partition in partitions if partition.problem]
+    state = _unpromoted_state(mirror, topic, problems + partition_problems)
+    waiting_for = blockers(mirror, topic)
+    last_attempt = topic.step_problems.get("promote")
+    if last_attempt is not None and last_attempt.problem is not None:
+        waiting_for.append(last_attempt.problem)
     return TopicStatus(
-        topic.name, state, partitions, tuple(problems), tuple(waiting), differences=tuple(topic.differences)
+        topic.name,
+        state,
+        partitions,
+        tuple(problems),
+        tuple(waiting_for),
+        differences=tuple(topic.differences),
     )
+
+
+def _unpromoted_state(mirror: Mirror, topic: Topic, problems: list[Problem]) -> TopicState:
+    if any(problem.reason not in _NOT_STALLED for problem in problems) or is_paused(mirror):
+        return TopicState.STALLED
+    if not topic.partitions:
+        return TopicState.PENDING
+    if mirror.request(topic) and not mirror.spec.copy:
+        return TopicState.PROMOTING
+    return TopicState.FOLLOWING
 
 
 def is_paused(mirror: Mirror) -> bool:
@@ -64,11 +74,8 @@ def is_paused(mirror: Mirror) -> bool:
 
 def blockers(mirror: Mirror, topic: Topic) -> list[Problem]:
     """Return what a guarded promotion of a topic waits for."""
-    if (
-        mirror.spec.copy is not None
-        and topic.partitions
-        and all(entry.is_complete for entry in topic.partitions)
-    ):
+    is_topic_copy = mirror.spec.copy is not None
+    if is_topic_copy and topic.partitions and all(partition.is_complete for partition in topic.partitions):
         return []
     if topic.mismatch.problem is not None:
         return [topic.mismatch.problem]
@@ -79,23 +86,33 @@ def blockers(mirror: Mirror, topic: Topic) -> list[Problem]:
     now = mirror.clock.monotonic()
     # The marker of a transaction may be among the skipped records of a repartition topic. Its records are deleted, too.
     may_skip = rules.is_repartition_topic(topic.name, topic.settings)
-    found = []
+    statuses_with_idle_s = []
     for partition in topic.partitions:
         status = _partition_status(partition, math.inf, ignore_deleted=may_skip)
         is_fresh = partition.verified_epoch is not None and now < partition.confirmed_at + _FRESH_S
-        found.append((status, partition.confirmed_at - partition.changed_at if is_fresh else 0))
-    problem = mirror.problem("acls")
-    return rules.blockers(topic.name, found) + ([problem] if problem else [])
+        idle_s = partition.confirmed_at - partition.changed_at if is_fresh else 0
+        statuses_with_idle_s.append((status, idle_s))
+    problems = list(rules.blockers(topic.name, statuses_with_idle_s))
+    acl_problem = mirror.problem("acls")
+    if acl_problem is not None:
+        problems.append(acl_problem)
+    return problems
 
 
 def _partition_status(partition: Partition, now: float, *, ignore_deleted: bool = False) -> PartitionStatus:
+    """With `ignore_deleted`, a transaction that has ended in the source does not count as open in the target."""
     copied, stable = partition.copied, partition.stable
-    is_open = copied is not None and stable is not None and stable < copied
+    has_open_transaction = copied is not None and stable is not None and stable < copied
     if ignore_deleted and partition.source_stable == copied:
-        is_open = False
-    problem = None if partition.is_complete else partition.state.problem or partition.tracked.lasting(now)
-    problem = problem or rules.deleted_in_target(partition.name, partition.state)
-    return _status(partition.index, partition.state, copied, stable if is_open else None, problem)
+        has_open_transaction = False
+    problem = None
+    if not partition.is_complete:
+        problem = partition.state.problem or partition.tracked.lasting(now)
+    if problem is None:
+        problem = rules.deleted_in_target(partition.name, partition.state)
+    return _status(
+        partition.index, partition.state, copied, stable if has_open_transaction else None, problem
+    )
 
 
 def _status(
@@ -120,24 +137,14 @@ def _promoted_status(mirror: Mirror, topic: Topic) -> TopicStatus:
         if final.final or partition.saved is not None
     )
     forced = any(final.forced for final in finals.values())
-    given_up = list((rules.losses if forced else rules.aborted)(topic.name, partitions))
-    if not any(final.final for final in finals.values()):
-        # A user has set `mirror.promoted`, so nothing has waited for the lag.
-        given_up = list(rules.losses(topic.name, (entry for entry in partitions if entry.lag)))
-    deleted = (rules.deleted_in_target(partition.name, final) for partition, final in finals.items())
-    given_up += [rules.without_advice(problem) for problem in deleted if problem]
-    if (
-        forced
-        and mirror.spec.groups
-        and not all(final.groups_copied for final in finals.values() if final.final)
-    ):
-        given_up.append(f"{topic.name}: group offsets may be old, so consumers may read records again")
+    given_up = _given_up(mirror, topic, finals, partitions, forced=forced)
     problems = []
     if mirror.spec.copy is None:
         problems = [problem for problem in (topic.mismatch.problem, _still_written(topic, finals)) if problem]
-    outcome = next(iter(finals.values()), Checkpoint())
-    differences = outcome.differences or ()
-    if partitions and not outcome.final:
+    # The checkpoint of partition 0 has the differences of the whole topic.
+    first_checkpoint = next(iter(finals.values()), Checkpoint())
+    differences = first_checkpoint.differences or ()
+    if partitions and not first_checkpoint.final:
         differences = (
             f"{topic.name}: the differences are unknown, because no copier has stored this promotion",
         )
@@ -149,21 +156,49 @@ def _promoted_status(mirror: Mirror, topic: Topic) -> TopicStatus:
         forced=forced,
         given_up=tuple(given_up),
         differences=differences,
-        omitted_differences=outcome.omitted_differences or 0,
+        omitted_differences=first_checkpoint.omitted_differences or 0,
     )
 
 
+def _given_up(
+    mirror: Mirror,
+    topic: Topic,
+    finals: dict[Partition, Checkpoint],
+    partitions: tuple[PartitionStatus, ...],
+    *,
+    forced: bool,
+) -> list[str]:
+    """Describe the records, transactions and group offsets that a promotion has given up."""
+    stored_by_copier = [checkpoint for checkpoint in finals.values() if checkpoint.final]
+    if not stored_by_copier:
+        # A user has set `mirror.promoted`, so nothing has waited for the lag.
+        texts = list(rules.losses(topic.name, [partition for partition in partitions if partition.lag]))
+    elif forced:
+        texts = list(rules.losses(topic.name, partitions))
+    else:
+        texts = list(rules.aborted(topic.name, partitions))
+    for partition, checkpoint in finals.items():
+        problem = rules.deleted_in_target(partition.name, checkpoint)
+        if problem is not None:
+            texts.append(rules.without_advice(problem))
+    are_groups_copied = all(checkpoint.groups_copied for checkpoint in stored_by_copier)
+    if forced and mirror.spec.groups and not are_groups_copied:
+        texts.append(f"{topic.name}: group offsets may be old, so consumers may read records again")
+    return texts
+
+
 def _still_written(topic: Topic, finals: dict[Partition, Checkpoint]) -> Problem | None:
-    ranges = [
-        f"{partition.name} offsets {final.offset} to {end - 1}"
-        for partition, final in finals.items()
-        if (end := partition.latest_source_end) is not None and end > max(final.offset, final.source_end or 0)
-    ]
+    """Return a problem if the source has received records since the promotion."""
+    ranges = []
+    for partition, final in finals.items():
+        end = partition.latest_source_end
+        if end is not None and end > max(final.offset, final.source_end or 0):
+            ranges.append(f"{partition.name} offsets {final.offset} to {end - 1}")
     if not ranges:
         return None
-    more = f" and {len(ranges) - _MAX_RANGES} more partitions" if len(ranges) > _MAX_RANGES else ""
+    omitted = f" and {len(ranges) - _MAX_RANGES} more partitions" if len(ranges) > _MAX_RANGES else ""
     return Problem(
         Reason.SOURCE_STILL_WRITTEN,
         f"the source has records that are not copied, because the topic is promoted: "
-        f"{', '.join(ranges[:_MAX_RANGES])}{more}; move their producers",
+        f"{', '.join(ranges[:_MAX_RANGES])}{omitted}; move their producers",
     )

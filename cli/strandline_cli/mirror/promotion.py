@@ -1,8 +1,12 @@
-"""Promotes topics. All topics of one request wait for each other, because a transaction or an application may span them.
+"""Promotes topics. A *promotion* ends the copy of a topic, and makes the topic writable in the target.
 
-The last steps are: stop appending, copy the group offsets, compare both sides, store the final checkpoints, commit the
-offsets of `cut-over`, and set `mirror.promoted`. Only the last step has an effect on clients, so a copier that is killed
-earlier starts again.
+A *guarded* promotion waits until the source is idle and completely copied. A *forced* promotion also works without the
+source, and gives up the records that are not copied. All topics of one request wait for each other, because a transaction
+or an application may span them.
+
+Both kinds end with these steps: stop appending, copy the group offsets, compare both sides, store the final checkpoints,
+commit the offsets of `cut-over`, and set `mirror.promoted`. Only the last step has an effect on clients, so a copier that
+is killed earlier starts again.
 """
 
 from __future__ import annotations
@@ -40,6 +44,7 @@ _COPY_SETTINGS_S: Final = 2.0
 """How long a promotion lets the copier apply a new setting of the source. Afterwards it only names a difference."""
 _RECOMMIT_MS: Final = 3_600_000
 _POLL_S: Final = 0.02
+_TARGET_CHANGED: Final = Problem(Reason.LAGGING, "the target has changed during the promotion")
 
 
 class Promotions:
@@ -87,18 +92,22 @@ class Promotions:
         mirror = self._mirror
         await self.read_requests()
         await calls.for_each(mirror.following(), self._notice_promotion)
-        units: dict[Selector, list[Topic]] = {}
+        topics_by_request: dict[Selector, list[Topic]] = {}
         for topic in mirror.topics.values():
             request = None if topic.promoted else mirror.request(topic)
             if request is None:
                 topic.step_problems.pop("promote", None)
-            elif topic.partitions or topic.follows or not request.force:
-                units.setdefault(request, []).append(topic)
-        self._retry_at = {request: at for request, at in self._retry_at.items() if request in units}
-        for request, topics in units.items():
-            if mirror.clock.monotonic() >= self._retry_at.get(request, -math.inf) and self._is_ready(
-                request, topics
-            ):
+                continue
+            is_mirrored = bool(topic.partitions or topic.follows)
+            if request.force and not is_mirrored:
+                continue  # A forced promotion does not wait for a topic whose copy has not begun.
+            topics_by_request.setdefault(request, []).append(topic)
+        self._retry_at = {
+            request: at for request, at in self._retry_at.items() if request in topics_by_request
+        }
+        for request, topics in topics_by_request.items():
+            is_due = mirror.clock.monotonic() >= self._retry_at.get(request, -math.inf)
+            if is_due and self._is_ready(request, topics):
                 await self._attempt(request, topics)
         await self._keep_records()
 
@@ -117,9 +126,13 @@ class Promotions:
         return "acls" in mirror.attempted and not any(progress.blockers(mirror, topic) for topic in topics)
 
     async def _attempt(self, request: Selector, topics: list[Topic]) -> None:
+        """Try a promotion once, and record its problem and the time of the next attempt."""
         mirror = self._mirror
         try:
-            problem = await self._promote(request, topics)
+            if request.force:
+                problem = await self._promote_with_force(request, topics)
+            else:
+                problem = await self._promote_guarded(request, topics)
         except RequestError as error:
             problem = problem_of(error, "promotion")
             self._topics.rediscover(Side.TARGET)
@@ -134,52 +147,66 @@ class Promotions:
         for topic in topics:
             topic.note("promote", problem, mirror.clock.monotonic())
 
-    async def _promote(self, request: Selector, topics: list[Topic]) -> Problem | None:
+    async def _promote_guarded(self, request: Selector, topics: list[Topic]) -> Problem | None:
+        """Promote completely copied topics, or return the problem that prevents it. Raises RequestError."""
         mirror = self._mirror
-        if request.force:
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(_FORCED_SOURCE_TIMEOUT_S):
-                    await offsets.watch_source(mirror, topics)
-        for topic in topics:
-            topic.frozen = True
-        partitions = [partition for topic in topics for partition in topic.existing]
-        while any(partition.appending for partition in partitions):  # noqa: ASYNC110 - every append has a timeout
-            await asyncio.sleep(_POLL_S)
-        if not await self._read_target(partitions) and not request.force:
-            return Problem(Reason.LAGGING, "the target has changed during the promotion")
-        groups_copied = False
-        if request.force:
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(_FORCED_SOURCE_TIMEOUT_S):
-                    has_source = all(topic.source for topic in topics)
-                    groups_copied = await self._groups.copy(topics) is None and has_source
-        elif problem := await self._copy_remainder(topics):
+        partitions = await _stop_appending(topics)
+        has_target_moved = await self._refresh_target_ends(partitions)
+        if has_target_moved:
+            return _TARGET_CHANGED
+        problem = await self._copy_remainder(topics)
+        if problem is not None:
             return problem
-        needs_source = not request.force and mirror.spec.copy is None
-        compared = await comparison.compare(
-            mirror,
-            self._groups,
-            topics,
-            final=True,
-            timeout_s=None if needs_source else _OPTIONAL_COMPARISON_S,
-        )
-        if needs_source and (
-            problem := min(compared.blockers, default=None) or await self._check_idle(request, topics)
-        ):
-            return problem
+
+        # A topic copy has a fixed end, so its source need not be idle or available.
+        is_topic_copy = mirror.spec.copy is not None
+        timeout_s = _OPTIONAL_COMPARISON_S if is_topic_copy else None
+        compared = await comparison.compare(mirror, self._groups, topics, final=True, timeout_s=timeout_s)
+        if not is_topic_copy:
+            if compared.blockers:
+                return min(compared.blockers)
+            problem = await self._check_idle(request, topics)
+            if problem is not None:
+                return problem
+
         # Another copier may have appended or promoted meanwhile, and its final checkpoints must stay.
-        if not await self._read_target(partitions) and not request.force:
-            return Problem(Reason.LAGGING, "the target has changed during the promotion")
-        await self._store(
-            partitions, compared, forced=request.force, groups_copied=groups_copied or not request.force
+        has_target_moved = await self._refresh_target_ends(partitions)
+        if has_target_moved:
+            return _TARGET_CHANGED
+        await self._store(partitions, compared, forced=False, groups_copied=True)
+        return await self._set_promoted(request, compared)
+
+    async def _promote_with_force(self, request: Selector, topics: list[Topic]) -> Problem | None:
+        """Promote topics with the records that they have. The source may be lost. Raises RequestError."""
+        mirror = self._mirror
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(_FORCED_SOURCE_TIMEOUT_S):
+                await offsets.watch_source(mirror, topics)
+        partitions = await _stop_appending(topics)
+        await self._refresh_target_ends(partitions)
+
+        groups_copied = False
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(_FORCED_SOURCE_TIMEOUT_S):
+                has_source = all(topic.source for topic in topics)
+                groups_problem = await self._groups.copy(topics)
+                groups_copied = has_source and groups_problem is None
+        compared = await comparison.compare(
+            mirror, self._groups, topics, final=True, timeout_s=_OPTIONAL_COMPARISON_S
         )
-        if request.force:
-            await self._read_target(partitions)
-            if any(entry.record is None or entry.record.offset != entry.copied for entry in partitions):
-                return Problem(Reason.LAGGING, "the target has changed during the promotion")
+
+        # Another copier may have appended or promoted meanwhile, and its final checkpoints must stay.
+        await self._refresh_target_ends(partitions)
+        await self._store(partitions, compared, forced=True, groups_copied=groups_copied)
+        # The final checkpoints are wrong if another copier has appended while they were stored.
+        await self._refresh_target_ends(partitions)
+        for partition in partitions:
+            if partition.record is None or partition.record.offset != partition.copied:
+                return _TARGET_CHANGED
         return await self._set_promoted(request, compared)
 
     async def _set_promoted(self, request: Selector, compared: comparison.Result) -> Problem | None:
+        """Make the compared topics writable, and return a problem if that fails for any topic."""
         mirror = self._mirror
         problems: list[Problem] = []
 
@@ -188,13 +215,12 @@ class Promotions:
                 await calls.alter_settings(mirror.target, topic.name, {MIRROR_PROMOTED: "true"})
             except RequestError as error:
                 self._topics.rediscover(Side.TARGET)
-                message = f"{topic.name}: ready; set {MIRROR_PROMOTED} to true in its Topic: {error}"
-                is_declared = error.code == ErrorCode.POLICY_VIOLATION
-                problems.append(
-                    Problem(Reason.PROMOTION_NOT_APPLIED, message)
-                    if is_declared
-                    else problem_of(error, topic.name)
-                )
+                if error.code == ErrorCode.POLICY_VIOLATION:
+                    # A Topic resource declares the settings, so the user must change them there.
+                    message = f"{topic.name}: ready; set {MIRROR_PROMOTED} to true in its Topic: {error}"
+                    problems.append(Problem(Reason.PROMOTION_NOT_APPLIED, message))
+                else:
+                    problems.append(problem_of(error, topic.name))
                 return
             topic.promoted = True
             logger.info("%s: promoted%s", topic.name, " with force" if request.force else "")
@@ -204,29 +230,31 @@ class Promotions:
         await calls.for_each(compared.differences, set_promoted)
         return min(problems, default=None)
 
-    async def _read_target(self, partitions: list[Partition]) -> bool:
-        """Read the target's ends, and return whether they are the known ones. Raises RequestError.
+    async def _refresh_target_ends(self, partitions: list[Partition]) -> bool:
+        """Record the target's current offsets in the partitions. Return whether any end has moved. Raises RequestError.
 
-        Unlike ListOffsets, this request fails if another copier has promoted the topic, so no new record is counted.
+        The request is an AppendMirrored without records. Unlike ListOffsets, it fails if another copier has promoted the
+        topic, so the records of new producers are never counted as copied.
         """
         target = self._mirror.target
         by_key = {partition.key: partition for partition in partitions}
-        is_unchanged = True
+        has_moved = False
         for broker, keys in calls.by_leader(target, by_key).items():
             for first in range(0, len(keys), MAX_PARTITIONS):
-                part = [by_key[key] for key in keys[first : first + MAX_PARTITIONS]]
-                request = AppendMirroredRequest(0, [partition.to_append(QUERY) for partition in part])
-                for partition, result in zip(part, await target.append(broker, request), strict=True):
-                    if (
-                        result.error_code == ErrorCode.POLICY_VIOLATION
-                        or result.high_watermark != result.log_end
-                    ):
+                queried = [by_key[key] for key in keys[first : first + MAX_PARTITIONS]]
+                request = AppendMirroredRequest(0, [partition.to_append(QUERY) for partition in queried])
+                results = await target.append(broker, request)
+                for partition, result in zip(queried, results, strict=True):
+                    is_promoted = result.error_code == ErrorCode.POLICY_VIOLATION
+                    is_replicating = result.high_watermark != result.log_end
+                    if is_promoted or is_replicating:
                         raise RequestError(Side.TARGET, f"{partition.name} is being replicated or promoted")
                     check(Side.TARGET, result)
                     if result.log_end != partition.copied:
-                        is_unchanged, partition.verified_epoch = False, None
+                        has_moved = True
+                        partition.verified_epoch = None
                     partition.observe_target(result.log_end, result.last_stable_offset, result.log_start)
-        return is_unchanged
+        return has_moved
 
     async def _copy_remainder(self, topics: list[Topic]) -> Problem | None:
         """Copy the last group offsets and deletions, and look for new settings. Raises RequestError."""
@@ -246,22 +274,29 @@ class Promotions:
         """Return a problem unless the source is still idle and completely copied. Raises RequestError."""
         mirror = self._mirror
         failures = await offsets.compare_log_starts(mirror, topics)
-        if failures := failures or await offsets.watch_source(mirror, topics):
+        if not failures:
+            failures = await offsets.watch_source(mirror, topics)
+        if failures:
             raise failures[0]
         # The survey may have found another topic or partition, and the user may have cancelled the request.
         await self.read_requests()
-        current = [
+        requested_topics = [
             topic
             for topic in mirror.topics.values()
             if not topic.promoted and mirror.request(topic) == request
         ]
-        if current != topics:
+        if requested_topics != topics:
             return Problem(Reason.LAGGING, "the selected topics have changed during the promotion")
-        return next((problem for topic in topics for problem in progress.blockers(mirror, topic)), None)
+        for topic in topics:
+            blockers = progress.blockers(mirror, topic)
+            if blockers:
+                return blockers[0]
+        return None
 
     async def _store(
         self, partitions: list[Partition], compared: comparison.Result, *, forced: bool, groups_copied: bool
     ) -> None:
+        """Store the final checkpoints. If the target rejects their size, store only the number of the differences."""
         mirror = self._mirror
         finals = {
             partition: partition.state._replace(
@@ -276,12 +311,12 @@ class Promotions:
         }
 
         def with_differences(max_characters: int) -> dict[Partition, Checkpoint]:
-            return {
-                partition: final.with_differences(
-                    compared.differences[partition.topic] if partition.index == 0 else (), max_characters
-                )
-                for partition, final in finals.items()
-            }
+            checkpoints = {}
+            for partition, final in finals.items():
+                # Partition 0 stores the differences of the whole topic.
+                differences = compared.differences[partition.topic] if partition.index == 0 else []
+                checkpoints[partition] = final.with_differences(differences, max_characters)
+            return checkpoints
 
         try:
             await self._commit(with_differences(_DIFFERENCES_CHARACTERS))
@@ -293,7 +328,7 @@ class Promotions:
     async def _commit(self, finals: Mapping[Partition, Checkpoint]) -> None:
         mirror = self._mirror
         if mirror.spec.copy is not None:
-            # A tenant may use only the groups of its prefix.
+            # A topic copy uses its own checkpoint group, because a tenant may use only the groups of its prefix.
             for partition, final in finals.items():
                 partition.state = final
             await mirror.save(next(iter(finals)).topic)
@@ -308,11 +343,21 @@ class Promotions:
     async def _keep_records(self) -> None:
         """Commit the entries of `PROMOTIONS_GROUP` again before they expire."""
         now_ms = self._mirror.clock.now_ms()
-        old = {
+        expiring = {
             partition: partition.record
             for topic in self._mirror.topics.values()
             for partition in topic.existing
             if partition.record is not None and now_ms - (partition.record.saved_ms or 0) > _RECOMMIT_MS
         }
-        if old:
-            await self._mirror.store(PROMOTIONS_GROUP, old)
+        if expiring:
+            await self._mirror.store(PROMOTIONS_GROUP, expiring)
+
+
+async def _stop_appending(topics: list[Topic]) -> list[Partition]:
+    """Freeze the topics, wait for the appends in flight, and return the partitions that the target has."""
+    for topic in topics:
+        topic.frozen = True
+    partitions = [partition for topic in topics for partition in topic.existing]
+    while any(partition.appending for partition in partitions):  # noqa: ASYNC110 - every append has a timeout
+        await asyncio.sleep(_POLL_S)
+    return partitions

@@ -53,8 +53,11 @@ class Records:
         self._on_promoted = on_promoted
         self._tasks = asyncio.TaskGroup()
         self._fetching: set[int] = set()
+        """The source brokers that have a fetch in flight."""
         self._appends: Counter[int] = Counter()
+        """The number of appends in flight, by target broker."""
         self._resumes: Counter[tuple[int, int]] = Counter()
+        """The number of running verifications, by source broker and target broker."""
 
     async def run(self) -> None:
         """Copy until cancelled."""
@@ -73,31 +76,30 @@ class Records:
         next_at = now + _IDLE_POLL_S
         fetches: dict[int, list[Partition]] = {}
         for topic in mirror.following():
+            if topic.frozen:
+                continue
             has_source = topic.source is not None and topic.source_settings is not None
             may_append = mirror.may_append(topic)
-            for partition in () if topic.frozen else topic.existing:
-                if (
-                    partition.busy
-                    or partition.is_complete
-                    or (not has_source and partition.copied is not None)
-                ):
+            for partition in topic.existing:
+                if partition.busy or partition.is_complete:
                     continue
+                if not has_source and partition.copied is not None:
+                    continue  # Without a source, the only work is to read the target's end once.
                 if partition.due_at > now:
                     next_at = min(next_at, partition.due_at)
                     continue
                 source = mirror.source.leader(partition.source_key).broker
                 target = mirror.target.leader(partition.key).broker
-                if topic.source and not any(topic.source.id) and now > partition.continued_at + _UNWATCHED_S:
+                lacks_topic_id = topic.source is not None and not any(topic.source.id)
+                if lacks_topic_id and now > partition.continued_at + _UNWATCHED_S:
                     partition.verified_epoch = None
                 if partition.verified_epoch is None:
                     if self._resumes[source, target] < _RESUMES_PER_BROKER_PAIR:
                         self._resumes[source, target] += 1
                         self._start([partition], self._resume(partition, (source, target)))
-                elif (
-                    may_append
-                    and source not in self._fetching
-                    and self._appends[target] < _APPENDS_PER_BROKER
-                ):
+                    continue
+                have_capacity = source not in self._fetching and self._appends[target] < _APPENDS_PER_BROKER
+                if may_append and have_capacity:
                     fetches.setdefault(source, []).append(partition)
         for broker, partitions in fetches.items():
             partitions.sort(key=lambda partition: partition.served_at)
@@ -117,18 +119,9 @@ class Records:
         partition.busy = False
 
     async def _fetch(self, broker: int, partitions: list[Partition]) -> None:
+        """Fetch from one source broker, and start an append for each target broker that gets batches."""
         mirror, sent_at = self._mirror, self._mirror.clock.monotonic()
-        positions = {
-            partition: calls.Position(
-                partition.source_key,
-                source.id,
-                epoch,
-                max(partition.copied or 0, partition.source_start, partition.empty_until),
-            )
-            for partition in partitions
-            if (source := partition.topic.source) is not None
-            and (epoch := partition.verified_epoch) is not None
-        }
+        positions = _fetch_positions(partitions)
         has_backlog = any(
             (partition.latest_source_end or 0) > at.offset for partition, at in positions.items()
         )
@@ -147,7 +140,8 @@ class Records:
         appends: dict[tuple[int, bool], dict[Partition, rules.Chunk]] = {}
         for partition, position in positions.items():
             row = rows.get(partition.source_key)
-            if (chunk := self._take(partition, position.offset, row, sent_at, is_full=is_full)) is not None:
+            chunk = self._next_chunk(partition, position.offset, row, sent_at, is_full=is_full)
+            if chunk is not None:
                 # Partitions that must wait for a checkpoint get their own request.
                 route = mirror.target.leader(partition.key).broker, _needs_checkpoint(partition)
                 appends.setdefault(route, {})[partition] = chunk
@@ -156,12 +150,16 @@ class Records:
             self._appends[target] += 1
             self._start(list(chunks), self._append(target, chunks))
 
-    def _take(
+    def _next_chunk(
         self, partition: Partition, offset: int, row: Any, sent_at: float, *, is_full: bool
     ) -> rules.Chunk | None:
-        """Process a partition of a fetch response, and return what to append."""
+        """Record what a fetch response reports about a partition, and return the batches to append, if there are any.
+
+        `offset` is the offset that was fetched. `is_full` is whether the response is so large that other partitions may
+        have left no room for this one.
+        """
         clock, topic = self._mirror.clock, partition.topic
-        now, position = clock.monotonic(), partition.copied or 0
+        now, target_end = clock.monotonic(), partition.copied or 0
         if row is None or topic.source is None or not self._mirror.may_append(topic):
             partition.due_at = _next_tick(now, _IDLE_POLL_S)
             return None
@@ -176,11 +174,11 @@ class Records:
         # The log start in a response can be newer than its records, and must not move the next fetch past them.
         partition.deleted_below = min(row.log_start_offset, offset)
         partition.source_start = max(partition.source_start, partition.deleted_below)
-        chunk = rules.take_batches(partition.name, row.records or b"", position, partition.state.cut)
-        if chunk is None and position < offset == row.high_watermark:
+        chunk = rules.take_batches(partition.name, row.records or b"", target_end, partition.state.cut)
+        if chunk is None and target_end < offset and offset == row.high_watermark:
             # The source's log is empty, and starts after the target's end.
             end = offset if partition.state.cut is None else min(offset, partition.state.cut)
-            chunk = rules.Chunk(rules.filler(end) if position else b"", end)
+            chunk = rules.Chunk(rules.filler(end) if target_end else b"", end)
         if chunk is None:
             if offset >= row.high_watermark:
                 partition.succeed(_next_tick(now, _IDLE_POLL_S))
@@ -188,17 +186,23 @@ class Records:
             elif not is_full:
                 partition.due_at = _next_tick(now, _ACTIVE_POLL_S)
             return None
-        if position == 0:
-            first = partition.state.first_offset
+        if target_end == 0:
+            # The first pass begins. An empty target has no record that a missing tombstone would have deleted.
+            first_offset = partition.state.first_offset
             partition.state = partition.state._replace(
-                complete_ms=partition.state.observed_ms, first_offset=offset if first is None else first
+                complete_ms=partition.state.observed_ms,
+                first_offset=offset if first_offset is None else first_offset,
             )
         elif isinstance(chunk, rules.Chunk):
-            chunk = self._check_tombstones(partition, chunk) or chunk
+            problem = self._check_tombstones(partition, chunk)
+            if problem is not None:
+                partition.fail(problem, now)
+                return None
         if isinstance(chunk, Problem):
             partition.fail(chunk, now)
             return None
         if chunk.is_empty and offset < chunk.end < min(row.high_watermark, partition.state.cut or math.inf):
+            # More batches follow these empty ones, so the next append covers them.
             partition.empty_until = chunk.end
             return None
         if chunk.epoch is not None and chunk.epoch != partition.state.epoch:
@@ -220,6 +224,7 @@ class Records:
         return problem
 
     async def _append(self, broker: int, chunks: dict[Partition, rules.Chunk]) -> None:
+        """Append chunks on one target broker, after saving the checkpoints that must precede them."""
         mirror, partitions = self._mirror, list(chunks)
         for partition in partitions:
             try:
@@ -255,6 +260,7 @@ class Records:
             partition.busy = partition.appending = False
 
     def _finish(self, partition: Partition, chunk: rules.Chunk, result: MirroredResult) -> None:
+        """Record the result of one partition's append."""
         now = self._mirror.clock.monotonic()
         if result.error_code == ErrorCode.NONE:
             self._mirror.copied_bytes += len(chunk.records)
@@ -263,6 +269,7 @@ class Records:
             has_backlog = chunk.end < (partition.latest_source_end or 0)
             partition.succeed(now if has_backlog else _next_tick(now, _ACTIVE_POLL_S))
         elif result.error_code == ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER:
+            # The target's log ends at another offset than expected. The next verification reads that offset.
             partition.fail(None, now)
         elif result.error_code == ErrorCode.POLICY_VIOLATION:
             self._on_promoted()
@@ -284,13 +291,27 @@ class Records:
             partition.fail(problem_of(error, partition.name), mirror.clock.monotonic())
 
 
+def _fetch_positions(partitions: list[Partition]) -> dict[Partition, calls.Position]:
+    """Return where to fetch each partition that is still verified and still has a source."""
+    positions = {}
+    for partition in partitions:
+        source, epoch = partition.topic.source, partition.verified_epoch
+        if source is not None and epoch is not None:
+            offset = max(partition.copied or 0, partition.source_start, partition.empty_until)
+            positions[partition] = calls.Position(partition.source_key, source.id, epoch, offset)
+    return positions
+
+
 def _needs_checkpoint(partition: Partition) -> bool:
+    """Return whether the checkpoint has a change that must be stored before the next append."""
     saved, state = partition.saved, partition.state
-    return saved is None or (saved.epoch, saved.cut, saved.first_offset, saved.tombstone_gap) != (
-        state.epoch,
-        state.cut,
-        state.first_offset,
-        state.tombstone_gap,
+    if saved is None:
+        return True
+    return (
+        saved.epoch != state.epoch
+        or saved.cut != state.cut
+        or saved.first_offset != state.first_offset
+        or saved.tombstone_gap != state.tombstone_gap
     )
 
 

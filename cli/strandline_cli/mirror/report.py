@@ -1,8 +1,8 @@
-"""The status of a mirror as text."""
+"""Formats the status of a mirror as the text that the `strandline mirror` commands print."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 
 from strandline_cli.mirror.status import TopicState
@@ -17,50 +17,75 @@ def render(status: Json, *, partitions: bool = False) -> str:
 
     `status` is the result of `MirrorStatus.to_json`, or a Mirror's `status.copier`, which may omit topics and partitions.
     """
-    lines, topics = [], status["topics"]
+    topics = status["topics"]
+    lines: list[str] = []
     if topics:
-        lines += [_partition_table(topics) if partitions else _topic_table(topics), ""]
-    omitted = {"topic": status.get("omittedTopics", 0)}
-    omitted["partition"] = sum(topic.get("omittedPartitions", 0) for topic in topics) if partitions else 0
-    lines += [f"Not listed: {plural(count, noun)}" for noun, count in omitted.items() if count]
-    counts = [f"offsets of {plural(status['groups'], 'group')}"] if status["groups"] else []
-    counts += [plural(status["acls"], "ACL")] if "acls" in status else []
-    if counts:
-        lines.append(f"Copied: {', '.join(counts)}")
-    if status["groupsAhead"]:
-        lines.append(printable(f"Groups ahead of the source: {', '.join(status['groupsAhead'])}"))
-    problems = list(status["problems"])
-    for topic in topics:
-        problems += [*topic["problems"], *(row["problem"] for row in topic["partitions"] if "problem" in row)]
+        table = _partition_table(topics) if partitions else _topic_table(topics)
+        lines += [table, ""]
+    lines += _omissions(status, partitions=partitions)
+    lines += _groups_and_acls(status)
+    problems = _all_problems(status)
     lines += _section("Problems", _limited(problems))
-    waiting = [
-        blocker
-        for topic in topics
-        if topic["state"] == TopicState.PROMOTING
-        for blocker in topic["blockers"]
-        if blocker not in problems
-    ]
-    lines += _section("The promotion waits for", _limited(waiting))
+    lines += _section("The promotion waits for", _limited(_other_blockers(topics, problems)))
     lines += _section("Given up", [text for topic in topics for text in topic.get("givenUp", ())])
-    differences = [text for topic in topics for text in topic.get("differences", ())]
-    if more := sum(topic.get("omittedDifferences", 0) for topic in topics):
-        differences.append(f"and {more} more, which the promotion has printed or logged")
-    lines += _section("Differences", differences)
+    lines += _section("Differences", _differences(topics))
     return "\n".join(lines).rstrip()
 
 
+def _omissions(status: Json, *, partitions: bool) -> Iterator[str]:
+    """Yield a line for the topics, and one for the partitions, that are missing from the table."""
+    omitted_topics = status.get("omittedTopics", 0)
+    if omitted_topics:
+        yield f"Not listed: {plural(omitted_topics, 'topic')}"
+    omitted_partitions = sum(topic.get("omittedPartitions", 0) for topic in status["topics"])
+    if partitions and omitted_partitions:
+        yield f"Not listed: {plural(omitted_partitions, 'partition')}"
+
+
+def _groups_and_acls(status: Json) -> Iterator[str]:
+    copied = []
+    if status["groups"]:
+        copied.append(f"offsets of {plural(status['groups'], 'group')}")
+    if "acls" in status:
+        copied.append(plural(status["acls"], "ACL"))
+    if copied:
+        yield f"Copied: {', '.join(copied)}"
+    if status["groupsAhead"]:
+        yield printable(f"Groups ahead of the source: {', '.join(status['groupsAhead'])}")
+
+
+def _all_problems(status: Json) -> list[Json]:
+    problems = list(status["problems"])
+    for topic in status["topics"]:
+        problems += topic["problems"]
+        problems += [row["problem"] for row in topic["partitions"] if "problem" in row]
+    return problems
+
+
+def _other_blockers(topics: list[Json], problems: list[Json]) -> Iterator[Json]:
+    """Yield what the requested promotions wait for, unless it is already listed as a problem."""
+    for topic in topics:
+        if topic["state"] == TopicState.PROMOTING:
+            yield from (blocker for blocker in topic["blockers"] if blocker not in problems)
+
+
+def _differences(topics: list[Json]) -> list[str]:
+    texts = [text for topic in topics for text in topic.get("differences", ())]
+    omitted = sum(topic.get("omittedDifferences", 0) for topic in topics)
+    if omitted:
+        texts.append(f"and {omitted} more, which the promotion has printed or logged")
+    return texts
+
+
 def _topic_table(topics: list[Json]) -> str:
-    rows = [
-        (
-            topic["name"],
-            topic["state"] + (" (forced)" if topic.get("forced") else ""),
-            str(len(topic["partitions"]) + topic.get("omittedPartitions", 0) or "-"),
-            str(topic.get("lag", "unknown")),
-            min((row.get("observedAt", "-") for row in topic["partitions"]), default="-"),
-            ",".join(dict.fromkeys(blocker["reason"] for blocker in topic["blockers"])) or "-",
-        )
-        for topic in topics
-    ]
+    rows = []
+    for topic in topics:
+        state = topic["state"] + (" (forced)" if topic.get("forced") else "")
+        partition_count = len(topic["partitions"]) + topic.get("omittedPartitions", 0)
+        lag = topic.get("lag", "unknown")
+        as_of = min((row.get("observedAt", "-") for row in topic["partitions"]), default="-")
+        reasons = ",".join(dict.fromkeys(blocker["reason"] for blocker in topic["blockers"]))
+        rows.append((topic["name"], state, str(partition_count or "-"), str(lag), as_of, reasons or "-"))
     return format_table(("TOPIC", "STATE", "PARTITIONS", "LAG", "AS-OF", "PROMOTION-BLOCKERS"), rows)
 
 
@@ -69,10 +94,10 @@ def _partition_table(topics: list[Json]) -> str:
         (
             topic["name"],
             topic["state"],
-            *(
-                str(row.get(name, "unknown"))
-                for name in ("partition", "copiedOffset", "sourceEndOffset", "lag")
-            ),
+            str(row.get("partition", "unknown")),
+            str(row.get("copiedOffset", "unknown")),
+            str(row.get("sourceEndOffset", "unknown")),
+            str(row.get("lag", "unknown")),
             row.get("observedAt", "-"),
             row["problem"]["reason"] if "problem" in row else "-",
         )
@@ -85,6 +110,7 @@ def _partition_table(topics: list[Json]) -> str:
 
 
 def _limited(problems: Iterable[Json]) -> list[str]:
+    """Return one line for each distinct problem, grouped by reason, with a limit for each reason."""
     by_reason: dict[str, list[str]] = {}
     for reason, message in dict.fromkeys((problem["reason"], problem["message"]) for problem in problems):
         by_reason.setdefault(reason, []).append(f"{reason}: {message}")

@@ -1,4 +1,8 @@
-"""Reads and promotes a Mirror on Kubernetes, for `strandline mirror status` and `promote`."""
+"""Reads and promotes a Mirror on Kubernetes, for `strandline mirror status` and `promote`.
+
+The commands do not connect to the copier. They request a promotion in `spec.promote`, and read the *report* that the
+copier writes to `status.copier`. The report of a large mirror lists only some topics, and counts the `omittedTopics`.
+"""
 
 from __future__ import annotations
 
@@ -38,19 +42,27 @@ def selectors_for(mirror: Object, names: Sequence[str], *, force: bool) -> list[
     """
     report = report_of(mirror)
     listed = {topic["name"] for topic in report.get("topics", ())}
-    is_complete = bool(listed) and not report.get("omittedTopics")
-    prefixes = {"", *(entry.text for entry in MirrorSpec.from_manifest(mirror).topics if entry.is_prefix)}
-    selectors = [
-        Selector(name, name not in listed and (is_complete or name in prefixes), force)
-        for name in names or [""]
-    ]
+    known_prefixes = {
+        "",
+        *(entry.text for entry in MirrorSpec.from_manifest(mirror).topics if entry.is_prefix),
+    }
+    selectors = []
+    for name in names or [""]:  # The empty prefix selects all topics.
+        may_be_prefix = _lists_all_topics(report) or name in known_prefixes
+        selectors.append(Selector(name, is_prefix=may_be_prefix and name not in listed, force=force))
     _check_selection(mirror, selectors)
     return selectors
 
 
+def _lists_all_topics(report: dict[str, Any]) -> bool:
+    return bool(report.get("topics")) and not report.get("omittedTopics")
+
+
 def _check_selection(mirror: Object, selectors: Sequence[Selector]) -> None:
-    report = report_of(mirror)
-    for selector in selectors if report.get("topics") and not report.get("omittedTopics") else ():
+    """Raise CommandError if the report shows that a selector selects no topic."""
+    if not _lists_all_topics(report_of(mirror)):
+        return
+    for selector in selectors:
         if not selected_topics(mirror, [selector]):
             raise CommandError(
                 f"the mirror has no topic {selector.text}; list them with: strandline mirror status"
@@ -66,10 +78,14 @@ async def cancel_promotion(store: ClusterStore, mirror: Object, names: Sequence[
     """Remove the entries with these names or prefixes from `spec.promote`, or all. Raises CommandError, StoreError."""
 
     def without(entries: Sequence[Selector]) -> list[Selector]:
-        for name in set(names).difference(entry.text for entry in entries):
+        if not names:
+            return []
+        unknown_names = set(names).difference(entry.text for entry in entries)
+        if unknown_names:
+            name = next(iter(unknown_names))
             listed = ", ".join(repr(entry.text) for entry in entries) or "nothing"
             raise CommandError(f"spec.promote has no entry {name}; it lists {listed}")
-        return [entry for entry in entries if names and entry.text not in names]
+        return [entry for entry in entries if entry.text not in names]
 
     await _change_promote(store, mirror, without)
 
@@ -77,6 +93,7 @@ async def cancel_promotion(store: ClusterStore, mirror: Object, names: Sequence[
 async def _change_promote(
     store: ClusterStore, mirror: Object, change: Callable[[Sequence[Selector]], list[Selector]]
 ) -> int:
+    """Replace `spec.promote` with the result of `change`, without duplicates. Return the new generation."""
     name, uid = mirror["metadata"]["name"], mirror["metadata"]["uid"]
 
     async def attempt() -> int:
@@ -115,18 +132,19 @@ async def wait_for_promotion(
         except Unavailable as error:
             reason = str(error)
         else:
-            if report_of(mirror).get("observedGeneration", 0) >= generation and _is_promoted(
-                mirror, selectors
-            ):
+            has_seen_request = report_of(mirror).get("observedGeneration", 0) >= generation
+            if has_seen_request and _is_promoted(mirror, selectors):
                 return mirror
             ready = condition(mirror, "Ready")
             reason = ready.get("message", "") if ready.get("status") != "True" else ""
         if reason and reason != shown:
-            show(shown := reason)
+            show(reason)
+            shown = reason
         await asyncio.sleep(_POLL_S)
 
 
 def _is_promoted(mirror: Object, selectors: Sequence[Selector]) -> bool:
+    """Return whether all selected topics are promoted. Raises CommandError if waiting cannot help."""
     _check_selection(mirror, selectors)
     report, topics = report_of(mirror), selected_topics(mirror, selectors)
     forced = [selector for selector in MirrorSpec.from_manifest(mirror).promote if selector.force]
@@ -136,5 +154,10 @@ def _is_promoted(mirror: Object, selectors: Sequence[Selector]) -> bool:
                 f"{topic['name']} has stalled, so it is not promoted; see the cause with: strandline mirror status. "
                 "The request stays in spec.promote"
             )
-    is_complete = not report["pendingPromotions"] if report.get("omittedTopics") else bool(topics)
-    return is_complete and all(topic["state"] == TopicState.PROMOTED for topic in topics)
+    if report.get("omittedTopics"):
+        # A selected topic may be among the omitted ones, but the count covers all topics.
+        if report["pendingPromotions"]:
+            return False
+    elif not topics:
+        return False
+    return all(topic["state"] == TopicState.PROMOTED for topic in topics)

@@ -12,7 +12,14 @@ from typing import Any, Final, NamedTuple
 import orjson
 
 from strandline_cli.mirror.spec import MirrorSpec, selects
-from strandline_cli.mirror.status import MirrorStatus, Reason, TopicState, TopicStatus, format_time
+from strandline_cli.mirror.status import (
+    MirrorStatus,
+    PartitionStatus,
+    Reason,
+    TopicState,
+    TopicStatus,
+    format_time,
+)
 from strandline_cli.text import plural
 from strandline_operator.controller.conditions import first_names
 from strandline_operator.controller.mirror_status import PROMOTED
@@ -58,25 +65,38 @@ class LagClock:
     def measure(self, status: MirrorStatus) -> int | None:
         """Return N such that every record that the source had N seconds ago is copied, or None if that is unknown."""
         marks: dict[tuple[str, int], _Mark] = {}
-        times: list[int | None] = []
-        for topic in (topic for topic in status.topics if topic.state is not TopicState.PROMOTED):
-            times += [] if topic.partitions else [None]
+        complete_times_ms: list[int] = []
+        is_known = True
+        for topic in status.topics:
+            if topic.state is TopicState.PROMOTED:
+                continue
+            if not topic.partitions:
+                is_known = False
             for row in topic.partitions:
-                mark = self._marks.get((topic.name, row.partition))
-                if row.source_end is not None and row.observed_ms is not None:
-                    if row.lag == 0:
-                        mark = _Mark(row.source_end, row.observed_ms, row.observed_ms)
-                    elif mark is None:
-                        mark = _Mark(row.source_end, row.observed_ms, None)
-                    elif row.copied is not None and row.copied >= mark.end:
-                        mark = _Mark(row.source_end, row.observed_ms, mark.observed_ms)
+                mark = _next_mark(self._marks.get((topic.name, row.partition)), row)
                 if mark is not None:
                     marks[topic.name, row.partition] = mark
-                times.append(mark.complete_ms if mark is not None else None)
+                if mark is None or mark.complete_ms is None:
+                    is_known = False
+                else:
+                    complete_times_ms.append(mark.complete_ms)
         self._marks = marks
-        if not times or None in times:
+        if not is_known or not complete_times_ms:
             return None
-        return max(0, status.observed_ms - min(time_ms or 0 for time_ms in times)) // 1000
+        return max(0, status.observed_ms - min(complete_times_ms)) // 1000
+
+
+def _next_mark(mark: _Mark | None, row: PartitionStatus) -> _Mark | None:
+    """Return a partition's mark. It moves to the source's current end only after the copier has reached the old mark."""
+    if row.source_end is None or row.observed_ms is None:
+        return mark
+    if row.lag == 0:
+        return _Mark(row.source_end, row.observed_ms, complete_ms=row.observed_ms)
+    if mark is None:
+        return _Mark(row.source_end, row.observed_ms, complete_ms=None)
+    if row.copied is not None and row.copied >= mark.end:
+        return _Mark(row.source_end, row.observed_ms, complete_ms=mark.observed_ms)
+    return mark
 
 
 def build_report(
@@ -138,9 +158,12 @@ def _names_that_fit(status: MirrorStatus, promoted_names: Collection[str]) -> li
 def _findings(
     status: MirrorStatus, pending: list[TopicStatus], lag_s: int | None
 ) -> Iterator[dict[str, str]]:
-    if forced := [topic for topic in status.topics if topic.forced]:
+    """Yield the findings from which the operator derives the conditions of the Mirror."""
+    forced = [topic for topic in status.topics if topic.forced]
+    if forced:
         yield finding("ForcedPromotion", _forced_message(forced), NOTE)
-    if differing := [topic.name for topic in status.topics if topic.differences or topic.omitted_differences]:
+    differing = [topic.name for topic in status.topics if topic.differences or topic.omitted_differences]
+    if differing:
         message = (
             f"{first_names(differing)}: see the differences from the source with: strandline mirror status"
         )
@@ -148,10 +171,9 @@ def _findings(
     problems = status.all_problems()
     for reason, count in Counter(problem.reason for problem in problems).items():
         message = next(problem.message for problem in problems if problem.reason is reason)
-        severity = WAITING if reason in _TRANSIENT else STALLED
-        if reason is Reason.SETTINGS_DIFFER or (reason is Reason.SOURCE_UNAVAILABLE and status.promoted):
-            severity = NOTE
-        yield finding(reason, message + (f" (and {count - 1} more)" if count > 1 else ""), severity)
+        if count > 1:
+            message += f" (and {count - 1} more)"
+        yield finding(reason, message, _severity(reason, is_promoted=status.promoted))
     if pending:
         blocker = next((f": {topic.blockers[0].message}" for topic in pending if topic.blockers), "")
         yield finding(
@@ -169,6 +191,14 @@ def _findings(
             f"the source's records of the last {lag_s} s may be missing; the last known lag is {offsets}"
         )
         yield finding(Reason.LAGGING, message, WAITING)
+
+
+def _severity(reason: Reason, *, is_promoted: bool) -> str:
+    if reason is Reason.SETTINGS_DIFFER:
+        return NOTE
+    if reason is Reason.SOURCE_UNAVAILABLE and is_promoted:
+        return NOTE  # A promoted mirror no longer needs its source.
+    return WAITING if reason in _TRANSIENT else STALLED
 
 
 def _forced_message(forced: list[TopicStatus]) -> str:
@@ -202,32 +232,40 @@ def _listed_topics(status: MirrorStatus, pending: set[str]) -> list[dict[str, An
     """Return the topics that fit into the report. Each has the partitions that fit, and the number of the others."""
 
     def needs_attention(topic: TopicStatus) -> bool:
-        has_problem = bool(topic.problems or topic.differences) or any(
-            row.problem for row in topic.partitions
-        )
-        return (
-            topic.forced or has_problem or (bool(status.problems) and topic.state is not TopicState.PROMOTED)
-        )
+        if topic.forced or topic.problems or topic.differences:
+            return True
+        if any(row.problem for row in topic.partitions):
+            return True
+        # A problem of the whole mirror affects every topic that is not promoted.
+        return bool(status.problems) and topic.state is not TopicState.PROMOTED
 
+    # Pending promotions come first, then the topics that need attention, and then those with the largest lag.
     ranked = sorted(
         status.topics,
         key=lambda topic: (topic.name not in pending, not needs_attention(topic), -(topic.lag or 0)),
     )
-    listed, topic_bytes, partition_bytes, ordinary = [], _TOPIC_BYTES, _PARTITION_BYTES, _ORDINARY_PARTITIONS
+    listed = []
+    free_topic_bytes = _TOPIC_BYTES
+    free_partition_bytes = _PARTITION_BYTES
+    free_ordinary_rows = _ORDINARY_PARTITIONS
     for topic in ranked:
         entry = _shortened(topic.to_json() | {"partitions": []})
-        if (topic_bytes := topic_bytes - len(orjson.dumps(entry))) < 0:
+        free_topic_bytes -= len(orjson.dumps(entry))
+        if free_topic_bytes < 0:
             break
+        # Partitions with a problem come first, and then those with the largest lag.
         rows = sorted(topic.partitions, key=lambda row: (row.problem is None, -(row.lag or 0)))
         if not needs_attention(topic):
-            rows = rows[:ordinary]
-            ordinary -= len(rows)
+            rows = rows[:free_ordinary_rows]
+            free_ordinary_rows -= len(rows)
         for row in rows:
-            if (partition_bytes := partition_bytes - len(orjson.dumps(row.to_json()))) < 0:
+            free_partition_bytes -= len(orjson.dumps(row.to_json()))
+            if free_partition_bytes < 0:
                 break
             entry["partitions"].append(row.to_json())
         entry["partitions"].sort(key=lambda row: row["partition"])
-        if omitted := len(topic.partitions) - len(entry["partitions"]):
+        omitted = len(topic.partitions) - len(entry["partitions"])
+        if omitted:
             entry["omittedPartitions"] = omitted
         listed.append(entry)
     return sorted(listed, key=lambda entry: entry["name"])
@@ -238,6 +276,6 @@ def _shortened(fields: dict[str, Any]) -> dict[str, Any]:
     shortened = dict(fields)
     for name, value in fields.items():
         if isinstance(value, list) and len(value) > _MAX_LIST:
-            more = [f"and {len(value) - _MAX_LIST} more"] if isinstance(value[0], str) else []
-            shortened[name] = value[:_MAX_LIST] + more
+            omission_note = [f"and {len(value) - _MAX_LIST} more"] if isinstance(value[0], str) else []
+            shortened[name] = value[:_MAX_LIST] + omission_note
     return shortened

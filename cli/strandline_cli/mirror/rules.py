@@ -1,6 +1,15 @@
 """The copier's decisions (design section 6.9). Pure: no request, no clock and no state.
 
-The target is never truncated, so every doubt about the source's history ends in a stall instead of an append.
+| section | decides |
+|---|---|
+| settings | which topic settings the target gets |
+| batches | which batches of a fetch response continue the target's log |
+| history | whether the source still has the records that were copied, and those that come next |
+| promotion | what a promotion waits for, and what a forced one gives up |
+| ACLs | which rules to create and to delete in the target |
+
+A `position` is the end offset of the target's log. A `cut` is the offset at which a topic copy ends. The target is never
+truncated, so a partition *stalls* (stops copying, and reports a problem) whenever the source's history is in doubt.
 """
 
 from __future__ import annotations
@@ -92,13 +101,10 @@ def changed_settings(wanted: Mapping[str, str], target: Mapping[str, Setting]) -
         name: value for name, value in wanted.items() if name not in target or target[name].value != value
     }
     size = "max.message.bytes"
-    if (
-        size in changes
-        and size in target
-        and changes[size].isdigit()
-        and int(changes[size]) < int(target[size].value)
-    ):
-        del changes[size]
+    if size in changes and size in target:
+        would_shrink = changes[size].isdigit() and int(changes[size]) < int(target[size].value)
+        if would_shrink:
+            del changes[size]
     return changes
 
 
@@ -136,19 +142,27 @@ def take_batches(name: str, records: Buffer, position: int, cut: int | None) -> 
     merges them with the gap that follows. A problem is returned once the batches before it are copied.
     """
     view = memoryview(records)
-    start = stop = 0
-    end, epoch, epoch_start, first_gap = position, None, None, None
+    start = stop = 0  # The batches that are taken so far are `view[start:stop]`.
+    end = position  # The target's log end after these batches.
+    epoch: int | None = None
+    epoch_start: int | None = None
+    first_gap: int | None = None
     chunk: Chunk | None = None
-    while end != cut and (header := _read_header(name, view[stop:], end)) is not None:
+    while end != cut:
+        header = _read_header(name, view[stop:], end)
+        if header is None:
+            break
         if isinstance(header, Problem):
             return chunk or header
         if header.next_offset <= position and stop == start:
+            # The target already has this batch.
             start = stop = stop + header.size
             continue
         if header.base_offset < end:
             return Problem(
                 Reason.DIVERGED, f"{name}: the target ends inside a batch, at offset {end}; {COPY_AGAIN}"
             )
+        # Offsets without a record can precede the batch, or lie inside it.
         if first_gap is None and (
             header.base_offset > end or header.record_count <= header.last_offset_delta
         ):
@@ -162,8 +176,11 @@ def take_batches(name: str, records: Buffer, position: int, cut: int | None) -> 
                 return chunk or damaged(name, end, str(error))
             return Chunk(bytes(view[start:stop]) + tail, cut, epoch, epoch_start, first_gap)
         stop, end = stop + header.size, header.next_offset
+        # An empty batch extends the chunk only while the chunk has no records either.
         if header.record_count or chunk is None or chunk.is_empty:
-            chunk = Chunk(view[start:stop], end, epoch, epoch_start, first_gap, not header.record_count)
+            chunk = Chunk(
+                view[start:stop], end, epoch, epoch_start, first_gap, is_empty=not header.record_count
+            )
     return chunk
 
 
@@ -172,10 +189,8 @@ def _read_header(name: str, records: memoryview, offset: int) -> batch.BatchHead
     if len(records) <= batch.MAGIC_OFFSET:
         return None
     # The checksum does not cover the format version, so a correct checksum reveals a damaged version.
-    magic, size = (
-        records[batch.MAGIC_OFFSET],
-        batch.LOG_OVERHEAD + int.from_bytes(records[_LENGTH], signed=True),
-    )
+    magic = records[batch.MAGIC_OFFSET]
+    size = batch.LOG_OVERHEAD + int.from_bytes(records[_LENGTH], signed=True)
     is_intact = batch.HEADER_SIZE <= size <= len(records) and batch.crc_ok(records[:size])
     if magic < batch.MAGIC and not is_intact:
         return Problem(
@@ -205,6 +220,7 @@ def filler(end: int) -> bytes:
 
 
 def _truncated(data: memoryview, header: batch.BatchHeader, cut: int) -> bytes:
+    """Rebuild a batch that ends after `cut` with only its records below `cut`. Raises DecodeError."""
     if header.base_offset >= cut:
         return filler(cut)
     return batch.build_batch(
@@ -257,35 +273,38 @@ class Comparison(Enum):
     """Retention or compaction has removed the records on one side."""
 
 
-def compare_batches(ours: Buffer | None, theirs: Buffer | None) -> Comparison:
+def compare_batches(target_batch: Buffer | None, source_batch: Buffer | None) -> Comparison:
     """Compare two batches, apart from what the target's leader or a cleaner changes. Raises DecodeError."""
-    if ours is None or theirs is None:
+    if target_batch is None or source_batch is None:
         return Comparison.UNKNOWN
-    left, right = batch.read_header(ours), batch.read_header(theirs)
-    if (
-        not right.record_count
-        or left.next_offset <= right.base_offset
-        or right.next_offset <= left.base_offset
-    ):
+    target, source = batch.read_header(target_batch), batch.read_header(source_batch)
+    do_overlap = target.base_offset < source.next_offset and source.base_offset < target.next_offset
+    if not source.record_count or not do_overlap:
         return Comparison.UNKNOWN
-    if not left.record_count:
+    if not target.record_count:
         # A batch that the cleaner has emptied keeps its timestamp. A leader with an incomplete log writes one without.
-        return Comparison.DIFFERENT if left.max_timestamp == batch.NO_TIMESTAMP else Comparison.UNKNOWN
-    if _identity(left) != _identity(right):
+        return Comparison.DIFFERENT if target.max_timestamp == batch.NO_TIMESTAMP else Comparison.UNKNOWN
+    if _identity(target) != _identity(source):
         return Comparison.DIFFERENT
     if (
-        left.base_timestamp == right.base_timestamp
-        and ours[batch.HEADER_SIZE :] == theirs[batch.HEADER_SIZE :]
+        target.base_timestamp == source.base_timestamp
+        and target_batch[batch.HEADER_SIZE :] == source_batch[batch.HEADER_SIZE :]
     ):
         return Comparison.SAME
-    records = {record.offset: record for record in batch.iter_records(ours)}
-    equal = [
-        records[record.offset] == record for record in batch.iter_records(theirs) if record.offset in records
+    # A cleaner may have removed records on either side, so only the offsets that both batches have are compared.
+    target_records = {record.offset: record for record in batch.iter_records(target_batch)}
+    shared_records = [
+        record for record in batch.iter_records(source_batch) if record.offset in target_records
     ]
-    return Comparison.UNKNOWN if not equal else Comparison.SAME if all(equal) else Comparison.DIFFERENT
+    if not shared_records:
+        return Comparison.UNKNOWN
+    if all(target_records[record.offset] == record for record in shared_records):
+        return Comparison.SAME
+    return Comparison.DIFFERENT
 
 
 def _identity(header: batch.BatchHeader) -> tuple[int, ...]:
+    """Return the header fields that must be equal in a batch and its copy."""
     producer = header.producer_id | MIRRORED_PRODUCER_BIT
     return header.base_offset, producer, header.producer_epoch, header.base_sequence, header.is_control
 
@@ -320,19 +339,16 @@ def check_history(name: str, stored: Checkpoint, evidence: Evidence) -> Problem 
         return None
     if stored.problem is not None and stored.problem.reason in CHANGED_HISTORY:
         return stored.problem
-    common = evidence.source_end
-    if evidence.epoch_end is not None and stored.epoch is not None:
-        epoch, end = evidence.epoch_end
-        lost_epoch = epoch < stored.epoch and stored.epoch_start is not None
-        common = min(common, end if end >= 0 else common, (stored.epoch_start or 0) if lost_epoch else common)
+    common_end = _common_end(stored, evidence)
+    # A marker beyond the last known end of the source was written by the target, and was not lost by the source.
     is_own_marker = evidence.ends_with_marker and position > (stored.source_end or 0)
-    if common < position and not is_own_marker:
+    if common_end < position and not is_own_marker:
         return Problem(
             Reason.SOURCE_TRUNCATED,
-            f"{name}: the source has lost or replaced offsets {common} to {position - 1}, which the target has; "
+            f"{name}: the source has lost or replaced offsets {common_end} to {position - 1}, which the target has; "
             f"{COPY_AGAIN}",
         )
-    if common < position or evidence.comparison is Comparison.DIFFERENT:
+    if common_end < position or evidence.comparison is Comparison.DIFFERENT:
         return Problem(
             Reason.DIVERGED,
             f"{name}: the source and the target differ at offset {position - 1}; {COPY_AGAIN}",
@@ -340,15 +356,31 @@ def check_history(name: str, stored: Checkpoint, evidence: Evidence) -> Problem 
     return None
 
 
+def _common_end(stored: Checkpoint, evidence: Evidence) -> int:
+    """Return the highest offset up to which the source may still have the history that was copied."""
+    common_end = evidence.source_end
+    if evidence.epoch_end is None or stored.epoch is None:
+        return common_end
+    epoch, epoch_end_offset = evidence.epoch_end
+    if epoch_end_offset >= 0:
+        common_end = min(common_end, epoch_end_offset)
+    if epoch < stored.epoch and stored.epoch_start is not None:
+        # The source no longer has the copied epoch, so all records of that epoch are lost or replaced.
+        common_end = min(common_end, stored.epoch_start)
+    return common_end
+
+
 def check_retention(name: str, position: int, stored: Checkpoint, available_from: int) -> Problem | None:
     """Return a problem if the source has deleted records that the target needs."""
-    needed = max(position, stored.first_offset or 0) or stored.first_offset
-    last = available_from if stored.cut is None else min(available_from, stored.cut)
-    if needed is None or last <= needed:
+    if position == 0 and stored.first_offset is None:
+        return None  # The copy has not begun, so it starts wherever the source does.
+    needed_from = max(position, stored.first_offset or 0)
+    deleted_below = available_from if stored.cut is None else min(available_from, stored.cut)
+    if deleted_below <= needed_from:
         return None
     return Problem(
         Reason.RECORDS_EXPIRED,
-        f"{name}: the source deleted offsets {needed} to {last - 1} before they were copied; {COPY_AGAIN}",
+        f"{name}: the source deleted offsets {needed_from} to {deleted_below - 1} before they were copied; {COPY_AGAIN}",
     )
 
 
@@ -359,8 +391,11 @@ def retained_since_ms(settings: Mapping[str, str], now_ms: int) -> int | None:
 
 
 def _retention_limit(settings: Mapping[str, str], name: str) -> float:
+    """Return the value of `retention.ms` or `retention.bytes`, or infinity if that setting deletes nothing."""
     value = settings.get(name, "")
-    return int(value) if value.isdigit() and "delete" in settings.get("cleanup.policy", "") else math.inf
+    if not value.isdigit() or "delete" not in settings.get("cleanup.policy", ""):
+        return math.inf
+    return int(value)
 
 
 def judge_log_start(
@@ -402,13 +437,14 @@ def deleted_in_target(name: str, stored: Checkpoint) -> Problem | None:
 
 def blockers(topic: str, partitions: Iterable[tuple[PartitionStatus, float]]) -> list[Problem]:
     """Return what a guarded promotion waits for, once per reason. Each partition comes with its source's idle time."""
-    found: dict[Reason, list[Problem]] = {}
+    by_reason: dict[Reason, list[Problem]] = {}
     for partition, quiet_s in partitions:
-        if (problem := _blocker(f"{topic}-{partition.partition}", partition, quiet_s)) is not None:
-            found.setdefault(problem.reason, []).append(problem)
+        problem = _blocker(f"{topic}-{partition.partition}", partition, quiet_s)
+        if problem is not None:
+            by_reason.setdefault(problem.reason, []).append(problem)
     return [
         first._replace(message=f"{first.message} (and {len(others)} more)") if others else first
-        for first, *others in found.values()
+        for first, *others in by_reason.values()
     ]
 
 
@@ -475,15 +511,15 @@ def narrow(rule: AclRule, spec: MirrorSpec) -> set[AclRule]:
         ResourceType.GROUP: spec.groups,
         ResourceType.TRANSACTIONAL_ID: spec.topics + spec.groups,
     }.get(rule.resource_type, ())
-    own = pattern_of(rule)
-    found = set()
+    rule_pattern = pattern_of(rule)
+    narrowed = set()
     for selector in selectors:
-        if _covers(selector, own):
-            found.add(rule)
-        elif _covers(own, selector) and selector.text != WILDCARD:
+        if _covers(selector, rule_pattern):
+            narrowed.add(rule)
+        elif _covers(rule_pattern, selector) and selector.text != WILDCARD:
             kind = PatternType.PREFIXED if selector.is_prefix else PatternType.LITERAL
-            found.add(rule._replace(resource_name=selector.text, pattern_type=kind))
-    return found
+            narrowed.add(rule._replace(resource_name=selector.text, pattern_type=kind))
+    return narrowed
 
 
 def rejection_of(rule: AclRule) -> str | None:
@@ -519,13 +555,13 @@ def wanted_rules(selected: Iterable[AclRule]) -> set[AclRule]:
     return wanted
 
 
-def safe_revocations(ours: set[AclRule], missing: set[AclRule], surplus: set[AclRule]) -> list[AclRule]:
+def safe_revocations(in_target: set[AclRule], missing: set[AclRule], surplus: set[AclRule]) -> list[AclRule]:
     """Return the surplus Allow rules to delete although the `missing` rules cannot be created.
 
     A rule stays if it may be the last one for a name that has rules in the source.
     """
     revoked = [rule for rule in surplus if rule.permission is Permission.ALLOW]
-    remaining = {(rule.resource_type, pattern_of(rule)) for rule in ours.difference(revoked)}
+    remaining = {(rule.resource_type, pattern_of(rule)) for rule in in_target.difference(revoked)}
 
     def has_other_rule(rule: AclRule) -> bool:
         return any(kind is rule.resource_type and _covers(wide, pattern_of(rule)) for kind, wide in remaining)
@@ -540,10 +576,12 @@ def safe_revocations(ours: set[AclRule], missing: set[AclRule], surplus: set[Acl
 
 
 def surplus_rules(
-    ours: set[AclRule], wanted: set[AclRule], spec: MirrorSpec, user: str | None
+    in_target: set[AclRule], wanted: set[AclRule], spec: MirrorSpec, user: str | None
 ) -> set[AclRule]:
     """Return the target's rules within the selection that the source lacks, except those of the copier's own user."""
-    return {rule for rule in ours - wanted if rule in narrow(rule, spec) and rule.principal != f"User:{user}"}
+    return {
+        rule for rule in in_target - wanted if rule in narrow(rule, spec) and rule.principal != f"User:{user}"
+    }
 
 
 def covered_rules(candidates: Iterable[AclRule], declared: Iterable[AclRule]) -> set[AclRule]:
@@ -552,17 +590,21 @@ def covered_rules(candidates: Iterable[AclRule], declared: Iterable[AclRule]) ->
     for rule in declared:
         if rule.permission is Permission.ALLOW:
             allowing.setdefault((rule.principal, rule.resource_type), []).append(rule)
-    return {
-        rule
-        for rule in candidates
-        if rule.permission is Permission.ALLOW
-        and any(
-            wide.operation in (Operation.ALL, rule.operation, *IMPLIED_BY.get(rule.operation, ()))
-            and wide.host in (WILDCARD, rule.host)
-            and _covers(pattern_of(wide), pattern_of(rule))
-            for wide in allowing.get((rule.principal, rule.resource_type), ())
-        )
-    }
+    covered = set()
+    for rule in candidates:
+        if rule.permission is not Permission.ALLOW:
+            continue
+        same_principal_and_type = allowing.get((rule.principal, rule.resource_type), ())
+        if any(_allows_as_much(wide, rule) for wide in same_principal_and_type):
+            covered.add(rule)
+    return covered
+
+
+def _allows_as_much(wide: AclRule, rule: AclRule) -> bool:
+    """Return whether `wide` includes the operation, the host and the names of `rule`."""
+    has_operation = wide.operation in (Operation.ALL, rule.operation, *IMPLIED_BY.get(rule.operation, ()))
+    has_host = wide.host in (WILDCARD, rule.host)
+    return has_operation and has_host and _covers(pattern_of(wide), pattern_of(rule))
 
 
 def pattern_of(rule: AclRule) -> Selector:
@@ -573,6 +615,7 @@ def pattern_of(rule: AclRule) -> Selector:
 
 
 def _covers(wide: Selector, other: Selector) -> bool:
+    """Return whether `wide` selects every name that `other` selects."""
     return wide.matches(other.text) and (wide.is_prefix or not other.is_prefix)
 
 
@@ -585,8 +628,8 @@ def is_frozen(rule: AclRule, promoted: Collection[Selector]) -> bool:
 
 def overlaps(rule: AclRule, selectors: Iterable[Selector]) -> bool:
     """Return whether a rule applies to any selected name."""
-    own = pattern_of(rule)
-    return any(_covers(own, selector) or _covers(selector, own) for selector in selectors)
+    rule_pattern = pattern_of(rule)
+    return any(_covers(rule_pattern, selector) or _covers(selector, rule_pattern) for selector in selectors)
 
 
 def acl_changes(
@@ -594,8 +637,9 @@ def acl_changes(
 ) -> tuple[set[AclRule], set[AclRule]]:
     """Return the rules to create and the rules to delete.
 
-    A frozen rule can also cover topics that are not promoted. While a change that restricts such topics is frozen, changes
-    that widen their access wait. Otherwise, the target could allow what neither the old nor the new rules allow.
+    A rule is *frozen* if a promotion has ended its copying. A frozen rule with a prefix can also cover topics that are not
+    promoted. If a change that would restrict those topics is frozen, the changes that widen their access must wait too.
+    Otherwise, the target could allow what neither the old nor the new rules allow.
     """
     frozen = {rule for rule in missing | surplus if is_frozen(rule, promoted)}
     # Rules of other resource types are either all frozen, or none is.
@@ -603,15 +647,12 @@ def acl_changes(
     denied = {pattern_of(rule) for rule in on_topics & missing if rule.permission is Permission.DENY}
     revoked = {pattern_of(rule) for rule in on_topics & surplus if rule.permission is Permission.ALLOW}
     restricted = denied | revoked
-    return (
-        {
-            rule
-            for rule in missing - frozen
-            if rule.permission is Permission.DENY or not overlaps(rule, denied)
-        },
-        {
-            rule
-            for rule in surplus - frozen
-            if rule.permission is Permission.ALLOW or not overlaps(rule, restricted)
-        },
-    )
+    to_create = {
+        rule for rule in missing - frozen if rule.permission is Permission.DENY or not overlaps(rule, denied)
+    }
+    to_delete = {
+        rule
+        for rule in surplus - frozen
+        if rule.permission is Permission.ALLOW or not overlaps(rule, restricted)
+    }
+    return to_create, to_delete

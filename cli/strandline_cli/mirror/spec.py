@@ -96,19 +96,21 @@ def _selectors(spec: Mapping[str, Any], name: str) -> tuple[Selector, ...]:
     entries = spec.get(name) or []
     if not isinstance(entries, list) or len(entries) > MAX_SELECTORS:
         raise SpecError(f"spec.{name}: expected a list of at most {MAX_SELECTORS} entries")
-    known = ("name", "prefix", "force") if name == "promote" else ("name", "prefix")
-    found = []
-    for index, entry in enumerate(entries):
-        path = f"spec.{name}[{index}]"
-        if not isinstance(entry, Mapping) or ("name" in entry) == ("prefix" in entry):
-            raise SpecError(f"{path}: expected either {{name: NAME}} or {{prefix: PREFIX}}")
-        _reject_unknown(path, entry, known)
-        kind = "name" if "name" in entry else "prefix"
-        text = entry[kind]
-        if not isinstance(text, str) or (kind == "name" and not text):
-            raise SpecError(f"{path}.{kind}: expected text; put a number in quotes")
-        # A group id may contain `*`.
-        if text.endswith("*") or ("*" in text and name != "groups"):
-            raise SpecError(f'{path}.{kind}: patterns are not supported; {{prefix: ""}} selects all names')
-        found.append(Selector(text, kind == "prefix", _flag(path, entry, "force")))
-    return tuple(found)
+    return tuple(_selector(name, index, entry) for index, entry in enumerate(entries))
+
+
+def _selector(list_name: str, index: int, entry: object) -> Selector:
+    """Parse one entry of `spec.topics`, `spec.groups` or `spec.promote`."""
+    path = f"spec.{list_name}[{index}]"
+    if not isinstance(entry, Mapping) or ("name" in entry) == ("prefix" in entry):
+        raise SpecError(f"{path}: expected either {{name: NAME}} or {{prefix: PREFIX}}")
+    known = ("name", "prefix", "force") if list_name == "promote" else ("name", "prefix")
+    _reject_unknown(path, entry, known)
+    kind = "name" if "name" in entry else "prefix"
+    text = entry[kind]
+    if not isinstance(text, str) or (kind == "name" and not text):
+        raise SpecError(f"{path}.{kind}: expected text; put a number in quotes")
+    # A group id may contain `*`.
+    if text.endswith("*") or ("*" in text and list_name != "groups"):
+        raise SpecError(f'{path}.{kind}: patterns are not supported; {{prefix: ""}} selects all names')
+    return Selector(text, is_prefix=kind == "prefix", force=_flag(path, entry, "force"))

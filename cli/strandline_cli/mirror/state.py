@@ -1,4 +1,9 @@
-"""What a running copier knows about its topics and partitions. A new copier rebuilds it from the two clusters."""
+"""What a running copier knows about its topics and partitions. A new copier rebuilds it from the two clusters.
+
+A `Mirror` has `Topic`s, which have `Partition`s. The copier's *steps* (records, groups, ACLs, promotions and others) run
+side by side on one event loop, and share these objects. A field that ends with `_at` is a time on the monotonic clock, in
+seconds. A field that ends with `_ms` is a time on the wall clock.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +12,7 @@ import logging
 import math
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, NamedTuple
 
 from strandline_broker.seams.clock import Clock
 from strandline_broker.wire.append_mirrored import MirroredAppend
@@ -47,6 +52,13 @@ class TrackedProblem:
         return None if may_pass and now < self.since + _GRACE_S else self.problem
 
 
+class Goal(NamedTuple):
+    """An end offset that the source had at a time."""
+
+    end: int
+    observed_ms: int
+
+
 @dataclass(eq=False)
 class Partition:
     """One partition. At most one task works on it, while `busy` is set.
@@ -67,6 +79,7 @@ class Partition:
     stable: int | None = None
     """The target's last stable offset."""
     target_start: int = 0
+    """The target's log start offset."""
     source_start: int = 0
     """The source's first readable offset."""
     deleted_below: int = 0
@@ -82,17 +95,22 @@ class Partition:
     continued_at: float = -math.inf
     """When the partition was last verified or fetched."""
     busy: bool = False
+    """Whether a task is verifying, fetching or appending."""
     appending: bool = False
+    """Whether fetched batches are on their way to the target. A promotion waits for them."""
     due_at: float = 0.0
+    """The earliest time for the next verification or fetch."""
     served_at: float = 0.0
     """When a fetch last returned records. The partition that has waited longest comes first in the next fetch."""
     failures: int = 0
+    """The number of failures since the last success. Each one doubles the backoff."""
     tracked: TrackedProblem = field(default_factory=TrackedProblem)
+    """The problem of the last attempt. Unlike `state.problem`, it may be an unavailable cluster, and is not stored."""
     changed_at: float = math.inf
     """When the source's current end offset first arrived."""
     confirmed_at: float = -math.inf
     """When the last request that returned this end offset was sent."""
-    goal: tuple[int, int] | None = None
+    goal: Goal | None = None
     """A source end offset with its time. Reaching it moves `complete_ms`, even if the source is always ahead."""
 
     @property
@@ -125,7 +143,7 @@ class Partition:
     def observe_source(self, end: int, sent_at: float, clock: Clock) -> None:
         """Record an end offset from a request that was sent at `sent_at`."""
         if sent_at < self.confirmed_at:
-            return
+            return  # The response to a later request has already arrived.
         now = clock.monotonic()
         if end != self.latest_source_end:
             self.changed_at = now
@@ -135,7 +153,8 @@ class Partition:
         sent_ms = clock.now_ms() - round((now - sent_at) * 1000)
         changed_ms = self.state.changed_ms if end == self.state.source_end else sent_ms
         self.state = self.state._replace(source_end=end, observed_ms=sent_ms, changed_ms=changed_ms)
-        self.goal = self.goal or (end, sent_ms)
+        if self.goal is None:
+            self.goal = Goal(end, sent_ms)
         self._note_catch_up()
 
     def observe_target(self, copied: int, stable: int, start: int) -> None:
@@ -146,20 +165,20 @@ class Partition:
             self._note_catch_up()
 
     def _note_catch_up(self) -> None:
-        if (
-            self.verified_epoch is None
-            or self.goal is None
-            or self.copied is None
-            or self.copied < self.goal[0]
-        ):
+        """If the copy has reached its goal, record that the target has everything that the source had at that time."""
+        if self.verified_epoch is None or self.goal is None:
             return
-        first = self.copied if self.state.first_offset is None else self.state.first_offset
-        self.state = self.state._replace(complete_ms=self.goal[1], first_offset=first)
+        if self.copied is None or self.copied < self.goal.end:
+            return
+        first_offset = self.copied if self.state.first_offset is None else self.state.first_offset
+        self.state = self.state._replace(complete_ms=self.goal.observed_ms, first_offset=first_offset)
         self.goal = None
 
     def succeed(self, due_at: float) -> None:
         """Record progress, or that there is nothing to copy."""
-        self.failures, self.due_at, self.tracked.problem = 0, due_at, None
+        self.failures = 0
+        self.due_at = due_at
+        self.tracked.problem = None
         if self.state.problem is not None:
             self.state = self.state._replace(problem=None)
 
@@ -169,15 +188,19 @@ class Partition:
         self.tracked.set(problem, now)
         self.due_at = now + min(_FIRST_RETRY_S * 2 ** min(self.failures, 10), _MAX_RETRY_S)
         self.failures += 1
+        if problem is None:
+            return
         stored = self.state.problem
-        if problem is not None and stored is not None and stored.reason is Reason.ACCESS_DENIED:
+        if stored is not None and stored.reason is Reason.ACCESS_DENIED:
             # The permission may have been granted. Otherwise, the denial returns when both clusters respond.
             self.state = self.state._replace(problem=None)
-        if problem is not None and problem.reason not in UNAVAILABLE:
-            if stored is None or stored.reason not in rules.CHANGED_HISTORY:
-                self.state = self.state._replace(problem=problem)
-            if problem.reason not in (Reason.ACCESS_DENIED, Reason.SOURCE_DAMAGED):
-                self.due_at = now + _STALLED_RETRY_S
+        if problem.reason in UNAVAILABLE:
+            return
+        # Another problem must not replace the evidence that the source's history has changed.
+        if stored is None or stored.reason not in rules.CHANGED_HISTORY:
+            self.state = self.state._replace(problem=problem)
+        if problem.reason not in (Reason.ACCESS_DENIED, Reason.SOURCE_DAMAGED):
+            self.due_at = now + _STALLED_RETRY_S
 
 
 @dataclass(eq=False)
@@ -186,7 +209,9 @@ class Topic:
 
     source_name: str
     name: str
+    """The name in the target. It differs from `source_name` only for a topic copy."""
     target: TopicInfo | None
+    """The target topic, or None if it does not exist."""
     source: TopicInfo | None = None
     """The source topic, if it is the one that the target follows or will follow."""
     origin: str = ""
@@ -196,6 +221,7 @@ class Topic:
     settings: Mapping[str, str] = field(default_factory=dict)
     """The settings that the target should have."""
     settings_changed_at: float = -math.inf
+    """When this copier last saw `settings` change."""
     removed_settings: Mapping[str, str] = field(default_factory=dict)
     """The last values of settings that the source has removed while this copier ran, until the target has removed them."""
     differences: list[str] = field(default_factory=list)
@@ -289,9 +315,9 @@ class Mirror:
 
     def selects(self, name: str) -> bool:
         """Return whether the spec selects a source topic. A prefix does not select names that begin with `__`."""
-        return selects(
-            (entry for entry in self.spec.topics if not (entry.is_prefix and name[:2] == "__")), name
-        )
+        if name.startswith("__"):
+            return selects([selector for selector in self.spec.topics if not selector.is_prefix], name)
+        return selects(self.spec.topics, name)
 
     def target_name(self, name: str) -> str:
         """Return the name of a source topic in the target."""
@@ -310,26 +336,26 @@ class Mirror:
         if self.spec.copy is not None:
             return Selector(topic.source_name) if self.spec.promote else None
         stored = topic.partitions[0].record if topic.partitions else None
-        found = [entry for entry in self.spec.promote if entry.matches(topic.name)]
-        found += [stored.request] if stored and stored.request else []
-        return max(found, key=lambda entry: entry.force, default=None)
+        requests = [selector for selector in self.spec.promote if selector.matches(topic.name)]
+        if stored is not None and stored.request is not None:
+            requests.append(stored.request)
+        # A forced request takes precedence.
+        return max(requests, key=lambda selector: selector.force, default=None)
 
     def may_append(self, topic: Topic) -> bool:
         """Return whether to copy records. Once `force` is requested, another copier may be storing the final ends."""
         request = self.request(topic)
-        return not (topic.frozen or topic.promoted or (request is not None and request.force))
+        is_forced = request is not None and request.force
+        return not (topic.frozen or topic.promoted or is_forced)
 
     async def store(self, group: str, entries: Mapping[Partition, Checkpoint]) -> None:
         """Commit checkpoints to a group of the target. Raises RequestError."""
         now_ms = self.clock.now_ms()
-        offsets = {
-            partition.key: calls.Committed(
-                entry.offset,
-                checkpoint.encode(entry._replace(saved_ms=now_ms), partition.topic.target.id_text),
-            )
-            for partition, entry in entries.items()
-            if partition.topic.target is not None
-        }
+        offsets = {}
+        for partition, entry in entries.items():
+            if partition.topic.target is not None:
+                metadata = checkpoint.encode(entry._replace(saved_ms=now_ms), partition.topic.target.id_text)
+                offsets[partition.key] = calls.Committed(entry.offset, metadata)
         await calls.commit_offsets(self.target, group, offsets)
 
     async def save(self, topic: Topic) -> None:
@@ -344,5 +370,7 @@ class Mirror:
 
 def read_checkpoint(offsets: Mapping[Key, calls.Committed], topic: Topic, index: int) -> Checkpoint | None:
     """Return a partition's checkpoint from the offsets of a group."""
-    found = offsets.get((topic.name, index))
-    return checkpoint.decode(*found, topic.target.id_text) if found and topic.target else None
+    committed = offsets.get((topic.name, index))
+    if committed is None or topic.target is None:
+        return None
+    return checkpoint.decode(committed.offset, committed.metadata, topic.target.id_text)

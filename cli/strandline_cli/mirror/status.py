@@ -160,8 +160,9 @@ class MirrorStatus:
     @property
     def lag(self) -> int | None:
         """The lag of all topics that are not promoted, or None if any is unknown."""
-        following = [topic.lag for topic in self.topics if topic.state is not TopicState.PROMOTED]
-        return 0 if self.promoted else _total(following)
+        if self.promoted:
+            return 0
+        return _total([topic.lag for topic in self.topics if topic.state is not TopicState.PROMOTED])
 
     @property
     def promoted(self) -> bool:
@@ -170,13 +171,16 @@ class MirrorStatus:
 
     def all_problems(self) -> list[Problem]:
         """Return the problems of the mirror, its topics and their partitions. Each message names its subject."""
-        found: list[Problem] = []
+        topic_problems: list[Problem] = []
         for topic in self.topics:
-            found += topic.problems
-            found += [partition.problem for partition in topic.partitions if partition.problem]
+            topic_problems += topic.problems
+            topic_problems += [partition.problem for partition in topic.partitions if partition.problem]
         # An unavailable cluster is reported once, and not for each partition.
-        covered = {problem.reason for problem in self.problems}.intersection(UNAVAILABLE)
-        return [*self.problems, *(problem for problem in found if problem.reason not in covered)]
+        reported_outages = {problem.reason for problem in self.problems}.intersection(UNAVAILABLE)
+        return [
+            *self.problems,
+            *(problem for problem in topic_problems if problem.reason not in reported_outages),
+        ]
 
     def to_json(self) -> dict[str, Any]:
         """Return the JSON form, with every partition."""
@@ -200,7 +204,10 @@ def format_time(time_ms: int | None) -> str | None:
 
 
 def _total(values: list[int | None]) -> int | None:
-    return None if not values or None in values else sum(value or 0 for value in values)
+    """Return the sum, or None if there are no values or any is unknown."""
+    if not values or None in values:
+        return None
+    return sum(value for value in values if value is not None)
 
 
 def _known(**fields: object) -> dict[str, Any]:

@@ -31,7 +31,7 @@ from strandline_cli.mirror.copier import Copier
 from strandline_cli.mirror.errors import RequestError, Side, check, problem_of
 from strandline_cli.mirror.records import FETCH_BYTES
 from strandline_cli.mirror.spec import MirrorSpec, Selector, TopicCopy
-from strandline_cli.mirror.status import UNAVAILABLE, MirrorStatus, Reason, format_time
+from strandline_cli.mirror.status import UNAVAILABLE, MirrorStatus, Problem, Reason, format_time
 from strandline_cli.text import duration
 from strandline_cluster.acl import WILDCARD, AclRule, PatternType, ResourceType
 from strandline_cluster.mirroring import MIRROR_SOURCE, checkpoint_group, is_following, mirror_source
@@ -78,9 +78,11 @@ class CopyPlan(NamedTuple):
     starts: Mapping[int, int]
     """The first offset of each partition that must be copied."""
     is_resumed: bool
+    """Whether an interrupted run has begun this copy."""
     cut_ms: int | None
     """No record at or after `ends` was written before this time. None if an earlier run chose other ends."""
     settings: Mapping[str, str]
+    """The topic settings that replace those of the source."""
     warnings: list[str]
 
 
@@ -182,10 +184,12 @@ class TopicCopier:
         source, until_ms = self._request.source, self._request.until_ms
         if until_ms is None or plan.cut_ms is None:
             return []
-        ends, older = await self._retrying(lambda: self._list_offsets(calls.LATEST)), {}
+        ends = await self._retrying(lambda: self._list_offsets(calls.LATEST))
+        older = {}
         for index, cut in plan.ends.items():
             offsets = range(cut, ends[index].offset)[:LOOKAHEAD_OFFSETS]
-            if (offset := await self._find_older(index, offsets, plan.cut_ms)) is not None:
+            offset = await self._find_older(index, offsets, plan.cut_ms)
+            if offset is not None:
                 older[source, index] = offset
         warning = (
             f"timestamps are out of order, so some records from before --until are not copied: {name_offsets(older)}; "
@@ -197,18 +201,27 @@ class TopicCopier:
         """Return the first of these offsets whose record is from before a time, or None."""
         position = offsets.start
         while position < offsets.stop:
-            for data in await self._retrying(partial(self._fetch, index, position)):
+            batches = await self._retrying(partial(self._fetch, index, position))
+            for data in batches:
                 header = batch.read_header(data)
-                for record in () if header.is_control else batch.iter_records(data):
-                    if record.offset in offsets and record.timestamp < time_ms:
-                        return record.offset
-                if (position := max(position, header.next_offset)) >= offsets.stop:
+                if not header.is_control:
+                    for record in batch.iter_records(data):
+                        if record.offset in offsets and record.timestamp < time_ms:
+                            return record.offset
+                position = max(position, header.next_offset)
+                if position >= offsets.stop:
                     break
         return None
 
     async def _compaction_warnings(self, plan: CopyPlan) -> list[str]:
-        """Report a gap that the source's settings excuse. They may have been changed after the cleaner ran."""
-        if self._request.allow_incomplete or (gap := await self._find_gap(plan, is_excused=True)) is None:
+        """Report a gap that is harmless under the source's current settings, which may be newer than the gap."""
+        if self._request.allow_incomplete:
+            return []
+        settings = await self._retrying(self._source_settings)
+        if self._may_compact_after_cut(plan, settings):
+            return []  # `_check_compaction` covers this case.
+        gap = await self._find_gap(plan, settings)
+        if gap is None:
             return []
         return [
             (
@@ -220,13 +233,17 @@ class TopicCopier:
     async def _retention_warnings(self) -> list[str]:
         """Describe each unlimited retention setting of the source that a tenant's limit has replaced in the copy."""
         name = self._request.name
-        theirs = await self._retrying(self._source_settings)
-        ours = await self._retrying(self._copy_settings)
-        return [
-            f"{name} has {key}={ours[key].value} instead of -1, its tenant's limit, so old records may expire at once"
-            for key in (_RETENTION, "retention.bytes")
-            if theirs[key].value == "-1" != ours[key].value and "delete" in ours["cleanup.policy"].value
-        ]
+        in_source = await self._retrying(self._source_settings)
+        in_copy = await self._retrying(self._copy_settings)
+        warnings = []
+        for key in (_RETENTION, "retention.bytes"):
+            is_replaced = in_source[key].value == "-1" and in_copy[key].value != "-1"
+            if is_replaced and "delete" in in_copy["cleanup.policy"].value:
+                warnings.append(
+                    f"{name} has {key}={in_copy[key].value} instead of -1, its tenant's limit, so old records may expire "
+                    "at once"
+                )
+        return warnings
 
     async def _wait(
         self,
@@ -235,8 +252,12 @@ class TopicCopier:
         is_done: Callable[[MirrorStatus], bool],
         show_progress: Callable[[MirrorStatus], None],
     ) -> MirrorStatus:
+        """Return the copier's status once `is_done` accepts it. Raises CommandError if the copy makes no progress."""
         lag, progressed_at = None, self._clock.monotonic()
-        while not (await asyncio.wait([task], timeout=_POLL_S))[0]:
+        while True:
+            finished, _ = await asyncio.wait([task], timeout=_POLL_S)
+            if finished:
+                break
             status, now = copier.status(), self._clock.monotonic()
             if copier.ready and is_done(status):
                 return status
@@ -244,23 +265,28 @@ class TopicCopier:
             if status.lag != lag:
                 lag, progressed_at = status.lag, now
             problems = status.all_problems()
-            for reason, message in problems if now > progressed_at + _STALLED_S else ():
-                if reason is Reason.SOURCE_DELETED:
-                    raise CommandError(f"{self._request.source} was deleted during the copy")
-                if reason is Reason.ACCESS_DENIED:
-                    raise CommandError(f"{message.rpartition(';')[0]}; the copy needs {_PERMISSIONS}")
-                if reason is Reason.TOMBSTONES_MAY_BE_MISSING and not self._request.allow_incomplete:
-                    raise CommandError(
-                        message.replace(rules.COPY_AGAIN, "pass --allow-incomplete to accept that")
-                    )
-                if reason not in _RETRIED:
-                    raise CommandError(message.removesuffix(f"; {rules.COPY_AGAIN}"))
+            if now > progressed_at + _STALLED_S:
+                self._raise_permanent_problem(problems)
             if now > progressed_at + _GIVE_UP_S:
                 problems += [blocker for topic in status.topics for blocker in topic.blockers]
                 cause = f": {problems[0].message}" if problems else ""
                 raise CommandError(f"no progress for {_GIVE_UP_S:.0f} s{cause}")
         task.result()
         raise AssertionError("the copier runs until it is cancelled")
+
+    def _raise_permanent_problem(self, problems: list[Problem]) -> None:
+        """Raise CommandError for the first problem that a retry cannot solve, with advice that suits this command."""
+        for reason, message in problems:
+            if reason is Reason.SOURCE_DELETED:
+                raise CommandError(f"{self._request.source} was deleted during the copy")
+            if reason is Reason.ACCESS_DENIED:
+                raise CommandError(f"{message.rpartition(';')[0]}; the copy needs {_PERMISSIONS}")
+            if reason is Reason.TOMBSTONES_MAY_BE_MISSING and not self._request.allow_incomplete:
+                raise CommandError(
+                    message.replace(rules.COPY_AGAIN, "pass --allow-incomplete to accept that")
+                )
+            if reason not in _RETRIED:
+                raise CommandError(message.removesuffix(f"; {rules.COPY_AGAIN}"))
 
     async def _retrying(self, work: Callable[[], Awaitable[T]]) -> T:
         """Return the result of `work`, which is repeated with new metadata after a failure such as an election."""
@@ -297,45 +323,56 @@ class TopicCopier:
                 "the source and the target are the same cluster, so the copy needs a name of its own"
             )
         leaders = self._source.topics[request.source].leaders
-        if lost := [index for index, leader in leaders.items() if leader == _LOST]:
+        lost = [index for index, leader in leaders.items() if leader == _LOST]
+        if lost:
             raise CommandError(describe_lost_partitions(request.source, lost))
         origin = mirror_source(self._source.id or "", self._source.topics[request.source].id_text)
-        stored = await self._stored_ends(origin)
-        # The end is read first, so that a record which arrives meanwhile cannot get below the cut unchecked.
-        ends = {index: row.offset for index, row in (await self._list_offsets(calls.LATEST)).items()}
-        if request.until_ms is not None:
-            later = await self._list_offsets(request.until_ms)
-            ends |= {index: row.offset for index, row in later.items() if row.offset >= 0}
+        stored_ends = await self._stored_ends(origin)
+        ends = await self._requested_ends()
         cut_ms = now_ms if request.until_ms is None else min(request.until_ms, now_ms)
-        is_same_cut = not stored or stored == ends
-        if stored:
+        is_same_cut = not stored_ends or stored_ends == ends
+        if stored_ends:
             # An interruption can leave the checkpoints of only some partitions. The others have no records yet.
             ends = {
-                index: stored.get(index, ends[index]) for index in self._target.topics[request.name].leaders
+                index: stored_ends.get(index, ends[index])
+                for index in self._target.topics[request.name].leaders
             }
-        starts = await self._find_starts(ends, is_resumed=bool(stored))
-        first = await self._list_offsets(0)
-        times = [row.timestamp for index, row in first.items() if 0 <= row.offset < ends.get(index, 0)]
-        if not times and not stored:
+        starts = await self._find_starts(ends, is_resumed=bool(stored_ends))
+        first_records = await self._list_offsets(0)
+        first_timestamps = [
+            row.timestamp for index, row in first_records.items() if 0 <= row.offset < ends.get(index, 0)
+        ]
+        if not first_timestamps and not stored_ends:
             before = f" from before {format_time(request.until_ms)}" if request.until_ms is not None else ""
             raise CommandError(f"{request.source} has no records{before}, so there is nothing to copy")
-        theirs = await self._source_settings()
-        settings = rules.copied_settings(theirs) | {MIRROR_SOURCE: origin}
-        oldest_ms = min(times, default=now_ms)
+        source_settings = await self._source_settings()
+        settings = rules.copied_settings(source_settings) | {MIRROR_SOURCE: origin}
+        oldest_ms = min(first_timestamps, default=now_ms)
         warnings = [*await self._access_warnings(), *self._expiry_warnings(settings, now_ms - oldest_ms)]
-        plan = CopyPlan(ends, starts, bool(stored), cut_ms if is_same_cut else None, {}, warnings)
+        plan = CopyPlan(ends, starts, bool(stored_ends), cut_ms if is_same_cut else None, {}, warnings)
         plan = await self._with_retention(plan, settings, oldest_ms)
         # Records that the source keeps out of the bucket must not get there through a copy.
-        if theirs.get(_UPLOADS) == rules.Setting("false", is_explicit=True):
+        if source_settings.get(_UPLOADS) == rules.Setting("false", is_explicit=True):
             return plan._replace(settings={**plan.settings, _UPLOADS: "false"})
         return plan
+
+    async def _requested_ends(self) -> dict[int, int]:
+        """Return the cut of each partition: its first record at or after `--until`, or otherwise its end."""
+        # The end is read first, so that a record which arrives meanwhile cannot get below the cut unchecked.
+        latest = await self._list_offsets(calls.LATEST)
+        ends = {index: row.offset for index, row in latest.items()}
+        if self._request.until_ms is not None:
+            at_time = await self._list_offsets(self._request.until_ms)
+            ends |= {index: row.offset for index, row in at_time.items() if row.offset >= 0}
+        return ends
 
     async def _find_starts(self, ends: Mapping[int, int], *, is_resumed: bool) -> dict[int, int]:
         """Return where the copy of each partition starts. Raises CommandError if that would omit unavailable records."""
         source, allow_incomplete = self._request.source, self._request.allow_incomplete
         keys = [(source, index) for index in self._source.topics[source].leaders]
         starts = {}
-        for (_, index), result in sorted((await calls.list_extents(self._source, keys)).items()):
+        extents = await calls.list_extents(self._source, keys)
+        for (_, index), result in sorted(extents.items()):
             extent = calls.result_of(result)
             gap = gaps.unavailable_in(range(ends.get(index, 0)), extent)
             # An earlier run may have copied these records. Otherwise the copier stalls at them.
@@ -363,7 +400,8 @@ class TopicCopier:
     async def _stored_ends(self, origin: str) -> dict[int, int]:
         """Return the cut of an interrupted copy. Raises CommandError if the name belongs to any other topic."""
         name = self._request.name
-        if (existing := self._target.topics.get(name)) is None:
+        existing = self._target.topics.get(name)
+        if existing is None:
             return {}
         settings = {key: setting.value for key, setting in (await self._copy_settings()).items()}
         if not is_following(settings) or settings[MIRROR_SOURCE] != origin:
@@ -371,7 +409,8 @@ class TopicCopier:
         offsets = await calls.fetch_offsets(self._target, checkpoint_group(name))
         cuts = {}
         for (_, index), committed in offsets.items():
-            if (stored := checkpoint.decode(*committed, existing.id_text)) is None:
+            stored = checkpoint.decode(committed.offset, committed.metadata, existing.id_text)
+            if stored is None:
                 continue
             # Only a Mirror stores no cut. Resuming its topic would promote a standby.
             if stored.cut is None:
@@ -382,7 +421,11 @@ class TopicCopier:
         return cuts
 
     async def _with_retention(self, plan: CopyPlan, settings: Mapping[str, str], oldest_ms: int) -> CopyPlan:
-        """Keep the oldest record as long as a new one, if that is allowed. Also checks that the copy can be created."""
+        """Return the plan with the copy's `retention.ms`, and check that the target would create the copy.
+
+        Copied records keep their timestamps, so the oldest ones would expire soon. The copy's retention is therefore longer
+        than the source's by the age of the oldest record, unless a tenant's limit forbids that.
+        """
         retention_ms = int(settings[_RETENTION])
         if retention_ms < 0 or "delete" not in settings["cleanup.policy"]:
             await self._validate(plan, settings)
@@ -432,35 +475,43 @@ class TopicCopier:
 
     async def _check_compaction(self, plan: CopyPlan) -> None:
         """Raise CommandError if a record after the cut may have replaced one before it."""
-        if not self._request.allow_incomplete and (gap := await self._find_gap(plan)) is not None:
+        if self._request.allow_incomplete:
+            return
+        settings = await self._retrying(self._source_settings)
+        if not self._may_compact_after_cut(plan, settings):
+            return
+        gap = await self._find_gap(plan, settings)
+        if gap is not None:
             raise CommandError(
                 f"compaction has removed {gap}, so keys that changed later may be missing from the copy or have an "
                 "older value; pass --allow-incomplete to copy what remains"
             )
 
-    async def _find_gap(self, plan: CopyPlan, *, is_excused: bool = False) -> str | None:
-        """Describe a gap below the cut. `is_excused` selects the gaps that are harmless under the current settings."""
-        source = self._request.source
-        settings = await self._retrying(self._source_settings)
+    def _may_compact_after_cut(self, plan: CopyPlan, settings: Mapping[str, rules.Setting]) -> bool:
+        """Return whether the source's settings let the cleaner replace a record below the cut with a later one."""
         is_compacted = "compact" in settings["cleanup.policy"].value
         # The cleaner does not read records that are younger than this lag, so none after the cut has replaced another.
         lag_ms = int(settings["min.compaction.lag.ms"].value)
         is_protected = plan.cut_ms is not None and self._clock.now_ms() < plan.cut_ms + lag_ms
-        if is_excused != (is_protected or not is_compacted):
-            return None
+        return is_compacted and not is_protected
+
+    async def _find_gap(self, plan: CopyPlan, settings: Mapping[str, rules.Setting]) -> str | None:
+        """Describe the first gap below the cut that compaction may have left in a source with these settings."""
+        source = self._request.source
         ends = await self._retrying(lambda: self._list_offsets(calls.LATEST))
-        # The cleaner can move the log start of a topic without retention, which also leaves offsets missing.
-        has_retention = "delete" in settings["cleanup.policy"].value
         starts = await self._retrying(lambda: self._list_offsets(calls.EARLIEST))
+        has_retention = "delete" in settings["cleanup.policy"].value
         for index, cut in plan.ends.items():
-            # Without a later record, compaction has left the last value of every key.
-            if ends[index].offset > cut:
-                start = starts[index].offset
-                # Whatever the policy is now, earlier compaction may have left a gap anywhere below the cut.
-                if (offset := await self._scan(index, start, cut, has_retention=has_retention)) is not None:
-                    return f"records of {source}-{index} at offset {offset}"
-                if start and not has_retention:
-                    return f"records of {source}-{index}"
+            if ends[index].offset <= cut:
+                continue  # Without a later record, compaction has left the last value of every key.
+            start = starts[index].offset
+            # Whatever the policy is now, earlier compaction may have left a gap anywhere below the cut.
+            offset = await self._scan(index, start, cut, has_retention=has_retention)
+            if offset is not None:
+                return f"records of {source}-{index} at offset {offset}"
+            # The cleaner can move the log start of a topic without retention, which also leaves offsets missing.
+            if start and not has_retention:
+                return f"records of {source}-{index}"
         return None
 
     async def _scan(self, index: int, position: int, cut: int, *, has_retention: bool) -> int | None:
@@ -477,11 +528,13 @@ class TopicCopier:
                 continue
             for data in batches:
                 header = batch.read_header(data)
-                if header.record_count > header.last_offset_delta and header.base_offset <= position:
+                has_every_offset = header.record_count > header.last_offset_delta
+                if has_every_offset and header.base_offset <= position:
                     position = max(position, header.next_offset)
                     continue
                 for record in batch.iter_records(data):
-                    position += record.offset == position
+                    if record.offset == position:
+                        position += 1
                 if position < min(cut, header.next_offset):
                     return position
         return None
@@ -490,16 +543,18 @@ class TopicCopier:
         """Return at least one batch of a source partition. Raises RequestError."""
         cluster, key = self._source, (self._request.source, index)
         leader = cluster.leader(key)
-        at = calls.Position(key, cluster.topics[key[0]].id, leader.epoch, position)
-        row = (await calls.fetch(cluster, leader.broker, [at], FETCH_BYTES, _FETCH_WAIT_MS)).get(key)
-        if row is not None:
-            check(cluster.side, row)
-        records = (row and row.records) or b""
-        if not (found := [records[start : start + head.size] for start, head in batch.iter_batches(records)]):
+        fetch_position = calls.Position(key, cluster.topics[key[0]].id, leader.epoch, position)
+        rows = await calls.fetch(cluster, leader.broker, [fetch_position], FETCH_BYTES, _FETCH_WAIT_MS)
+        records = b""
+        if key in rows:
+            check(cluster.side, rows[key])
+            records = rows[key].records or b""
+        batches = [records[start : start + header.size] for start, header in batch.iter_batches(records)]
+        if not batches:
             raise RequestError(
                 cluster.side, f"{key[0]}-{index}: the leader returns no records at offset {position}"
             )
-        return found
+        return batches
 
     async def _source_settings(self) -> Mapping[str, rules.Setting]:
         return older_sources.translate_settings(await _read_settings(self._source, self._request.source))
@@ -509,20 +564,24 @@ class TopicCopier:
 
     async def _list_offsets(self, timestamp: int) -> dict[int, Any]:
         """Return each source partition's row of ListOffsets. Its offset is -1 if all records are older."""
-        cluster, source, found = self._source, self._request.source, {}
+        cluster, source = self._source, self._request.source
+        rows_by_index = {}
         keys = [(source, index) for index in cluster.topics[source].leaders]
-        for broker, led in calls.by_leader(cluster, keys).items():
-            rows = [
+        for broker, broker_keys in calls.by_leader(cluster, keys).items():
+            queries = [
                 {"partition_index": index, "current_leader_epoch": -1, "timestamp": timestamp}
-                for _, index in led
+                for _, index in broker_keys
             ]
-            body = {"replica_id": -1, "isolation_level": 0, "topics": [{"name": source, "partitions": rows}]}
-            for (_, index), row in calls.rows_of(
-                (await cluster.send(ApiKey.LIST_OFFSETS, body, broker)).topics
-            ).items():
+            body = {
+                "replica_id": -1,
+                "isolation_level": 0,
+                "topics": [{"name": source, "partitions": queries}],
+            }
+            response = await cluster.send(ApiKey.LIST_OFFSETS, body, broker)
+            for (_, index), row in calls.rows_of(response.topics).items():
                 check(cluster.side, row)
-                found[index] = row
-        return found
+                rows_by_index[index] = row
+        return rows_by_index
 
 
 async def _read_settings(cluster: Cluster, topic: str) -> dict[str, rules.Setting]:

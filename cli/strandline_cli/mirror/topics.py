@@ -1,6 +1,13 @@
 """Finds the selected topics in both clusters, and gives the target the source's topics, partitions and settings.
 
-Each cluster is surveyed on its own, so that a copier which starts without its source still finds its topics.
+`Topics` has three steps, which the copier repeats:
+
+    survey     reads one cluster's topics and settings, and pairs them with those of the other cluster
+    load       reads the checkpoints of the mirrored topics that a survey has found
+    maintain   creates topics and partitions in the target, and changes their settings
+
+Each cluster is surveyed on its own, so that a copier which starts without its source still finds its topics. A target
+topic *follows* the source topic that its setting `mirror.source` names, as `<cluster id>/<topic id>`.
 """
 
 from __future__ import annotations
@@ -45,6 +52,7 @@ class Topics:
         self._settings: dict[Side, dict[tuple[str, bytes], Mapping[str, rules.Setting] | RequestError]] = {
             side: {} for side in Side
         }
+        # When the target last rejected a change, by topic. The next attempt waits for `_RETRY_REJECTED_S`.
         self._rejected_at: dict[str, float] = {}
 
     def rediscover(self, side: Side) -> None:
@@ -69,18 +77,19 @@ class Topics:
             await cluster.refresh(None if lists_all else names | set(cluster.topics), selected, names)
             known = self._settings[cluster.side]
             keys = {name: (name, topic.id) for name, topic in cluster.topics.items()}
-            due = [
+            names_to_describe = [
                 name for name, key in keys.items() if is_complete or not isinstance(known.get(key), Mapping)
             ]
-            found = await calls.describe_settings(cluster, due)
+            described = await calls.describe_settings(cluster, names_to_describe)
         except RequestError:
             if is_complete:
                 self._discovered_at[cluster.side] = -math.inf
             raise
+        # A concurrent survey may have replaced the cached settings during the requests.
         known = self._settings[cluster.side]
-        self._settings[cluster.side] = {key: known[key] for key in keys.values() if key in known} | {
-            keys[name]: settings for name, settings in found.items() if name in keys
-        }
+        kept = {key: known[key] for key in keys.values() if key in known}
+        refreshed = {keys[name]: settings for name, settings in described.items() if name in keys}
+        self._settings[cluster.side] = kept | refreshed
         self._match()
 
     def _match(self) -> None:
@@ -92,14 +101,7 @@ class Topics:
             mirror.source.topics
         )
         if mirror.spec.copy is None:
-            # `strandline topics copy` also sets `mirror.source`, but to a topic of the target itself.
-            own = f"{mirror.target.id}/"
-            names |= {
-                name
-                for (name, _), settings in self._settings[Side.TARGET].items()
-                if isinstance(settings, RequestError)
-                or (MIRROR_SOURCE in settings and not settings[MIRROR_SOURCE].value.startswith(own))
-            }
+            names |= self._possible_mirrors()
         mirror.promoted_names |= {name for name, topic in mirror.topics.items() if topic.promoted}
         topics = {}
         for name in sorted(filter(mirror.selects, names | mirror.promoted_names)):
@@ -107,9 +109,12 @@ class Topics:
             topic = mirror.topics.get(name)
             if topic is None and name not in mirror.source.topics:
                 mirror.source.stale.set()  # only a request by name shows why the source does not list it
-            if topic is None or (topic.target and topic.target.id) != (target and target.id):
+            target_id = target.id if target else None
+            known_id = topic.target.id if topic and topic.target else None
+            if topic is None or known_id != target_id:
                 topic = Topic(name, mirror.target_name(name), target)
                 topic.promoted = target is None and name in mirror.promoted_names
+            # A topic never loses partitions, so metadata with fewer partitions is stale.
             if target and (topic.target is None or len(target.leaders) >= len(topic.target.leaders)):
                 topic.target = target
             self._update(topic)
@@ -119,27 +124,45 @@ class Topics:
         mirror.topics = topics
         mirror.work.set()
 
+    def _possible_mirrors(self) -> set[str]:
+        """Return the target's topics that follow another cluster, and those whose settings could not be read."""
+        # `strandline topics copy` also sets `mirror.source`, but to a topic of the target itself.
+        own_prefix = f"{self._mirror.target.id}/"
+        names = set()
+        for (name, _), settings in self._settings[Side.TARGET].items():
+            if isinstance(settings, RequestError):
+                names.add(name)
+                continue
+            follows = settings.get(MIRROR_SOURCE)
+            if follows is not None and not follows.value.startswith(own_prefix):
+                names.add(name)
+        return names
+
     def _update(self, topic: Topic) -> None:
+        """Apply the results of the last surveys to a topic."""
         mirror, now = self._mirror, self._mirror.clock.monotonic()
         source = mirror.source.topics.get(topic.source_name)
-        theirs = source and self._settings[Side.SOURCE].get((topic.source_name, source.id))
-        ours = topic.target and self._settings[Side.TARGET].get((topic.name, topic.target.id))
+        source_settings = self._settings[Side.SOURCE].get((topic.source_name, source.id)) if source else None
+        target_settings = (
+            self._settings[Side.TARGET].get((topic.name, topic.target.id)) if topic.target else None
+        )
         origin = mirror_source(mirror.source.id or "", source.id_text) if source else ""
         if origin != topic.origin:
             topic.origin, topic.source_settings = origin, None
             for partition in topic.partitions:
                 partition.verified_epoch = None
-        if isinstance(theirs, Mapping):
-            topic.source_settings = older_sources.translate_settings(theirs)
+        if isinstance(source_settings, Mapping):
+            topic.source_settings = older_sources.translate_settings(source_settings)
             replaced = mirror.spec.copy.settings if mirror.spec.copy else {}
             topic.want_settings({**rules.copied_settings(topic.source_settings), **replaced}, now)
-        if isinstance(ours, Mapping):
-            topic.target_settings = ours
+        if isinstance(target_settings, Mapping):
+            topic.target_settings = target_settings
             topic.mark_incomplete(mirror.clock.now_ms())
-            topic.promoted |= MIRROR_PROMOTED in ours and ours[MIRROR_PROMOTED].value == "true"
+            if MIRROR_PROMOTED in target_settings and target_settings[MIRROR_PROMOTED].value == "true":
+                topic.promoted = True
         errors = (
-            theirs,
-            ours,
+            source_settings,
+            target_settings,
             mirror.source.topic_errors.get(topic.source_name),
             mirror.target.topic_errors.get(topic.name),
         )
@@ -147,19 +170,19 @@ class Topics:
         topic.note("describe", problem_of(error, topic.name) if error and not topic.promoted else None, now)
         topic.mismatch.set(self._mismatch(topic), now)
         topic.source = source if topic.mismatch.problem is None else None
-        if topic.mismatch.problem is not None and topic.mismatch.problem.reason is Reason.TARGET_EXISTS:
+        if _has_conflict(topic):
             topic.partitions = []
         elif topic.partitions:
             self._extend(topic)
 
     def _mismatch(self, topic: Topic) -> Problem | None:
+        """Return why the source topic cannot be copied to the target topic of its name, or None."""
         name, source_id = topic.name, self._mirror.source.id
-        if topic.target_settings is not None and (
-            not topic.follows or (source_id is not None and topic.follows.rpartition("/")[0] != source_id)
-        ):
+        follows_other_cluster = source_id is not None and topic.follows.rpartition("/")[0] != source_id
+        if topic.target_settings is not None and (not topic.follows or follows_other_cluster):
             return Problem(Reason.TARGET_EXISTS, _explain_conflict(topic, source_id, self._mirror.target.id))
         if source_id is None or topic.source_name in self._mirror.source.topic_errors:
-            return None
+            return None  # The source topic is unknown, which does not prove that it is gone.
         if not topic.origin and topic.target is None and not topic.promoted:
             return Problem(
                 Reason.TOPIC_NOT_FOUND, f"the source has no topic {topic.source_name}; check the name"
@@ -194,24 +217,18 @@ class Topics:
 
     async def load(self) -> None:
         """Read the checkpoints of mirrored topics that are new to this copier."""
-        await calls.for_each(
-            (
-                topic
-                for topic in self._mirror.topics.values()
-                if topic.follows
-                and not topic.partitions
-                and (
-                    topic.mismatch.problem is None
-                    or topic.mismatch.problem.reason is not Reason.TARGET_EXISTS
-                )
-            ),
-            self._load,
-        )
+        unloaded = [
+            topic
+            for topic in self._mirror.topics.values()
+            if topic.follows and not topic.partitions and not _has_conflict(topic)
+        ]
+        await calls.for_each(unloaded, self._load)
 
     async def _load(self, topic: Topic) -> None:
         mirror = self._mirror
+        group = checkpoint_group(topic.name)
         try:
-            offsets = await calls.fetch_offsets(mirror.target, group := checkpoint_group(topic.name))
+            offsets = await calls.fetch_offsets(mirror.target, group)
         except RequestError as error:
             topic.note("load", problem_of(error, f"group {group}"), mirror.clock.monotonic())
             return
@@ -236,18 +253,18 @@ class Topics:
         self._rejected_at = {
             name: at for name, at in self._rejected_at.items() if now < at + _RETRY_REJECTED_S
         }
-        due = [
-            topic
-            for topic in mirror.handled()
-            if topic.source is not None
-            and topic.source_settings is not None
-            and not topic.promoted
-            and topic.name not in self._rejected_at
-            # A topic is created after its ACLs, so that it is never more open than in the source.
-            if (topic.target is None and (topic.has_acls or not mirror.spec.acls))
-            or (topic.is_following and not topic.frozen and _is_original_source(topic))
-        ]
+        due = [topic for topic in mirror.handled() if self._may_maintain(topic)]
         await calls.for_each(due, self._maintain)
+
+    def _may_maintain(self, topic: Topic) -> bool:
+        if topic.source is None or topic.source_settings is None:
+            return False
+        if topic.promoted or topic.name in self._rejected_at:
+            return False
+        # A topic is created after its ACLs, so that it is never more open than in the source.
+        if topic.target is None and (topic.has_acls or not self._mirror.spec.acls):
+            return True
+        return topic.is_following and not topic.frozen and _is_original_source(topic)
 
     async def _maintain(self, topic: Topic) -> None:
         problem = None
@@ -328,31 +345,33 @@ class Topics:
             await self._change_settings(topic, changes)
             topic.accepted, topic.accepted_at = changes, now
         elif changes and now > topic.accepted_at + _APPLY_S:
+            # The target accepted these changes earlier, but still has other values.
             await calls.alter_settings(self._mirror.target, topic.name, changes)
             actual = ", ".join(f"{name}={(topic.target_settings or {})[name].value}" for name in changes)
             message = f"it applies {actual}; check the limits of the topic's tenant"
             raise RequestError(Side.TARGET, message, ErrorCode.POLICY_VIOLATION)
 
     async def _add_partitions(self, topic: Topic) -> None:
-        target = self._mirror.target
-        if (count := self.partition_count(topic)) > len(topic.existing):
-            body = {
-                "topics": [{"name": topic.name, "count": count, "assignments": None}],
-                "timeout": calls.ADMIN_TIMEOUT_MS,
-            }
-            target.stale.set()
-            for result in (
-                await target.send(ApiKey.CREATE_PARTITIONS, body, None, calls.ADMIN_TIMEOUT_S)
-            ).results:
-                # INVALID_PARTITIONS means that the metadata was stale.
-                if result.error_code != ErrorCode.INVALID_PARTITIONS:
-                    check(Side.TARGET, result)
+        target, count = self._mirror.target, self.partition_count(topic)
+        if count <= len(topic.existing):
+            return
+        body = {
+            "topics": [{"name": topic.name, "count": count, "assignments": None}],
+            "timeout": calls.ADMIN_TIMEOUT_MS,
+        }
+        target.stale.set()
+        response = await target.send(ApiKey.CREATE_PARTITIONS, body, None, calls.ADMIN_TIMEOUT_S)
+        for result in response.results:
+            # INVALID_PARTITIONS means that the metadata was stale.
+            if result.error_code != ErrorCode.INVALID_PARTITIONS:
+                check(Side.TARGET, result)
 
     def _explain_differences(self, topic: Topic, error: RequestError) -> str:
         changes = rules.changed_settings(topic.settings, topic.target_settings or {})
         wanted = [f"{name}={value}" for name, value in changes.items()]
         wanted += [f"no {name}" for name in _obsolete_settings(topic)]
-        if (count := self.partition_count(topic)) > len(topic.existing):
+        count = self.partition_count(topic)
+        if count > len(topic.existing):
             wanted.append(f"{count} partitions")
         message = (
             f"{topic.name}: the source has {', '.join(wanted)}, but the target rejects the change: {error}"
@@ -360,6 +379,12 @@ class Topics:
         if changes.keys().isdisjoint(_LIMITED):
             return message
         return f"{message.rstrip('.')}. Records that the target deletes meanwhile are not copied again"
+
+
+def _has_conflict(topic: Topic) -> bool:
+    """Return whether the target has a topic of this name that does not follow this source."""
+    problem = topic.mismatch.problem
+    return problem is not None and problem.reason is Reason.TARGET_EXISTS
 
 
 def _is_original_source(topic: Topic) -> bool:
@@ -379,26 +404,29 @@ def _is_original_source(topic: Topic) -> bool:
 
 
 def _obsolete_settings(topic: Topic) -> list[str]:
-    ours = topic.target_settings or {}
+    """Return the settings that the source has removed, and for which the target still has the copied value."""
+    target_settings = topic.target_settings or {}
     return [
         name
         for name, value in topic.removed_settings.items()
-        if ours.get(name) == rules.Setting(value, is_explicit=True)
+        if target_settings.get(name) == rules.Setting(value, is_explicit=True)
     ]
 
 
 def _explain_conflict(topic: Topic, source_id: str | None, target_id: str | None) -> str:
     """Describe a target topic that does not follow this source. A mirror of a lost cluster may be the only copy."""
-    name, followed = topic.name, topic.follows.rpartition("/")[0]
+    name, followed_cluster = topic.name, topic.follows.rpartition("/")[0]
     # In these two cases, the target topic is the original, so the message must not advise its deletion.
-    if not followed and source_id == target_id:
+    if not followed_cluster and source_id == target_id:
         return f"{name}: the source and the target are the same cluster; check their addresses"
-    theirs = {key: setting.value for key, setting in (topic.source_settings or {}).items()}
-    if is_following(theirs) and theirs[MIRROR_SOURCE].rpartition("/")[0] == target_id:
+    source_settings = {key: setting.value for key, setting in (topic.source_settings or {}).items()}
+    if is_following(source_settings) and source_settings[MIRROR_SOURCE].rpartition("/")[0] == target_id:
         return f"{name}: the source's topic is an unpromoted mirror of the target's; swap the two clusters"
-    if not followed:
+    if not followed_cluster:
         return f"{name}: the target has a topic of this name, and it is not a mirror; delete it or do not select it"
-    message = f"{name}: the topic is a copy from cluster {followed}, but the source is cluster {source_id}"
+    message = (
+        f"{name}: the topic is a copy from cluster {followed_cluster}, but the source is cluster {source_id}"
+    )
     if topic.promoted:
         return f"{message}; check the address, or do not select this promoted topic"
-    return f"{message}; check the address. If {followed} is lost, set {MIRROR_PROMOTED}=true on the topic"
+    return f"{message}; check the address. If {followed_cluster} is lost, set {MIRROR_PROMOTED}=true on the topic"
