@@ -78,14 +78,16 @@ class JobReader:
         if letter.origin is not None and letter.origin.topic_id != topic_id_text(snapshot.topic_id):
             raise JobGoneError("it was in another topic of this name")
         try:
-            batch = self._decode(await self._fetch(snapshot, letter), letter.offset)
+            fetched = await self._fetch(snapshot, letter)
+            batch = self._decode(fetched, letter.offset)
         except DecodeError as error:
             raise CommandError(f"{self._queue}-{letter.partition}: {error}; see: strandline status") from None
         except MissingRecordsError as error:
             if error.gap.cause is Cause.UNAVAILABLE or letter.offset not in error.gap.offsets:
                 raise
             raise JobGoneError(_GONE[error.gap.cause]) from None
-        if (job := batch.records.get(letter.offset)) is None:
+        job = batch.records.get(letter.offset)
+        if job is None:
             raise JobGoneError(_GONE[Cause.COMPACTED])
         _check_identity(letter, batch.header, job)
         return job._replace(headers=own_headers(job.headers))
@@ -93,10 +95,12 @@ class JobReader:
     async def _fetch(self, snapshot: Snapshot, letter: Letter) -> _Fetched:
         """Return batches that cover the letter's offset. Raises CommandError and DecodeError."""
         partition, offset = letter.partition, letter.offset
-        if (cached := self._fetched.get(partition)) is not None and offset in cached.slice_.offsets:
+        cached = self._fetched.get(partition)
+        if cached is not None and offset in cached.slice_.offsets:
             return cached
         state = snapshot.partitions[partition]
-        if (gap := gaps.first_gap(range(offset, offset + 1), state.extent)) is not None:
+        gap = gaps.first_gap(range(offset, offset + 1), state.extent)
+        if gap is not None:
             raise MissingRecordsError(self._queue, partition, gap, "find the cause with: strandline status")
         if offset >= state.stable_end:
             raise CommandError(
@@ -107,7 +111,8 @@ class JobReader:
             self._source.read(snapshot, {partition: range(offset, state.stable_end)})
         ) as slices:
             slice_ = await anext(slices)
-        if sum(len(kept.slice_.data) for kept in self._fetched.values()) > _MAX_CACHED_BYTES:
+        cached_bytes = sum(len(fetched.slice_.data) for fetched in self._fetched.values())
+        if cached_bytes > _MAX_CACHED_BYTES:
             self._fetched.clear()
         self._fetched[partition] = _Fetched(slice_, list(committed_batches(slice_)))
         return self._fetched[partition]
@@ -125,6 +130,7 @@ class JobReader:
                     partition, header, {record.offset: record for record in iter_records(data)}
                 )
                 return self._last_batch
+        # No committed batch has the offset. The other batches of the slice show why.
         if any(_spans(header, offset) for _, header in iter_batches(fetched.slice_.data)):
             raise JobGoneError("its offset has an aborted record or a transaction marker")
         raise JobGoneError(_GONE[Cause.COMPACTED])
@@ -135,7 +141,10 @@ def _spans(header: BatchHeader, offset: int) -> bool:
 
 
 def _check_identity(letter: Letter, header: BatchHeader, job: Record) -> None:
-    """Raise JobGoneError if the record at the letter's offset may be another one than the job that failed."""
+    """Raise JobGoneError if the record at the letter's offset may be another one than the job that failed.
+
+    The check uses the best evidence that the letter has: the leader epoch, the key and the value, or only its timestamp.
+    """
     if letter.origin is not None:
         if header.leader_epoch > letter.origin.leader_epoch:
             raise JobGoneError(_GONE[Cause.TRUNCATED])

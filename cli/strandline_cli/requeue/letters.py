@@ -1,4 +1,9 @@
-"""Parses the records of a dead-letter topic. Any client with Write may have written them. This module does no I/O."""
+"""Parses the records of a dead-letter topic. This module does no I/O.
+
+When a share group gives up on a record (a *job*), the broker writes a *letter* to the group's dead-letter topic. The
+letter's headers name the job's topic, partition and offset, and the letter may have a copy of the job. Any client with
+Write may also have written to that topic, so the parser trusts no header.
+"""
 
 from __future__ import annotations
 
@@ -18,6 +23,7 @@ class Origin(NamedTuple):
     leader_epoch: int
     """The job's batch has no higher epoch."""
     copied: frozenset[Part]
+    """The parts of the job that the broker has copied into the letter."""
 
 
 class Letter(NamedTuple):
@@ -80,6 +86,7 @@ def _text(fields: dict[str, str], header: Header) -> str:
 
 
 def _number(fields: dict[str, str], header: Header) -> int:
-    if not _NUMBER.fullmatch(text := _text(fields, header)):
+    text = _text(fields, header)
+    if not _NUMBER.fullmatch(text):
         raise MalformedLetterError(f"its header {header} is not a number")
     return int(text)

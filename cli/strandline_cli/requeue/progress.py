@@ -55,12 +55,15 @@ class Progress:
         """Return the committed offset, or an earlier one if the log was truncated below it."""
         snapshot, offset = self._snapshot, commit.offset
         # An offset that a user has reset, or that a mirror has copied, has no epoch of this topic.
-        if match := re.fullmatch(rf"{snapshot.topic_id}:([0-9]{{1,9}})", commit.metadata):
+        match = re.fullmatch(rf"{snapshot.topic_id}:([0-9]{{1,9}})", commit.metadata)
+        if match:
             epoch_end = await calls.read_epoch_end(self._cluster, (snapshot.topic, partition), int(match[1]))
             if epoch_end.end_offset >= 0:
                 offset = min(offset, epoch_end.end_offset)
-        # Without an epoch, the place of a truncation is unknown. Another run may have committed since the snapshot.
-        if offset > await calls.list_offset(self._cluster, (snapshot.topic, partition), calls.LATEST):
+        # The end is read again, because another run may have committed an offset beyond the snapshot's end.
+        log_end = await calls.list_offset(self._cluster, (snapshot.topic, partition), calls.LATEST)
+        if offset > log_end:
+            # The log was truncated at an unknown offset, so all letters are handled again.
             return snapshot.partitions[partition].extent.log_start
         return offset
 

@@ -81,14 +81,20 @@ async def requeue(
     snapshot = await letters.take_snapshot(request.letter_topic, None)
     await writer.open()
     queue = ProtocolSource(connections, endpoint, FETCH_BYTES)
-    name = progress_group(request.group, request.queue)
+    group_name = progress_group(request.group, request.queue)
     clients = _Clients(
-        letters, snapshot, JobReader(queue, request.queue), writer, Progress(connections, name, snapshot)
+        letters,
+        snapshot,
+        JobReader(queue, request.queue),
+        writer,
+        Progress(connections, group_name, snapshot),
     )
-    stored = await clients.progress.load()
-    if not stored:
-        note(f"the group {name} has no offsets, so this run starts with the oldest letter")
-    starts = {number: state.extent.log_start for number, state in snapshot.partitions.items()} | stored
+    committed_offsets = await clients.progress.load()
+    if not committed_offsets:
+        note(f"the group {group_name} has no offsets, so this run starts with the oldest letter")
+    starts = {
+        number: state.extent.log_start for number, state in snapshot.partitions.items()
+    } | committed_offsets
     if not request.is_dry_run:
         # This finds a missing permission before any job is written, and renews the retention of the offsets.
         for partition, start in starts.items():
@@ -128,8 +134,9 @@ class _PartitionRun:
     async def _read_letters(self) -> None:
         """Handle the unread letters. Raises _BlockedError, and CommandError if a commit fails."""
         state = self._clients.snapshot.partitions[self._partition]
-        while not self._blocker and (unread := range(self._position, state.stable_end)):
-            if (slice_ := await self._fetch(unread)) is not None:
+        while not self._blocker and self._position < state.stable_end:
+            slice_ = await self._fetch(range(self._position, state.stable_end))
+            if slice_ is not None:
                 await self._handle_slice(slice_)
         if not self._blocker and self._position < state.extent.end:
             raise _BlockedError("an open transaction hides it; see: strandline transactions")
@@ -138,7 +145,8 @@ class _PartitionRun:
         """Return the next letters, or None after passing letters that were deleted. Raises _BlockedError."""
         snapshot = self._clients.snapshot
         try:
-            if (gap := gaps.first_gap(unread, snapshot.partitions[self._partition].extent)) is not None:
+            gap = gaps.first_gap(unread, snapshot.partitions[self._partition].extent)
+            if gap is not None:
                 raise MissingRecordsError(snapshot.topic, self._partition, gap, "see: strandline status")
             async with aclosing(self._clients.letters.read(snapshot, {self._partition: unread})) as slices:
                 return await anext(slices)
@@ -154,17 +162,15 @@ class _PartitionRun:
             self._position = record.offset
             await self._handle_record(record)
             self._position = record.offset + 1
-            if (
-                self._position - self._committed >= LETTERS_PER_COMMIT
-                or self._pending_bytes >= _BYTES_PER_COMMIT
-            ):
+            uncommitted_letters = self._position - self._committed
+            if uncommitted_letters >= LETTERS_PER_COMMIT or self._pending_bytes >= _BYTES_PER_COMMIT:
                 await self._flush()
             if self._blocker:
                 return
         self._position = slice_.offsets.stop
 
     def _records_in(self, slice_: Slice) -> Iterator[Record]:
-        """Yield the committed records of a slice. Raises _BlockedError."""
+        """Yield the committed records of a slice, and report the letters that a filler replaces. Raises _BlockedError."""
         try:
             for header, batch in committed_batches(slice_):
                 if header.record_count == 0 and header.producer_id == NO_PRODUCER_ID:
@@ -186,7 +192,9 @@ class _PartitionRun:
             self._add_finding(
                 Outcome.SKIPPED, record.offset, f"it names the group {group} and the topic {topic}"
             )
-        elif (job := await self._find_job(letter, record.offset)) is not None:
+            return
+        job = await self._find_job(letter, record.offset)
+        if job is not None:
             self._pending.append(job)
             self._pending_bytes += encoded_size(job.record)
 
@@ -198,7 +206,8 @@ class _PartitionRun:
         if letter.is_complete:
             return _Job(letter_offset, partition, letter.payload)
         try:
-            return _Job(letter_offset, partition, await self._clients.jobs.read(letter, partition_count))
+            record = await self._clients.jobs.read(letter, partition_count)
+            return _Job(letter_offset, partition, record)
         except CommandError as error:
             raise _BlockedError(f"it is incomplete, and its job cannot be read: {error.message}") from None
         except JobGoneError as error:
@@ -223,14 +232,19 @@ class _PartitionRun:
             while self._pending:
                 await self._write_next_jobs()
         except CommandError as error:
-            self._blocker, self._position = error.message, self._pending[0].letter_offset
+            # The run stops at the first letter whose job was not written.
+            self._blocker = error.message
+            self._position = self._pending[0].letter_offset
         self._pending, self._pending_bytes = [], 0
         if self._position != self._committed and not self._request.is_dry_run:
             await self._clients.progress.commit(self._partition, self._position)
         self._committed = self._position
 
     async def _write_next_jobs(self) -> None:
-        """Write the first pending jobs that go to one partition. Keeping their order makes one offset an exact progress."""
+        """Write the first pending jobs that go to one partition of the queue.
+
+        Jobs are written in the order of their letters, so a single offset separates the written jobs from the others.
+        """
         partition = self._pending[0].partition
         jobs = list(itertools.takewhile(lambda job: job.partition == partition, self._pending))
         if self._request.is_dry_run:
@@ -239,6 +253,7 @@ class _PartitionRun:
             await self._clients.writer.write(partition, [job.record for job in jobs], self._finish_jobs)
 
     def _finish_jobs(self, count: int) -> None:
+        """Count the first `count` pending jobs as written."""
         for job in self._pending[:count]:
             if job.warning:
                 self._add_finding(Outcome.WITHOUT_HEADERS, job.letter_offset, job.warning)

@@ -1,4 +1,8 @@
-"""Restores the ACLs, quotas and users that Kafka clients created, from a cluster record."""
+"""Restores the ACLs, quotas and users that Kafka clients created.
+
+These make up a cluster's *access state*. No manifest declares them, so the source's brokers write them to the bucket, in
+the *cluster record*. `inherited_contents` selects what the new cluster gets, and `restore_access` creates it.
+"""
 
 from __future__ import annotations
 
@@ -41,10 +45,10 @@ def inherited_contents(source: Source, cluster: str, *, has_users: bool) -> Cont
     A copy from another bucket gets no passwords, and no broker defaults, which suit only the source's hardware.
     """
     contents = source.contents
-    rules = (rules.to_object() for rules in _access_rules(contents, cluster))
+    objects = [rules.to_object() for rules in _access_rules(contents, cluster)]
     return replace(
         contents,
-        access_rules={obj["metadata"]["name"]: obj["spec"] for obj in rules},
+        access_rules={obj["metadata"]["name"]: obj["spec"] for obj in objects},
         credentials=contents.credentials if has_users and not source.is_elsewhere else {},
         broker_defaults={} if source.is_elsewhere else contents.broker_defaults,
     )
@@ -68,19 +72,20 @@ def declared_groups(contents: Contents) -> dict[str, GroupDeclaration]:
 
 def count(contents: Contents) -> RestoredAccess:
     """Return what `restore_access` restores from the result of `inherited_contents`."""
-    specs, with_password = contents.access_rules.values(), entries_of(contents.credentials).values()
-    names = {entry.name for entry in with_password}
+    specs = contents.access_rules.values()
+    users_with_password = {entry.name for entry in entries_of(contents.credentials).values()}
     return RestoredAccess(
-        sum(len(spec.get("rules", ())) for spec in specs),
-        sum(len(spec.get("quotas", ())) for spec in specs),
-        len(names),
-        tuple(name for name in contents.users if name not in names),
+        acls=sum(len(spec.get("rules", ())) for spec in specs),
+        quotas=sum(len(spec.get("quotas", ())) for spec in specs),
+        users=len(users_with_password),
+        users_without_password=tuple(name for name in contents.users if name not in users_with_password),
     )
 
 
 async def restore_access(store: ClusterStore, cluster: str, contents: Contents) -> None:
     """Make the clients' and the restored AccessRules equal to those of `contents`, and add its users. Raises StoreError."""
-    for obj in (await store.list(ACCESS_RULES, (LABEL_CLUSTER, cluster)))[0]:
+    existing, _ = await store.list(ACCESS_RULES, (LABEL_CLUSTER, cluster))
+    for obj in existing:
         # An earlier attempt may have restored a rule that the source has revoked since.
         stored = AccessRules.fail_closed(obj)
         if stored.is_restored or stored.managed_by in (CREATED_BY_KAFKA_ADMIN, CLIENT_QUOTAS_MANAGER):
@@ -90,8 +95,9 @@ async def restore_access(store: ClusterStore, cluster: str, contents: Contents) 
     entries = entries_of(contents.credentials)
 
     def add_unclaimed(current: Mapping[str, UserEntry]) -> dict[str, UserEntry]:
-        taken = {entry.name for key, entry in current.items() if key not in entries}
-        return {key: entry for key, entry in entries.items() if entry.name not in taken}
+        """Return the restored users, except those whose name the cluster already has under another key."""
+        taken_names = {entry.name for key, entry in current.items() if key not in entries}
+        return {key: entry for key, entry in entries.items() if entry.name not in taken_names}
 
     if entries:
         await change_credentials(store, cluster, add_unclaimed)
@@ -105,4 +111,5 @@ def first_producer_id_block(source: Source, restored_at_ms: int) -> int:
     second since 1970.
     """
     record = source.access_record
-    return max(restored_at_ms // 1000, record.next_producer_id_block + _PRODUCER_ID_MARGIN if record else 0)
+    after_record = record.next_producer_id_block + _PRODUCER_ID_MARGIN if record else 0
+    return max(restored_at_ms // 1000, after_record)

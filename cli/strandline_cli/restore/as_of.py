@@ -52,7 +52,8 @@ class Past:
         """Check that the bucket's settings keep the versions of the time. Return warnings for what is uncertain."""
         warnings = []
         try:
-            if not await self._history.is_enabled():
+            has_versioning = await self._history.is_enabled()
+            if not has_versioning:
                 raise StalledError(
                     NO_HISTORY,
                     f"versioning is not enabled on the bucket, so its state of {self._time} is unknown. Versioning "
@@ -62,17 +63,17 @@ class Past:
             warnings.append(f"cannot check that the bucket has versioning: {error}")
         prefix = root_prefix(cluster_id) if cluster_id else ""
         try:
-            days = await self._history.kept_days(prefix)
+            kept_days = await self._history.kept_days(prefix)
             readable_days = await self._history.readable_days(prefix)
         except Rejected as error:
             return [*warnings, f"cannot check how long the bucket keeps versions: {error}"]
-        if days is not None and self._age_ms > days * _DAY_MS:
+        if kept_days is not None and self._age_ms > kept_days * _DAY_MS:
             raise StalledError(
                 NO_HISTORY,
-                f"a lifecycle rule of the bucket removes versions after {plural(days, 'day')}, and {self._time} is "
+                f"a lifecycle rule of the bucket removes versions after {plural(kept_days, 'day')}, and {self._time} is "
                 "earlier. Choose a later time",
             )
-        # The versions may have been retrieved, and those that the time needs may still be current.
+        # Archiving is only a warning. The user may have retrieved the versions, or the needed ones may still be current.
         if readable_days is not None and self._age_ms > readable_days * _DAY_MS:
             warnings.append(
                 f"a lifecycle rule of the bucket archives versions after {plural(readable_days, 'day')}, and "
@@ -83,7 +84,8 @@ class Past:
 
     async def _check_not_copied(self, cluster_id: UUID, recorded_at_ms: int) -> None:
         """Stall if the bucket is a copy that would show an older state, whose record has the given time."""
-        if (gap := await find_history_gap(self._history, cluster_id, self.time_ms)) is not None:
+        gap = await find_history_gap(self._history, cluster_id, self.time_ms)
+        if gap is not None:
             raise StalledError(
                 NO_HISTORY,
                 f"the bucket is a copy that lacks the history of {self._time}, and would return the older state of about "
@@ -93,7 +95,9 @@ class Past:
 
     async def load(self, cluster_id: UUID | None) -> None:
         """List the objects of one cluster or all, so that one pass over the versions serves all later listings."""
-        if not [info async for info in self.bucket.list(root_prefix(cluster_id) if cluster_id else "")]:
+        prefix = root_prefix(cluster_id) if cluster_id else ""
+        objects = [info async for info in self.bucket.list(prefix)]
+        if not objects:
             what = f"no objects of cluster {cluster_id}" if cluster_id else "no objects"
             raise StalledError(
                 NO_HISTORY, f"the bucket has {what} as of {self._time}: {_CAUSES}. Choose another time"
@@ -110,43 +114,57 @@ class Past:
         clusters = await read_clusters(LongKeyStore(UndeletedStore(self._history)))
         today = find_by_id(clusters, str(cluster_id))
         await self.load(cluster_id)
-        stored = await read_stored_cluster(self.bucket, cluster_id)
-        if stored.record is None or stored.record.contents is None:
-            cause = stored.damage or _CAUSES
+        at_time = await read_stored_cluster(self.bucket, cluster_id)
+        if at_time.record is None or at_time.record.contents is None:
+            cause = at_time.damage or _CAUSES
             raise StalledError(
                 NO_HISTORY,
                 f"the bucket has no record of cluster {cluster_id} as of {self._time}: {cause}. Choose another time",
             )
-        await self._check_not_copied(cluster_id, stored.record.written_at_ms)
-        # After an earlier restore, users have revoked access in the cluster that replaced the source.
-        line = [today, *successors(clusters, cluster_id, stored.identity)]
-        renamed = successors(clusters, cluster_id, identity) if identity != stored.identity else []
-        latest = today if today.damage else last_seen(renamed or line)
-        newest = None if latest.damage else source_of(self._present, latest, clusters).access_record
-        if newest is None or newest.contents is None:
+        await self._check_not_copied(cluster_id, at_time.record.written_at_ms)
+        # A successor is a cluster that was restored from the source and has replaced it. Users may have revoked access
+        # there, so the access state comes from the cluster that was seen last.
+        under_old_name = [today, *successors(clusters, cluster_id, at_time.identity)]
+        under_new_name = successors(clusters, cluster_id, identity) if identity != at_time.identity else []
+        access_cluster = today if today.damage else last_seen(under_new_name or under_old_name)
+        access_record = (
+            None
+            if access_cluster.damage
+            else source_of(self._present, access_cluster, clusters).access_record
+        )
+        if access_record is None or access_record.contents is None:
             raise StalledError(
                 NO_HISTORY,
-                f"the newest record of cluster {latest.cluster_id} is unreadable, and an older one could bring back "
-                f"revoked access: {latest.damage or 'it has no ACLs'}",
+                f"the newest record of cluster {access_cluster.cluster_id} is unreadable, and an older one could "
+                f"bring back revoked access: {access_cluster.damage or 'it has no ACLs'}",
             )
-        if latest is not today:
-            warnings.append(f"ACLs, quotas and users come from the source's successor {describe(latest)}")
-        if changes := ", ".join(_access_changes(stored.record.contents, newest.contents)):
+        if access_cluster is not today:
             warnings.append(
-                f"access is restored as of {format_time(newest.written_at_ms)}, with these changes since {self._time}: "
-                f"{changes}"
+                f"ACLs, quotas and users come from the source's successor {describe(access_cluster)}"
             )
-        warnings += _unused_access_warnings(clusters, cluster_id, latest, newest.contents)
+        changes = ", ".join(_access_changes(at_time.record.contents, access_record.contents))
+        if changes:
+            warnings.append(
+                f"access is restored as of {format_time(access_record.written_at_ms)}, with these changes since "
+                f"{self._time}: {changes}"
+            )
+        warnings += _unused_access_warnings(clusters, cluster_id, access_cluster, access_record.contents)
         record = replace(
-            newest,
-            contents=_with_access(stored.record.contents, newest.contents),
+            access_record,
+            contents=_with_access(at_time.record.contents, access_record.contents),
             next_producer_id_block=max(
-                cluster.record.next_producer_id_block for cluster in (*line, *renamed) if cluster.record
+                cluster.record.next_producer_id_block
+                for cluster in (*under_old_name, *under_new_name)
+                if cluster.record
             ),
         )
         as_of = AsOf(self._time, self._present, clusters, warnings)
         return Source(
-            self.bucket, replace(stored, is_inherited=latest.is_inherited), record, is_elsewhere, as_of
+            self.bucket,
+            replace(at_time, is_inherited=access_cluster.is_inherited),
+            record,
+            is_elsewhere,
+            as_of,
         )
 
 
@@ -165,14 +183,16 @@ def _unused_access_warnings(
         # A cluster that had stopped before `chosen` began has no later revocations.
         if record is None or record.contents is None or record.written_at_ms < began_ms:
             continue
-        if changes := ", ".join(_access_changes(restored, record.contents)):
+        changes = ", ".join(_access_changes(restored, record.contents))
+        if changes:
             differing.append(f"{describe(cluster)} has {changes}")
     if differing:
         yield (
             "revoked access may return, because these changes in related clusters are not restored: "
             f"{first_names(differing)}. If such a cluster served your applications, repeat its changes"
         )
-    if damaged := [str(cluster.cluster_id) for cluster in clusters if cluster.damage]:
+    damaged = [str(cluster.cluster_id) for cluster in clusters if cluster.damage]
+    if damaged:
         yield (
             "revoked access may return if the source was replaced by one of these clusters, whose records are "
             f"unreadable: {first_names(damaged)}"
@@ -190,6 +210,7 @@ def _with_access(earlier: Contents, newest: Contents) -> Contents:
 
 
 def _access_changes(earlier: Contents, newest: Contents) -> Iterator[str]:
+    """Yield a phrase for each kind of change, such as "2 ACLs removed"."""
     if earlier.authorization != newest.authorization:
         yield f"authorization {'enabled' if newest.authorization else 'disabled'}"
     for noun, before, after in (
@@ -202,7 +223,9 @@ def _access_changes(earlier: Contents, newest: Contents) -> Iterator[str]:
             yield f"{plural(len(removed), noun)} removed"
         if added := after - before:
             yield f"{plural(len(added), noun)} added"
-    if changed := sum(newest.credentials.get(key, old) != old for key, old in earlier.credentials.items()):
+    common_keys = earlier.credentials.keys() & newest.credentials.keys()
+    changed = sum(earlier.credentials[key] != newest.credentials[key] for key in common_keys)
+    if changed:
         yield f"{plural(changed, 'password')} changed"
 
 
@@ -221,7 +244,10 @@ def check_not_forgotten(
     """Raise StalledError if `asOf` may be left over from an earlier restore, whose cluster has newer records."""
     assert source.as_of is not None
     later = successors([*source.as_of.clusters, *own_bucket], source.cluster_id, identity)
-    if later and str((successor := last_seen(later)).cluster_id) != confirmed_id:
+    if not later:
+        return
+    successor = last_seen(later)
+    if str(successor.cluster_id) != confirmed_id:
         raise StalledError(
             "HasSuccessor",
             f"cluster {describe(successor)} has already replaced the source, and a restore as of {source.as_of.time} "

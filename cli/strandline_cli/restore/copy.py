@@ -1,4 +1,10 @@
-"""Plans a restore and copies its objects, while the source cluster may still be deleting some of them (design 7.7)."""
+"""Plans a restore, and copies the source's objects to the new cluster's prefix of the bucket (design 7.7).
+
+The source cluster may still be running, so it may delete an object between the plan and the copy. `Copy.run` therefore
+works in rounds. After each round, it reads the manifests of the failed partitions again, plans again, and copies only those
+partitions. If a partition's manifest has not changed, the object is really lost or damaged. The restore then stalls, unless
+the user has allowed gaps (`gaps.py`).
+"""
 
 from __future__ import annotations
 
@@ -24,6 +30,7 @@ from strandline_tiered.restore_plan import (
     FoundPartition,
     FoundTopic,
     OffsetsPlan,
+    PartitionPlan,
     TopicPlan,
     TopicsPlan,
     plan_offsets,
@@ -67,6 +74,7 @@ class Copy:
         self._strict = strict
         self._allows_gaps = allows_gaps
         self._searched: set[TopicKeys] = set()
+        """The topics that were already searched for unusable objects."""
         self.undescribed: list[str] = []
         """The topics that are left out because they have no topic manifest."""
         self._writer = BucketRestore(
@@ -82,6 +90,7 @@ class Copy:
         self.topics = TopicsPlan()
         self.offsets = OffsetsPlan()
         self.source_is_writing = False
+        """Whether the source's objects changed during `run`."""
         self.leftovers: list[str] = []
         """The keys of earlier attempts that the caller must delete after `run`."""
 
@@ -97,14 +106,21 @@ class Copy:
             elif self.choice.includes(topic) and not is_internal:
                 # The topic was created in the source's last moments, or none of its manifests was replicated.
                 self.undescribed.append(topic.label)
-        if self._strict and (unknown := self.choice.unknown(self.state.topics)):
+        if self._strict:
+            self._check_names()
+        unmatched = set(self.choice.unknown(self.found))
+        self.choice = self.choice._replace(left_out=self.choice.left_out - unmatched)
+        await self._leave_out_unusable()
+        self._plan()
+
+    def _check_names(self) -> None:
+        """Raise StalledError if a name that the user has given matches no topic."""
+        unknown = self.choice.unknown(self.state.topics)
+        if unknown:
             raise StalledError(
                 "UnknownTopic",
                 f"there is no topic {', '.join(unknown)} in the bucket; `strandline tier ls` shows the names and ids",
             )
-        self.choice = self.choice._replace(left_out=self.choice.left_out - {*self.choice.unknown(self.found)})
-        await self._leave_out_unusable()
-        self._plan()
 
     @property
     def _selected(self) -> list[FoundTopic]:
@@ -117,13 +133,17 @@ class Copy:
     @property
     def missing(self) -> list[MissingObject]:
         """The objects that the inventories name, and without which this restore continues because gaps are allowed."""
-        return [item for item in self.state.inventory.missing if self._allows_gaps and self._needs(item)]
+        if not self._allows_gaps:
+            return []
+        return [item for item in self.state.inventory.missing if self._needs(item)]
 
     def _needs(self, item: MissingObject) -> bool:
-        if (parsed := item.parsed) is None:
-            return item.is_record
+        """Return whether this restore would have used a missing object."""
+        parsed = item.parsed
+        if parsed is None:
+            return item.is_record  # The object belongs to no topic.
         if parsed.partition is not None and self.state.is_at_point(parsed.topic.partition(parsed.partition)):
-            return False
+            return False  # The restore point describes this partition.
         topic = FoundTopic(parsed.topic, 0)
         if parsed.topic.topic in INTERNAL_TOPICS:
             return not {parsed.topic.topic, topic.label} & self.choice.left_out
@@ -141,13 +161,7 @@ class Copy:
         topics = [topic for topic in self._selected if topic.keys not in self._searched]
         self._searched.update(topic.keys for topic in topics)
         usable = await self._search([partition for topic in topics for partition in topic.partitions])
-        self.found = [
-            replace(
-                topic,
-                partitions=tuple(usable.get(partition.keys, partition) for partition in topic.partitions),
-            )
-            for topic in self.found
-        ]
+        self.found = [_with_partitions(topic, usable) for topic in self.found]
 
     async def _search(
         self, partitions: Sequence[FoundPartition], *, deep: bool = False
@@ -180,11 +194,13 @@ class Copy:
             if topic.keys.topic_id in planned
             for partition in topic.partitions
         ]
-        for keys, partition in sorted((await self._search(partitions)).items()):
+        usable = await self._search(partitions)
+        for keys, partition in sorted(usable.items()):
             if partition.gaps or partition.has_older_copy:
                 raise self._damaged(f"topic {keys.topic} has lost objects under {keys.prefix}")
 
     def _plan(self) -> None:
+        """Compute `topics` and `offsets` from `found`. Raises StalledError if the plan has problems."""
         plan = plan_topics(self.found, target=self.target_id, choice=self.choice, tiers=tiers)
         skipped = dict(plan.skipped) | dict.fromkeys(self.undescribed, "it has no topic manifest")
         self.topics = replace(
@@ -202,12 +218,16 @@ class Copy:
             restored_at_ms=self.started_at_ms,
             sequence=self.attempt,
         )
-        if problems := (*plan.problems, *self.offsets.problems):
-            problem = "; ".join(problems[:_MAX_PROBLEMS])
-            is_selection = self.choice.topics and not any(topic.damage for topic in self.found)
-            raise StalledError("InvalidSelection", problem) if is_selection else self._damaged(problem)
+        problems = (*plan.problems, *self.offsets.problems)
+        if not problems:
+            return
+        problem = "; ".join(problems[:_MAX_PROBLEMS])
+        if self.choice.topics and not any(topic.damage for topic in self.found):
+            raise StalledError("InvalidSelection", problem)
+        raise self._damaged(problem)
 
     def _damaged(self, problem: str) -> StalledError:
+        """Return the error for a damaged source, with every option that the user has left."""
         error = self.source.damaged(problem)
         advice = error.advice if self.state.point is None else f"{error.advice}. {unusable(problem).advice}"
         if self._allows_gaps:
@@ -233,31 +253,38 @@ class Copy:
         if self.source.as_of is not None:
             present = self.source.as_of.present
             before = await read_cluster(present, self.source.cluster_id)
-        missing: Mapping[PartitionKeys, Exception] = {}
-        for _ in range(_MAX_ROUNDS):
-            partitions = (partition for topic in self._planned for partition in topic.partitions)
-            missing = await self._writer.partitions(
-                [partition for partition in partitions if not missing or partition.keys in missing]
-            )
-            if not missing:
-                break
-            if self.state.point is not None:
-                await check_point(self.source, self.state.point)
-            self.found = [await self._reread(topic, missing) for topic in self.found]
-            self._plan()
-        else:
-            raise SourceChangedError("the source deletes objects faster than they are copied")
+        await self._copy_partitions()
         await self._writer.topic_manifests(self._planned)
         await self._writer.offsets(self.offsets)
         self.leftovers = await self._writer.leftovers(self.target_id, self._planned, self.offsets)
         self.source_is_writing = await has_changed(present, self.source.cluster_id, before)
+
+    async def _copy_partitions(self) -> None:
+        """Copy all planned partitions, and then those that have failed, with a new plan for each round."""
+        pending = self._planned_partitions()
+        for _ in range(_MAX_ROUNDS):
+            failed = await self._writer.partitions(pending)
+            if not failed:
+                return
+            if self.state.point is not None:
+                await check_point(self.source, self.state.point)
+            self.found = [await self._reread(topic, failed) for topic in self.found]
+            self._plan()
+            pending = [partition for partition in self._planned_partitions() if partition.keys in failed]
+        raise SourceChangedError("the source deletes objects faster than they are copied")
+
+    def _planned_partitions(self) -> list[PartitionPlan]:
+        return [partition for topic in self._planned for partition in topic.partitions]
 
     async def _reread(self, topic: FoundTopic, failed: Mapping[PartitionKeys, Exception]) -> FoundTopic:
         """Return the topic with new descriptions of the partitions whose copy has failed."""
         partitions: list[FoundPartition] = []
         for old in topic.partitions:
             error = failed.get(old.keys._replace(cluster_id=self.target_id))
-            partitions.append(old if error is None else await self._reread_partition(topic, old, error))
+            if error is None:
+                partitions.append(old)
+            else:
+                partitions.append(await self._reread_partition(topic, old, error))
         return replace(topic, partitions=tuple(partitions))
 
     async def _reread_partition(
@@ -265,7 +292,7 @@ class Copy:
     ) -> FoundPartition:
         """Return a partition with its current manifest, and without its unusable objects if gaps are allowed.
 
-        A failure that neither explains becomes a problem, which stalls the restore unless the topic is deleted.
+        If that changes nothing, the partition gets a `problem`, which stalls the restore unless the topic is deleted.
         """
         if self.state.is_at_point(old.keys):
             (at_point,) = (other for other in self.state.topics if other.keys == topic.keys)
@@ -276,12 +303,17 @@ class Copy:
             raise SourceChangedError(f"the source has purged topic {topic.keys.topic}")
         is_damage = isinstance(error, FormatError)
         if self._allows_gaps:
-            new = (await self._search([new], deep=is_damage))[new.keys]
-        if new.manifest not in (None, old.manifest):
+            usable = await self._search([new], deep=is_damage)
+            new = usable[new.keys]
+        if new.manifest is not None and new.manifest != old.manifest:
             return new
-        return replace(
-            old, problem=str(error) if is_damage else f"topic {topic.keys.topic} has lost the object {error}"
-        )
+        problem = str(error) if is_damage else f"topic {topic.keys.topic} has lost the object {error}"
+        return replace(old, problem=problem)
+
+
+def _with_partitions(topic: FoundTopic, replacements: Mapping[PartitionKeys, FoundPartition]) -> FoundTopic:
+    partitions = tuple(replacements.get(partition.keys, partition) for partition in topic.partitions)
+    return replace(topic, partitions=partitions)
 
 
 def _has_data(topic: FoundTopic) -> bool:

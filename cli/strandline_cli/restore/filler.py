@@ -57,15 +57,16 @@ class ObjectEnd(NamedTuple):
         An object that was uploaded after a cleaning omits them, although the earlier object still has their records.
         """
         known_markers = {entry.last_offset for entry in self.aborted}
-        pending = [entry for entry in earlier.aborted if entry.last_offset >= self.end_offset]
-        omitted = [entry for entry in pending if entry.last_offset not in known_markers]
-        producer_ids = {entry.producer_id for entry in pending} - {
-            producer.producer_id for producer in self.open_transactions
-        }
-        producers = [
-            producer for producer in earlier.open_transactions if producer.producer_id in producer_ids
+        still_open = [entry for entry in earlier.aborted if entry.last_offset >= self.end_offset]
+        omitted_aborts = [entry for entry in still_open if entry.last_offset not in known_markers]
+        known_ids = {producer.producer_id for producer in self.open_transactions}
+        omitted_ids = {entry.producer_id for entry in still_open} - known_ids
+        omitted_producers = [
+            producer for producer in earlier.open_transactions if producer.producer_id in omitted_ids
         ]
-        return ObjectEnd(self.end_offset, [*self.open_transactions, *producers], [*self.aborted, *omitted])
+        return ObjectEnd(
+            self.end_offset, [*self.open_transactions, *omitted_producers], [*self.aborted, *omitted_aborts]
+        )
 
     @property
     def committed_later(self) -> list[ProducerEntry]:
@@ -83,11 +84,13 @@ class Marker(NamedTuple):
 async def read_object_end(store: ObjectStore, partition: FoundPartition, entry: Entry) -> ObjectEnd:
     """Read the transactions of an object as it will be restored. Raises FormatError, ObjectStoreError."""
     key = partition.stored_entry(entry).key(partition.keys)
+    derivation = partition.derived.get(entry.name)
     try:
-        if (derivation := partition.derived.get(entry.name)) is not None:
+        if derivation is not None:
             _, info, companions, _ = await derive(store, key, derivation)
         else:
-            tail = parse_tail(await store.get(key, entry.log_bytes, entry.object_bytes), entry.object_bytes)
+            tail_bytes = await store.get(key, entry.log_bytes, entry.object_bytes)
+            tail = parse_tail(tail_bytes, entry.object_bytes)
             info, companions = tail.footer.info, tail.companions
         producers = decode(companions.producers) if companions.producers else []
         aborted = decode_aborted(companions.aborted_transactions)
@@ -99,20 +102,29 @@ async def read_object_end(store: ObjectStore, partition: FoundPartition, entry: 
 
 
 async def lost_markers(
-    store: ObjectStore, partition: FoundPartition, gap: range, before: ObjectEnd, following: Sequence[Entry]
+    store: ObjectStore,
+    partition: FoundPartition,
+    gap: range,
+    before: ObjectEnd,
+    later_entries: Sequence[Entry],
 ) -> dict[int, Marker]:
-    """Return the markers of a filler by offset. `following` reaches the next gap. Raises FormatError, ObjectStoreError.
+    """Return the markers of a filler by offset. Raises FormatError, ObjectStoreError.
 
-    An abort marker returns to its offset. The offset of a commit marker is unknown. An extra one only divides a committed
-    transaction into two, so the following objects are read only if the gap has too few offsets.
+    `before` has the transactions that are open where the gap begins. `later_entries` are the objects between this gap and
+    the next one.
+
+    An abort marker returns to its original offset. The offset of a commit marker is unknown, so every transaction that was
+    committed later gets a marker at a free offset. If the real marker comes after the gap, the extra one only divides a
+    committed transaction into two. The later objects are read only if the gap has too few offsets for all these markers.
     """
     markers = {}
     for producer in before.open_transactions:
-        if (offset := before.abort_offset(producer)) is not None and offset in gap:
-            markers[offset] = Marker(producer, is_commit=False)
+        abort_offset = before.abort_offset(producer)
+        if abort_offset is not None and abort_offset in gap:
+            markers[abort_offset] = Marker(producer, is_commit=False)
     committed = before.committed_later
-    if following and len(markers) + len(committed) > len(gap):
-        committed = await _needing_a_marker(store, partition, committed, following)
+    if later_entries and len(markers) + len(committed) > len(gap):
+        committed = await _needing_a_marker(store, partition, committed, later_entries)
     free_offsets = [offset for offset in gap[: len(markers) + len(committed)] if offset not in markers]
     for offset, producer in zip(free_offsets, committed, strict=False):
         markers[offset] = Marker(producer, is_commit=True)
@@ -123,17 +135,21 @@ async def _needing_a_marker(
     store: ObjectStore,
     partition: FoundPartition,
     committed: Sequence[ProducerEntry],
-    following: Sequence[Entry],
+    later_entries: Sequence[Entry],
 ) -> list[ProducerEntry]:
-    """Return the committed transactions that neither stay open during `following` nor get a commit marker there."""
+    """Return the committed transactions that must have ended in the gap, given the objects after the gap."""
     undecided = {producer.producer_id: producer for producer in committed}
-    for producer in (await read_object_end(store, partition, following[-1])).open_transactions:
-        if producer.txn_first_offset < following[0].start_offset:
+    last_end = await read_object_end(store, partition, later_entries[-1])
+    for producer in last_end.open_transactions:
+        if producer.txn_first_offset < later_entries[0].start_offset:
+            # The transaction stays open during all later objects, so it did not end in the gap.
             undecided.pop(producer.producer_id, None)
     needing = []
-    async with aclosing(_markers_in(store, partition, following)) as markers:
+    async with aclosing(_markers_in(store, partition, later_entries)) as markers:
         async for header, is_commit in markers:
-            if (ended := undecided.pop(header.producer_id, None)) is not None and not is_commit:
+            ended = undecided.pop(header.producer_id, None)
+            if ended is not None and not is_commit:
+                # The producer's next marker is an abort, so it belongs to a later transaction.
                 needing.append(ended)
             if not undecided:
                 break
@@ -154,7 +170,8 @@ async def _markers_in(
 ) -> AsyncGenerator[tuple[BatchHeader, bool]]:
     """Yield the header of each marker, and whether it is a commit. Raises FormatError, ObjectStoreError."""
     for entry in entries:
-        key, data = partition.stored_entry(entry).key(partition.keys), b""
+        key = partition.stored_entry(entry).key(partition.keys)
+        data = b""  # A read can end inside a batch, whose first bytes stay here until the next read.
         for start in range(entry.start_position, entry.log_bytes, READ_BYTES):
             data += await store.get(key, start, min(start + READ_BYTES, entry.log_bytes))
             batch_end = 0
@@ -162,8 +179,10 @@ async def _markers_in(
                 for position, header in iter_batches(data):
                     batch_end = position + header.size
                     if header.is_control and header.base_offset >= entry.start_offset:
-                        for marker in map(read_end_txn_marker, iter_records(data[position:batch_end])):
-                            yield header, marker is not None and marker[0]
+                        for record in iter_records(data[position:batch_end]):
+                            marker = read_end_txn_marker(record)
+                            is_commit = marker is not None and marker[0]
+                            yield header, is_commit
             except DecodeError as error:
                 raise FormatError(f"{key}: {error}") from error
             data = data[batch_end:]
@@ -197,16 +216,17 @@ def build_filler(
 def _batches(
     manifest: Manifest, gap: range, markers: Mapping[int, Marker], timestamp: int
 ) -> Iterator[bytes]:
+    """Yield batches that cover the gap: one for each marker, and empty ones for all other offsets."""
     # Followers learn the start of each leader epoch from its first batch.
     epoch_starts = [start.start_offset for start in manifest.epochs if start.start_offset in gap]
-    edges = {
+    batch_boundaries = {
         *gap[::_MAX_BATCH_OFFSETS],
         *epoch_starts,
         *markers,
         *(offset + 1 for offset in markers),
         gap.stop,
     }
-    for base_offset, end_offset in pairwise(sorted(edges)):
+    for base_offset, end_offset in pairwise(sorted(batch_boundaries)):
         epoch = max(epoch_at(manifest.epochs, base_offset), 0)
         if (marker := markers.get(base_offset)) is not None:
             yield build_end_txn_marker(

@@ -1,4 +1,7 @@
-"""What a restore left out because objects were missing or damaged, for `report`. Pure."""
+"""The part of a restore's report that describes its gaps. Pure.
+
+A *gap* is a range of offsets that the restore left out, because its objects were missing or damaged (`gaps.py`).
+"""
 
 from __future__ import annotations
 
@@ -9,7 +12,7 @@ from strandline_cli.text import plural
 from strandline_cluster.mirroring import is_following
 from strandline_operator.controller.conditions import first_names
 from strandline_tiered.keys import PartitionKeys
-from strandline_tiered.restore_plan import FoundTopic, Gap
+from strandline_tiered.restore_plan import FoundPartition, FoundTopic, Gap
 
 
 class MissingRange(NamedTuple):
@@ -47,13 +50,9 @@ class GapReport:
         self.ranges: list[MissingRange] = []
         self.stale_partitions: list[str] = []
         """The compacted partitions in which a key may have an outdated value."""
-        for partition in (partition for topic in topics for partition in topic.partitions):
-            if (manifest := partition.manifest) is None:
-                continue
-            for gap in partition.gaps:
-                self.ranges.append(MissingRange(partition.keys, gap, gap.end_offset > manifest.end_offset))
-            if partition.has_older_copy or (partition.gaps and manifest.compacted):
-                self.stale_partitions.append(_name(partition.keys))
+        for topic in topics:
+            for partition in topic.partitions:
+                self._add_partition(partition)
         with_inner_gap = {missing.keys.topic_id for missing in self.ranges if not missing.is_at_end}
         self._incomplete_mirrors = [
             topic.keys.topic
@@ -62,6 +61,17 @@ class GapReport:
             and topic.manifest
             and is_following(topic.manifest.config)
         ]
+
+    def _add_partition(self, partition: FoundPartition) -> None:
+        manifest = partition.manifest
+        if manifest is None:
+            return
+        for gap in partition.gaps:
+            self.ranges.append(
+                MissingRange(partition.keys, gap, is_at_end=gap.end_offset > manifest.end_offset)
+            )
+        if partition.has_older_copy or (partition.gaps and manifest.compacted):
+            self.stale_partitions.append(_name(partition.keys))
 
     def warnings(self) -> Iterator[str]:
         """Yield what the user must know."""
@@ -73,12 +83,14 @@ class GapReport:
                 f"({first_names(names)}). A committed transaction with records in a gap is incomplete, and its other "
                 "records and group offsets stay committed. Aborted records stay hidden"
             )
-        if names := self.stale_partitions:
+        if self.stale_partitions:
+            names = self.stale_partitions
             yield (
                 f"in {plural(len(names), 'compacted partition')}, keys may be missing, have an older value or return "
                 f"after their deletion: {first_names(names)}"
             )
-        if names := self._incomplete_mirrors:
+        if self._incomplete_mirrors:
+            names = self._incomplete_mirrors
             yield (
                 f"the copier does not fill the gaps of {plural(len(names), 'mirrored topic')}, and a promotion does not "
                 f"report them: {first_names(names)}. If the mirror's source still has the records, delete these topics "

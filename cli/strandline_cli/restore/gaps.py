@@ -21,7 +21,7 @@ from strandline_tiered.envelope import FormatError, UnsupportedVersion
 from strandline_tiered.epochs import epoch_at
 from strandline_tiered.inspection import newest_manifest, read_manifest, read_page
 from strandline_tiered.keys import ManifestName, Name
-from strandline_tiered.manifest import Entry, PageRef, Part, PartT
+from strandline_tiered.manifest import Entry, Manifest, PageRef, Part, PartT
 from strandline_tiered.object_store import NoSuchObject, ObjectStore
 from strandline_tiered.restore_plan import FoundPartition, Gap
 from strandline_tiered.verify import check_deeply, check_segment
@@ -46,18 +46,20 @@ async def without_unusable_objects(
             if partition.manifest is None:
                 return partition
             listed = [(keys.parse(info.key), info.size) async for info in store.list(keys.prefix)]
-            search = _Search(store, partition, {name: size for name, size in listed if name}, deep=deep)
+            sizes = {name: size for name, size in listed if name}
+            search = _Search(store, partition, sizes, deep=deep)
             result = await search.run(may_use_older=not is_at_point)
-            # A running source deletes the objects that a newer manifest has dropped.
-            if (
-                not result.gaps
-                or is_at_point
-                or await newest_manifest(store, keys) == partition.manifest.name
-            ):
+            if not result.gaps or is_at_point:
+                return result
+            # A running source deletes the objects that a newer manifest has dropped, and those are no gaps.
+            current_name = await newest_manifest(store, keys)
+            if current_name == partition.manifest.name:
                 return result
             problem = "the source keeps replacing the manifest"
         except (FormatError, NoSuchObject) as error:
-            problem, deep = str(error), deep or isinstance(error, FormatError)
+            problem = str(error)
+            if isinstance(error, FormatError):
+                deep = True  # An object is damaged, so the next attempt reads all objects.
     return replace(partition, problem=partition.problem or f"{keys.prefix}: {problem}")
 
 
@@ -94,23 +96,32 @@ class _Search:
         manifest = self._manifest
         for part in manifest.parts:
             for entry in await self._entries_of(part):
-                if entry.end_offset > manifest.log_start and await self._take(entry):
+                if entry.end_offset <= manifest.log_start:
+                    continue
+                is_usable = await self._examine(entry)
+                if is_usable:
                     self._entries.append(entry)
         if may_use_older:
             older = [name for name in self._sizes if isinstance(name, ManifestName) and name < manifest.name]
             for name in sorted(older, reverse=True)[:MAX_OLDER_MANIFESTS]:
-                if gaps := self._gaps():
+                gaps = self._gaps()
+                if gaps:
                     await self._take_from_older(name, gaps)
         return await self._result()
 
     def _gaps(self) -> list[range]:
+        """Return the offsets that the manifest lists and that the usable entries do not cover."""
         manifest = self._manifest
-        first = max(
-            manifest.log_start, manifest.parts[0].start_offset if manifest.parts else manifest.end_offset
-        )
-        starts = [first, *(entry.end_offset for entry in self._entries)]
-        ends = [*(entry.start_offset for entry in self._entries), manifest.end_offset]
-        return [gap for gap in map(range, starts, ends) if gap]
+        first_listed = manifest.parts[0].start_offset if manifest.parts else manifest.end_offset
+        covered_until = max(manifest.log_start, first_listed)
+        gaps = []
+        for entry in self._entries:
+            if covered_until < entry.start_offset:
+                gaps.append(range(covered_until, entry.start_offset))
+            covered_until = entry.end_offset
+        if covered_until < manifest.end_offset:
+            gaps.append(range(covered_until, manifest.end_offset))
+        return gaps
 
     async def _entries_of(self, part: Part) -> Sequence[Entry]:
         """Return the entry itself or the entries of a page. An unusable page has none."""
@@ -125,8 +136,11 @@ class _Search:
                 self._pages[part.name] = ()
         return self._pages[part.name]
 
-    async def _take(self, entry: Entry) -> bool:
-        """Return whether an object is usable and not taken yet. Retention relies on one entry for each object."""
+    async def _examine(self, entry: Entry) -> bool:
+        """Mark an object as examined, and return whether it is usable.
+
+        An object is usable only the first time, because retention relies on one entry for each object.
+        """
         if entry.name in self._examined:
             return False
         self._examined.add(entry.name)
@@ -153,18 +167,22 @@ class _Search:
         for gap in gaps:
             for part in _overlapping(older.parts, gap):
                 for entry in _overlapping(await self._entries_of(part), gap):
-                    clipped = replace(entry.clipped(gap.start), end_offset=min(entry.end_offset, gap.stop))
-                    last_offset = entry.end_offset - 1
-                    has_diverged = epoch_at(older.epochs, last_offset) != epoch_at(
-                        self._manifest.epochs, last_offset
-                    )
-                    if has_diverged or not await self._take(clipped):
-                        continue
-                    if older.compacted and await self._lacks_abort_marker(clipped):
-                        continue
-                    self._entries.append(clipped)
-                    self._has_older_copy |= older.compacted
+                    await self._add_older_entry(older, entry, gap)
         self._entries.sort(key=lambda entry: entry.start_offset)
+
+    async def _add_older_entry(self, older: Manifest, entry: Entry, gap: range) -> None:
+        """Add the part of an older manifest's entry that lies in a gap, if it is safe to use."""
+        clipped = replace(entry.clipped(gap.start), end_offset=min(entry.end_offset, gap.stop))
+        last_offset = entry.end_offset - 1
+        if epoch_at(older.epochs, last_offset) != epoch_at(self._manifest.epochs, last_offset):
+            return  # The two manifests have different histories at these offsets.
+        is_usable = await self._examine(clipped)
+        if not is_usable:
+            return
+        if older.compacted and await self._lacks_abort_marker(clipped):
+            return
+        self._entries.append(clipped)
+        self._has_older_copy |= older.compacted
 
     async def _lacks_abort_marker(self, older: Entry) -> bool:
         """Return whether an older object has aborted records whose marker the cleaner has removed from a newer one."""
@@ -174,8 +192,10 @@ class _Search:
         for marker_offset in await self._abort_offsets(older):
             nearest = min(marker_offset, end_offset - 1)
             for newer in _overlapping(self._entries, range(nearest, nearest + 1)):
-                if newer.start_offset < older.end_offset or marker_offset in await self._abort_offsets(newer):
-                    continue
+                if newer.start_offset < older.end_offset:
+                    continue  # This object does not come after the older one.
+                if marker_offset in await self._abort_offsets(newer):
+                    continue  # This object still lists the aborted transaction.
                 if not await has_marker(self._store, self._partition, newer, marker_offset):
                     return True
         return False
@@ -184,37 +204,39 @@ class _Search:
         return await read_object_end(self._store, self._partition, entry)
 
     async def _abort_offsets(self, entry: Entry) -> list[int]:
-        return [aborted.last_offset for aborted in (await self._object_end(entry)).aborted]
+        object_end = await self._object_end(entry)
+        return [aborted.last_offset for aborted in object_end.aborted]
 
     async def _end_of_run(self, run: Sequence[Entry], before_run: ObjectEnd) -> ObjectEnd:
         """Return the transactions that are open after adjacent entries."""
         state = before_run
         for entry in run:
             if entry is run[-1] or (self._manifest.compacted and entry.has_aborted_transactions):
-                state = (await self._object_end(entry)).with_aborts_of(state)
+                object_end = await self._object_end(entry)
+                state = object_end.with_aborts_of(state)
         return state
 
     async def _result(self) -> FoundPartition:
+        """Return the partition with its usable entries, and with a filler for each gap that needs one."""
         store, partition, manifest = self._store, self._partition, self._manifest
         runs = _runs(self._entries)
         ending_at = {run[-1].end_offset: run for run in runs}
         starting_at = {run[0].start_offset: run for run in runs}
         entries, end_offset = list(self._entries), manifest.end_offset
-        gaps, fillers, before = [], {}, ObjectEnd()
-        for offsets in self._gaps():
-            previous, following = ending_at.get(offsets.start, []), starting_at.get(offsets.stop, [])
-            before = await self._end_of_run(previous, before)
-            if before.end_offset > offsets.start:
+        gaps, fillers, transactions = [], {}, ObjectEnd()
+        for gap in self._gaps():
+            run_before, run_after = ending_at.get(gap.start, []), starting_at.get(gap.stop, [])
+            transactions = await self._end_of_run(run_before, transactions)
+            if transactions.end_offset > gap.start:
                 # A repair had replaced this object's last records, so it is damaged. Its transactions describe another end.
-                self._entries.remove(previous[-1])
+                self._entries.remove(run_before[-1])
                 return await self._result()
-            gaps.append(Gap(offsets.start, offsets.stop, len(before.committed_later)))
-            # The partition can end here only if its last object lists every abort that the new leader must write.
-            if not following and (not previous or before == await self._object_end(previous[-1])):
-                end_offset = offsets.start
+            gaps.append(Gap(gap.start, gap.stop, len(transactions.committed_later)))
+            if not run_after and await self._may_end_after(run_before, transactions):
+                end_offset = gap.start
                 continue
-            markers = await lost_markers(store, partition, offsets, before, following)
-            filler, content = build_filler(manifest, offsets, markers, before)
+            markers = await lost_markers(store, partition, gap, transactions, run_after)
+            filler, content = build_filler(manifest, gap, markers, transactions)
             entries.append(filler)
             fillers[filler.name] = content
         parts = self._with_intact_pages(entries)
@@ -229,12 +251,24 @@ class _Search:
             has_older_copy=self._has_older_copy,
         )
 
+    async def _may_end_after(self, run: Sequence[Entry], transactions: ObjectEnd) -> bool:
+        """Return whether the partition can end after these entries, without a filler.
+
+        The last object must list every abort that the new leader has to write.
+        """
+        if not run:
+            return True
+        return transactions == await self._object_end(run[-1])
+
     def _with_intact_pages(self, entries: Sequence[Entry]) -> tuple[Part, ...]:
         """Return the entries in order, with the manifest's pages in place of the entries that they still describe."""
         parts: set[Part] = set(entries)
         for page in self._manifest.parts:
-            if isinstance(page, PageRef) and (paged := self._pages[page.name]) and parts.issuperset(paged):
-                parts.difference_update(paged)
+            if not isinstance(page, PageRef):
+                continue
+            page_entries = self._pages[page.name]
+            if page_entries and parts.issuperset(page_entries):
+                parts.difference_update(page_entries)
                 parts.add(page)
         return tuple(sorted(parts, key=lambda part: part.start_offset))
 

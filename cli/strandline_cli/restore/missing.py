@@ -1,4 +1,7 @@
-"""Applies to a restore what the source's inventories name and the bucket lacks (design 7.10).
+"""Decides how a restore handles the objects that the bucket has lost (design 7.10).
+
+A listing cannot show that an object is missing. The source therefore writes *inventories*, which name the objects that must
+exist. A restore compares them with the bucket:
 
 | missing object | the restore stalls | unless |
 |---|---|---|
@@ -33,7 +36,12 @@ async def find_missing(
     if not is_earlier:
         return check
     # A server may stamp an object later than the inventory that names it. The view then has it, but does not list it.
-    return check._replace(missing=[item for item in check.missing if not await _exists(bucket, item.key)])
+    missing = []
+    for item in check.missing:
+        exists = await _exists(bucket, item.key)
+        if not exists:
+            missing.append(item)
+    return check._replace(missing=missing)
 
 
 async def _exists(bucket: ObjectStore, key: str) -> bool:
@@ -58,27 +66,37 @@ def with_missing_objects(
     topics: Sequence[FoundTopic], missing: Sequence[MissingObject], *, are_problems: bool
 ) -> list[FoundTopic]:
     """Return the topics, including those that have vanished. With `are_problems`, each loss is also a problem."""
-    by_keys = {topic.keys: topic for topic in topics}
-    partitions: dict[TopicKeys, dict[PartitionKeys, FoundPartition]] = {}
+    topics_by_keys = {topic.keys: topic for topic in topics}
+    partitions_by_topic: dict[TopicKeys, dict[PartitionKeys, FoundPartition]] = {}
     for item in missing:
-        if (parsed := item.parsed) is None:
-            continue
-        topic = by_keys.setdefault(parsed.topic, FoundTopic(parsed.topic, 0))
+        parsed = item.parsed
+        if parsed is None:
+            continue  # The object belongs to no topic.
+        topic = topics_by_keys.setdefault(parsed.topic, FoundTopic(parsed.topic, 0))
         if not are_problems or topic.is_purged:
             continue
         if parsed.partition is not None:
-            if topic.keys not in partitions:
-                partitions[topic.keys] = {partition.keys: partition for partition in topic.partitions}
+            if topic.keys not in partitions_by_topic:
+                partitions_by_topic[topic.keys] = {
+                    partition.keys: partition for partition in topic.partitions
+                }
             keys = topic.keys.partition(parsed.partition)
-            partition = partitions[topic.keys].get(keys) or FoundPartition(keys, parsed.name.leader_epoch)
-            partitions[topic.keys][keys] = replace(partition, problem=partition.problem or _problem(item))
+            partition = partitions_by_topic[topic.keys].get(keys) or FoundPartition(
+                keys, parsed.name.leader_epoch
+            )
+            partitions_by_topic[topic.keys][keys] = replace(
+                partition, problem=partition.problem or _problem(item)
+            )
         elif not (item.is_tombstone and topic.is_deleted):
-            # The older topic manifest goes, because it may be the tombstone of a topic that was undeleted.
-            by_keys[topic.keys] = replace(topic, manifest=None, problem=topic.problem or _problem(item))
-    for topic_keys, found in partitions.items():
-        in_order = tuple(found[keys] for keys in sorted(found))
-        by_keys[topic_keys] = replace(by_keys[topic_keys], partitions=in_order)
-    return [by_keys[keys] for keys in sorted(by_keys)]
+            # The newest topic manifest is lost. An older one is not used, because it may be the tombstone of a topic that
+            # was undeleted since.
+            topics_by_keys[topic.keys] = replace(
+                topic, manifest=None, problem=topic.problem or _problem(item)
+            )
+    for topic_keys, topic_partitions in partitions_by_topic.items():
+        in_order = tuple(topic_partitions[keys] for keys in sorted(topic_partitions))
+        topics_by_keys[topic_keys] = replace(topics_by_keys[topic_keys], partitions=in_order)
+    return [topics_by_keys[keys] for keys in sorted(topics_by_keys)]
 
 
 def _problem(item: MissingObject) -> str:
@@ -89,8 +107,8 @@ def missing_warnings(tolerated: Sequence[MissingObject], check: InventoryCheck) 
     """Name the objects without which a restore has continued, and the inventories that it could not use."""
     if tolerated:
         listed = "; ".join(item.meaning for item in tolerated[:_MAX_LISTED])
-        more = "; `strandline tier verify` names the others" if len(tolerated) > _MAX_LISTED else ""
-        yield f"the restore is incomplete, because the bucket has lost {plural(len(tolerated), 'object')}: {listed}{more}"
+        advice = "; `strandline tier verify` names the others" if len(tolerated) > _MAX_LISTED else ""
+        yield f"the restore is incomplete, because the bucket has lost {plural(len(tolerated), 'object')}: {listed}{advice}"
     if check.unreadable:
         key, error = check.unreadable[0]
         yield f"a lost object may have gone unnoticed, because the inventory {key} is unreadable: {error}"

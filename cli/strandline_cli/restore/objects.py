@@ -10,6 +10,7 @@ import contextlib
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import timedelta
+from typing import NamedTuple
 from uuid import UUID
 
 from strandline_cli.restore.source import StalledError
@@ -55,6 +56,14 @@ class RestoredObjects:
     topics: tuple[Object, ...]
 
 
+class _Definition(NamedTuple):
+    """A topic that gets PartitionSets."""
+
+    manifest: TopicManifest
+    leader_epochs: list[int]
+    """The first leader epoch of each partition."""
+
+
 def tiers(config: Mapping[str, str]) -> Tiers:
     """Return whether a topic with this configuration is tiered in a cluster that has a bucket (design 7.2)."""
     return Tiers.SWITCHED_OFF if config.get(TIERING) == "false" else Tiers.YES
@@ -75,35 +84,59 @@ def make_objects(
 
     Raises ManifestError or InvalidTopicConfig for an invalid topic configuration.
     """
-    definitions: list[tuple[TopicManifest, list[int]]] = []
+    definitions = _internal_definitions(offsets, cluster_config or {}, brokers)
+    topic_objects: list[Object] = []
+    for topic in topics:
+        manifest = _fitted(topic.manifest, brokers)
+        if topic.partitions:
+            definitions.append(
+                _Definition(manifest, [partition.leader_epoch for partition in topic.partitions])
+            )
+        if manifest.deleted_at_ms is None:
+            topic_objects.append(_topic_object(manifest, cluster, is_clients=manifest.topic in client_topics))
+    partition_sets = _partition_sets(definitions, cluster, brokers, now_ms)
+    for obj in (*partition_sets, *topic_objects):
+        obj["metadata"].setdefault("annotations", {})[ANNOTATION_RESTORED_FROM] = str(source)
+    return RestoredObjects(tuple(partition_sets), tuple(topic_objects))
+
+
+def _internal_definitions(
+    offsets: OffsetsPlan, cluster_config: Mapping[str, str], brokers: int
+) -> list[_Definition]:
+    """Return the internal topics that get the restored offsets of consumer groups and of share groups."""
+    definitions = []
     for plan, layout_of in (
         (offsets, internal_topics.consumer_offsets),
         (offsets.share, internal_topics.share_group_state),
     ):
-        if plan is not None and plan.keys is not None:
-            layout, count = layout_of(cluster_config or {}, brokers=brokers), len(plan.snapshots)
-            name, factor = TopicManifestName(plan.leader_epoch, 0), min(layout.replication_factor, brokers)
-            manifest = TopicManifest(layout.name, plan.keys.topic_id, name, 0, count, factor, layout.config)
-            definitions.append((manifest, [plan.leader_epoch] * count))
-    declared: list[Object] = []
-    for topic in topics:
-        manifest = _fitted(topic.manifest, brokers)
-        if topic.partitions:
-            definitions.append((manifest, [partition.leader_epoch for partition in topic.partitions]))
-        if manifest.deleted_at_ms is None:
-            declared.append(_topic_object(manifest, cluster, is_clients=manifest.topic in client_topics))
-    load, identities = placement.Load(), [BrokerIdentity(number, 0, "") for number in range(brokers)]
-    sets: list[Object] = []
+        if plan is None or plan.keys is None:
+            continue
+        layout = layout_of(cluster_config, brokers=brokers)
+        partitions = len(plan.snapshots)
+        replicas = min(layout.replication_factor, brokers)
+        name = TopicManifestName(plan.leader_epoch, 0)
+        manifest = TopicManifest(
+            layout.name, plan.keys.topic_id, name, 0, partitions, replicas, layout.config
+        )
+        definitions.append(_Definition(manifest, [plan.leader_epoch] * partitions))
+    return definitions
+
+
+def _partition_sets(
+    definitions: Sequence[_Definition], cluster: str, brokers: int, now_ms: int
+) -> list[Object]:
+    """Spread the replicas of all topics over the brokers, and return the PartitionSets."""
+    load = placement.Load()
+    identities = [BrokerIdentity(number, 0, "") for number in range(brokers)]
+    partition_sets: list[Object] = []
     for manifest, epochs in definitions:
         states = []
         assigned = placement.assign_replicas(len(epochs), manifest.replicas, identities, load=load)
         for replicas, epoch in zip(assigned, epochs, strict=True):
             load.count(replicas)
             states.append(PartitionState(replicas=replicas, isr=(), leader_epoch=epoch, recovering=True))
-        sets += _slices(manifest, states, cluster, now_ms)
-    for obj in (*sets, *declared):
-        obj["metadata"].setdefault("annotations", {})[ANNOTATION_RESTORED_FROM] = str(source)
-    return RestoredObjects(tuple(sets), tuple(declared))
+        partition_sets += _slices(manifest, states, cluster, now_ms)
+    return partition_sets
 
 
 def _fitted(manifest: TopicManifest, brokers: int) -> TopicManifest:
@@ -119,7 +152,7 @@ def _slices(
 ) -> Iterator[Object]:
     """Yield a topic's PartitionSets. Slice 0 makes the topic visible, so it comes last."""
     for first in reversed(range(0, len(states), SLICE_SIZE)):
-        part = new_partition_set(
+        partition_set = new_partition_set(
             cluster=cluster,
             topic_id=manifest.topic_id,
             topic_name=manifest.topic,
@@ -129,10 +162,10 @@ def _slices(
             owner=TopicOwner(manifest.owner) if manifest.owner else None,
         )
         if manifest.deleted_at_ms is None:
-            yield part.to_object()
+            yield partition_set.to_object()
             continue
         # The bucket does not have the topic's grace period, so the default period starts again at the restore.
-        obj = transitions.mark_deleting(part, format_time(manifest.deleted_at_ms)).to_object()
+        obj = transitions.mark_deleting(partition_set, format_time(manifest.deleted_at_ms)).to_object()
         grace = timedelta(milliseconds=max(0, now_ms - manifest.deleted_at_ms) + DEFAULT_GRACE_PERIOD_MS)
         obj["metadata"]["annotations"] = {ANNOTATION_GRACE_PERIOD: f"{grace.days}d{grace.seconds}s"}
         yield obj
@@ -211,13 +244,15 @@ async def remove_outdated_topics(store: ClusterStore, cluster: str, wanted: Sequ
 
 
 def _is_as_planned(topic: Topic, planned: Topic) -> bool:
+    if topic.deleting:
+        return False
+    source_id = topic.meta.annotations[ANNOTATION_RESTORED_FROM]
     return (
-        not topic.deleting
-        and topic.meta.annotations[ANNOTATION_RESTORED_FROM]
-        == planned.meta.annotations[ANNOTATION_RESTORED_FROM]
+        source_id == planned.meta.annotations[ANNOTATION_RESTORED_FROM]
         and topic.created_by_kafka_admin == planned.created_by_kafka_admin
-        and (topic.partitions, topic.replicas, topic.config)
-        == (planned.partitions, planned.replicas, planned.config)
+        and topic.partitions == planned.partitions
+        and topic.replicas == planned.replicas
+        and topic.config == planned.config
     )
 
 
@@ -238,10 +273,11 @@ async def _delete_without_policy(store: ClusterStore, topic: Topic) -> None:
 async def create_missing_topics(store: ClusterStore, cluster: str, wanted: Sequence[Object]) -> None:
     """Create a Topic for each restored topic that has none. The existing Topics adopt theirs. Raises StoreError."""
     missing = {Topic.from_object(obj).topic_name: obj for obj in wanted}
-    taken = set()
-    for obj in (await store.list(TOPIC))[0]:
+    taken_names = set()
+    existing, _ = await store.list(TOPIC)
+    for obj in existing:
         topic = Topic.from_object(obj)
-        taken.add(topic.name)
+        taken_names.add(topic.name)
         if topic.cluster != cluster:
             continue
         missing.pop(topic.topic_name, None)
@@ -249,13 +285,13 @@ async def create_missing_topics(store: ClusterStore, cluster: str, wanted: Seque
             await _release_fields(store, obj)
     for name, obj in sorted(missing.items()):
         metadata, spec = dict(obj["metadata"]), dict(obj["spec"])
-        if metadata["name"] in taken:
+        if metadata["name"] in taken_names:
             # A copy may share its namespace with the source, whose Topics have the obvious names.
-            metadata["name"], spec["topicName"] = topic_object_name(f"{cluster}.{name}"), name
+            metadata["name"] = topic_object_name(f"{cluster}.{name}")
+            spec["topicName"] = name
         with contextlib.suppress(AlreadyExists):  # A manifest declared it in the meantime.
-            await _release_fields(
-                store, await store.create(TOPIC, {**obj, "metadata": metadata, "spec": spec})
-            )
+            created = await store.create(TOPIC, {**obj, "metadata": metadata, "spec": spec})
+            await _release_fields(store, created)
 
 
 async def _release_fields(store: ClusterStore, topic: Object) -> None:

@@ -1,4 +1,9 @@
-"""What a restore to a point did not bring back, for `report`. Pure."""
+"""The part of a restore's report that describes its restore point. Pure.
+
+A *restore point* is a set of end offsets at which transactions are whole and match the committed offsets. A restore to the
+point *leaves behind* the records that were uploaded later. A partition for which the point has no end is *uncovered*, and
+comes back with all its uploads.
+"""
 
 from __future__ import annotations
 
@@ -31,34 +36,24 @@ class PointReport:
         self._deleted = [
             topic.label for topic in state.newest if topic.is_deleted and topic.keys.topic_id in point.topics
         ]
-        names = {
-            topic.keys.topic_id: topic.keys.topic for topic in state.newest if topic.keys.topic_id in restored
-        }
-        names |= {topic_id: topic.name for topic_id, topic in point.topics.items()}
-        by_reason: dict[str, list[tuple[str, int]]] = {}
-        for (topic_id, index), reason in point.uncovered.items():
-            if topic_id in names:
-                by_reason.setdefault(reason, []).append((names[topic_id], index))
-        self._uncovered_count = sum(map(len, by_reason.values()))
-        self._uncovered = [describe(reason, partitions) for reason, partitions in by_reason.items()][
-            :_MAX_LISTED
-        ]
+        uncovered = _uncovered_by_reason(point, state, restored)
+        self._uncovered_count = sum(len(partitions) for partitions in uncovered.values())
+        descriptions = [describe(reason, partitions) for reason, partitions in uncovered.items()]
+        self._uncovered = descriptions[:_MAX_LISTED]
 
     def verdict(self, partitions_with_gaps: int) -> str:
         """Return one sentence, without its period, about the state that came back."""
-        exceptions = [
-            f"{plural(count, noun)} that {what}"
-            for count, noun, what in (
-                (self._uncovered_count, "partition", "the point does not cover"),
-                (partitions_with_gaps, "partition", "lost objects"),
-                (self._absent_count, "topic", "did not come back"),
-            )
-            if count
-        ]
-        exception = f", except in {' and '.join(exceptions)}" if exceptions else ""
+        exceptions = []
+        if self._uncovered_count:
+            exceptions.append(f"{plural(self._uncovered_count, 'partition')} that the point does not cover")
+        if partitions_with_gaps:
+            exceptions.append(f"{plural(partitions_with_gaps, 'partition')} that lost objects")
+        if self._absent_count:
+            exceptions.append(f"{plural(self._absent_count, 'topic')} that did not come back")
+        except_clause = f", except in {' and '.join(exceptions)}" if exceptions else ""
         return (
             f"The cluster returns to {self._time}, the time of its last restore point. Transactions are whole and match "
-            f"the committed offsets{exception}"
+            f"the committed offsets{except_clause}"
         )
 
     def warnings(self) -> Iterator[str]:
@@ -86,3 +81,18 @@ class PointReport:
             "uncovered": self._uncovered,
             "deletedTopics": self._deleted[:_MAX_LISTED],
         }
+
+
+def _uncovered_by_reason(
+    point: Point, state: SourceState, restored: Collection[UUID]
+) -> dict[str, list[tuple[str, int]]]:
+    """Return the topic name and index of each uncovered partition, grouped by why the point does not cover it."""
+    names = {
+        topic.keys.topic_id: topic.keys.topic for topic in state.newest if topic.keys.topic_id in restored
+    }
+    names |= {topic_id: topic.name for topic_id, topic in point.topics.items()}
+    by_reason: dict[str, list[tuple[str, int]]] = {}
+    for (topic_id, index), reason in point.uncovered.items():
+        if topic_id in names:
+            by_reason.setdefault(reason, []).append((names[topic_id], index))
+    return by_reason

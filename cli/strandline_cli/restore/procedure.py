@@ -66,20 +66,27 @@ class Restore:
         self._source = copy.source
         self._target = target
         self._supersedes: tuple[UUID, ...] = ()
+        """The ids of the clusters that the new cluster replaces."""
 
     async def prepare(self) -> None:
         """Check everything that can be checked before the copy."""
         self.check_target(self._target)
-        clusters, identity = await self._check_never_ran(), (self._target.namespace, self._target.name)
+        clusters = await self._check_never_ran()
         if not self._is_temporary:
+            identity = (self._target.namespace, self._target.name)
             self._supersedes = superseded_by_restore(clusters, identity, self._source.cluster_id)
         await self.copy.prepare()
+        # The results are not needed yet, but both calls raise StalledError for an invalid topic, ACL or quota.
         self.planned_objects()
         self._contents()
 
     @property
     def _is_temporary(self) -> bool:
-        """Whether the new cluster brings back single topics, in a data directory or under another cluster's name."""
+        """Whether the new cluster exists only to bring back single topics as of an earlier time.
+
+        Such a cluster is in a data directory, which has no namespace, or has the name of another cluster in the bucket. It
+        replaces no cluster.
+        """
         as_of = self._source.as_of
         if as_of is None or not self.copy.choice.topics:
             return False
@@ -92,7 +99,7 @@ class Restore:
         """Return the bucket's clusters. Raise StalledError if the new one has run, whose objects would be deleted."""
         await objects.unstarted_partition_sets(self._target.store, self._target.name)
         clusters = await read_clusters(self.copy.bucket)
-        if any(found.cluster_id == self.copy.target_id and found.is_complete for found in clusters):
+        if any(stored.cluster_id == self.copy.target_id and stored.is_complete for stored in clusters):
             raise StalledError(
                 "NotEmpty",
                 f"the cluster has run, and the bucket has its data under the id {self.copy.target_id}",
@@ -103,11 +110,8 @@ class Restore:
     def check_target(self, target: Target) -> None:
         """Use the target as it is now. Raise StalledError if it lacks the authorization that protected the records."""
         self._target = target
-        if (
-            self._source.contents.authorization
-            and target.cluster is not None
-            and not target.has_authorization
-        ):
+        is_unprotected = target.cluster is not None and not target.has_authorization
+        if self._source.contents.authorization and is_unprotected:
             raise StalledError(
                 "AuthorizationRequired",
                 f"cluster {self._source.cluster_id} had authorization enabled, and this Cluster would serve its records to "
@@ -117,10 +121,13 @@ class Restore:
     @property
     def brokers(self) -> int:
         """The number of brokers that get the replicas."""
-        target, factors = self._target, [topic.manifest.replicas for topic in self.copy.topics.topics]
-        return target.brokers or (
-            target.cluster.replicas if target.cluster else max([DEFAULT_BROKERS, *factors])
-        )
+        target = self._target
+        if target.brokers:
+            return target.brokers
+        if target.cluster:
+            return target.cluster.replicas
+        replication_factors = [topic.manifest.replicas for topic in self.copy.topics.topics]
+        return max([DEFAULT_BROKERS, *replication_factors])
 
     def planned_objects(self) -> objects.RestoredObjects:
         """Return the PartitionSets and Topics of the current plan."""
@@ -150,7 +157,8 @@ class Restore:
         """Record the lineage, so that the unfinished copy is never restored, and copy."""
         await register_restore(self.copy.bucket, self._record(), self.copy.attempt)
         await self.copy.run()
-        # Nothing holds brokers back during `tier restore`. If they have started, the leftovers include their uploads.
+        # Brokers can start during `tier restore`. Their uploads would then be among the leftovers, which the next step
+        # deletes.
         await self._check_never_ran()
 
     def _record(self) -> ClusterRecord:

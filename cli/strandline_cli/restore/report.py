@@ -55,18 +55,19 @@ class Report:
         self._flush = self._record.flush if self._record else None
         self._partitions = [partition for topic in self._topics for partition in topic.partitions]
         restored = {topic.keys.topic_id for topic in self._topics}
-        self._found = [topic for topic in copy.found if topic.keys.topic_id in restored]
+        # `_topics` has the plans of the restored topics, and `_source_topics` has the same topics as the source left them.
+        self._source_topics = [topic for topic in copy.found if topic.keys.topic_id in restored]
         # A leader that uploads a partition writes a claim even without records. Older releases skipped compacted topics.
-        uploaded = {topic.keys.topic_id for topic in self._found if topic.partitions}
-        self._empty = [
+        uploaded = {topic.keys.topic_id for topic in self._source_topics if topic.partitions}
+        self._empty_names = [
             topic.keys.topic
             for topic in self._topics
             if not topic.partitions or topic.keys.topic_id not in uploaded
         ]
         purged = {topic.label for topic in copy.found if topic.is_purged}
-        self._skipped = [label for label, _ in copy.topics.skipped if label not in purged]
-        self._deleted = [f"{topic.keys.topic}-{topic.keys.topic_id}" for topic in copy.topics.deleted]
-        self._shrunk = [topic for topic in self._topics if topic.manifest.replicas > brokers]
+        self._skipped_labels = [label for label, _ in copy.topics.skipped if label not in purged]
+        self._deleted_labels = [f"{topic.keys.topic}-{topic.keys.topic_id}" for topic in copy.topics.deleted]
+        self._with_fewer_replicas = [topic for topic in self._topics if topic.manifest.replicas > brokers]
         with_deleted = restored | {topic.keys.topic_id for topic in copy.topics.deleted}
         self.gaps = GapReport(
             [topic for topic in copy.found if topic.keys.topic_id in with_deleted], copy.undescribed
@@ -81,14 +82,18 @@ class Report:
             *self._access_warnings(),
             *as_of_warnings(copy, is_temporary=is_temporary),
         ]
-        self.notes = [*copy.topics.notes]
-        # The verdict has the time of a point or of a flush.
-        if copy.source.as_of and not (point or self.exactly_once) and (time_ms := self._uploaded_at_ms):
-            self.notes.append(f"the last upload that comes back is from {format_time(time_ms)}")
-        self.notes += (
-            f"{topic.keys.topic}: had {topic.manifest.replicas} replicas and gets {brokers}, one for each broker"
-            for topic in self._shrunk
-        )
+        self.notes = list(self._describe_changes())
+
+    def _describe_changes(self) -> Iterator[str]:
+        yield from self.copy.topics.notes
+        # After a restore to a point or to a flush, the verdict already has the time of the records.
+        verdict_has_time = self._point is not None or self.exactly_once
+        if self._source.as_of and not verdict_has_time:
+            uploaded_at_ms = self._uploaded_at_ms
+            if uploaded_at_ms:
+                yield f"the last upload that comes back is from {format_time(uploaded_at_ms)}"
+        for topic in self._with_fewer_replicas:
+            yield f"{topic.keys.topic}: had {topic.manifest.replicas} replicas and gets {self.brokers}, one for each broker"
 
     def _exactly_once_obstacle(self) -> str:
         """Return why the records and offsets may not be all those of a flush with stopped applications, or ""."""
@@ -98,7 +103,7 @@ class Report:
         # Part of a transaction may be in any topic, so every topic must be complete.
         opted_out = [
             topic.keys.topic
-            for topic in self._found
+            for topic in self._source_topics
             if topic.manifest and is_opted_out(topic.manifest.config)
         ]
         if opted_out:
@@ -110,7 +115,7 @@ class Report:
             topic.keys.topic in SNAPSHOT_TOPICS and {topic.keys.topic, topic.label} & copy.choice.left_out
             for topic in live
         )
-        if omits_topics or omits_offsets or any(topic.is_deleted for topic in self._found):
+        if omits_topics or omits_offsets or any(topic.is_deleted for topic in self._source_topics):
             return "topics were left out or undeleted"
         if not matches_flush(self._source, live):
             return "records and committed offsets are from different moments"
@@ -127,7 +132,8 @@ class Report:
             yield "clients wrote to the source after its last flush; what was not uploaded since then is missing"
         if not self.exactly_once and self._point is None:
             yield "an unknown number of records may be missing after the last upload; the known gap does not count them"
-        if self._record is not None and (blocked := self._record.blocked_flush) is not None:
+        blocked = self._record.blocked_flush if self._record is not None else None
+        if blocked is not None:
             time = format_time(blocked.requested_at_ms)
             yield from (f"the flush at {time} did not complete; {problem}" for problem in blocked.problems)
         if self.copy.source_is_writing:
@@ -136,7 +142,7 @@ class Report:
     def _topic_warnings(self) -> Iterator[str]:
         switched_off = {
             topic.keys.topic_id
-            for topic in self._found
+            for topic in self._source_topics
             if topic.manifest and TIERING in topic.manifest.config
         }
         switched_on = [
@@ -144,25 +150,24 @@ class Report:
             for topic in self._topics
             if topic.keys.topic_id in switched_off and TIERING not in topic.manifest.config
         ]
-        deleted = set(self._deleted)
-        for names, what in (
-            (self._empty, "had no uploads and came back empty"),
-            (
-                switched_on,
-                f"lost {TIERING}=false to keep the uploaded records readable, so new records are uploaded too",
-            ),
-            (
-                [topic.keys.topic for topic in self._shrunk],
-                "came back with fewer replicas, one for each broker",
-            ),
-            (self._deleted, "came back deleted, and can be undeleted for 24 hours"),
-            ([label for label in self._skipped if label not in deleted], "did not come back"),
-        ):
-            if names:
-                yield f"{plural(len(names), 'topic')} {what}: {first_names(names)}"
-        partitions = (partition for topic in self._found for partition in topic.partitions)
-        without_manifest = (partition.keys for partition in partitions if partition.lacks_manifest)
-        if names := [f"{keys.topic}-{keys.partition}" for keys in without_manifest]:
+        deleted = set(self._deleted_labels)
+        shrunk = [topic.keys.topic for topic in self._with_fewer_replicas]
+        absent = [label for label in self._skipped_labels if label not in deleted]
+        yield from _about_topics(self._empty_names, "had no uploads and came back empty")
+        yield from _about_topics(
+            switched_on,
+            f"lost {TIERING}=false to keep the uploaded records readable, so new records are uploaded too",
+        )
+        yield from _about_topics(shrunk, "came back with fewer replicas, one for each broker")
+        yield from _about_topics(self._deleted_labels, "came back deleted, and can be undeleted for 24 hours")
+        yield from _about_topics(absent, "did not come back")
+        names = [
+            f"{partition.keys.topic}-{partition.keys.partition}"
+            for topic in self._source_topics
+            for partition in topic.partitions
+            if partition.lacks_manifest
+        ]
+        if names:
             yield (
                 f"{plural(len(names), 'partition')} had segments but no manifest, and came back empty "
                 f"({first_names(names)}). Unless the first upload was in progress, the bucket has lost the manifest; "
@@ -177,7 +182,8 @@ class Report:
             )
         elif self._source.stored.is_inherited:
             yield "no broker of the source recorded its ACLs, so they are those of its own restore; repeat later changes"
-        if names := self.access.users_without_password:
+        names = self.access.users_without_password
+        if names:
             yield f"set a new password for {plural(len(names), 'user')}: {first_names(names, MAX_LISTED)}"
 
     @property
@@ -190,7 +196,7 @@ class Report:
 
     @property
     def _manifests(self) -> list[Manifest]:
-        return [part.manifest for topic in self._found for part in topic.partitions if part.manifest]
+        return [part.manifest for topic in self._source_topics for part in topic.partitions if part.manifest]
 
     @property
     def _uploaded_at_ms(self) -> int | None:
@@ -199,21 +205,28 @@ class Report:
             (manifest.written_at_ms for manifest in self._manifests if manifest.end_offset), default=None
         )
 
+    @property
+    def _newest_record_ms(self) -> int:
+        """The timestamp of the newest record that comes back, or NO_TIMESTAMP.
+
+        `_uploaded_at_ms` can be much later, because every new leader rewrites the manifest.
+        """
+        times_ms = [
+            min(part.max_timestamp, manifest.written_at_ms)  # Producers may set future timestamps.
+            for manifest in self._manifests
+            for part in manifest.parts
+        ]
+        return max(times_ms, default=NO_TIMESTAMP)
+
     def status_fields(self) -> dict[str, Any]:
         """Return the fields of a completed restore in `Cluster.status.restore`."""
         gaps = sorted(
             (partition for partition in self._partitions if partition.gap), key=lambda part: -part.gap
         )
-        manifests, uploaded_at_ms = self._manifests, self._uploaded_at_ms
-        # Every new leader rewrites the manifest, so `uploaded_at_ms` is an upper limit. Producers may set future times.
-        record_times_ms = (
-            min(part.max_timestamp, one.written_at_ms) for one in manifests for part in one.parts
-        )
-        newest_record_ms = max(record_times_ms, default=NO_TIMESTAMP)
-        groups, record = (
-            (*self.copy.offsets.groups, *self.copy.offsets.share_groups),
-            self._source.access_record,
-        )
+        uploaded_at_ms = self._uploaded_at_ms
+        newest_record_ms = self._newest_record_ms
+        groups = (*self.copy.offsets.groups, *self.copy.offsets.share_groups)
+        record = self._source.access_record
         fields = self._access_object() | {
             "usersWithoutPassword": list(self.access.users_without_password[:MAX_LISTED]),
             "progress": progress_fields(self.copy.progress),
@@ -230,32 +243,33 @@ class Report:
             "gaps": [{"topic": partition.keys.topic, **_ends(partition)} for partition in gaps[:MAX_LISTED]],
             "missingRanges": [missing.to_object() for missing in self.gaps.ranges[:MAX_LISTED]] or None,
             "offsetsMovedBack": sum(group.clamped for group in groups),
-            "emptyTopics": self._empty[:MAX_LISTED],
-            "skippedTopics": self._skipped[:MAX_LISTED],
+            "emptyTopics": self._empty_names[:MAX_LISTED],
+            "skippedTopics": self._skipped_labels[:MAX_LISTED],
             "sourceStillWriting": self.copy.source_is_writing,
             "warnings": self.warnings,
         }
         return fields | {"message": self._summary(fields)}
 
     def _summary(self, fields: dict[str, Any]) -> str:
-        topics, groups, acls = (
-            plural(fields[f"{noun.lower()}s"], noun) for noun in ("topic", "group", "ACL")
-        )
+        """Return `status.restore.message`, given the other fields."""
+        topics = plural(fields["topics"], "topic")
+        groups = plural(fields["groups"], "group")
+        acls = plural(fields["acls"], "ACL")
         restored = f"restored {topics}, {groups} and {acls} from cluster {self._source.cluster_id}"
         if self._source.as_of is not None:
             restored += f" as of {self._source.as_of.time}"
-        more = "; see status.restore.warnings" if self.warnings else ""
+        see_warnings = "; see status.restore.warnings" if self.warnings else ""
         if self.exactly_once:
-            return f"{restored}, {self._verdict}{more}"
+            return f"{restored}, {self._verdict}{see_warnings}"
         if self._point is not None:
-            return f"{restored}. {self._verdict}{more}"
-        upload = "Nothing was uploaded" + (
-            f" after {fields['lastUploadTime']}" if fields["lastUploadTime"] else ""
-        )
+            return f"{restored}. {self._verdict}{see_warnings}"
+        upload = "Nothing was uploaded"
+        if fields["lastUploadTime"]:
+            upload += f" after {fields['lastUploadTime']}"
         if fields["newestRecordTime"]:
             upload = f"The newest record is from {fields['newestRecordTime']}. {upload}"
-        known = f", and at least {fields['knownGap']}" if fields["knownGap"] else ""
-        return f"{restored}. {upload}. The number of missing records is unknown{known}. {self._verdict}{more}"
+        at_least = f", and at least {fields['knownGap']}" if fields["knownGap"] else ""
+        return f"{restored}. {upload}. The number of missing records is unknown{at_least}. {self._verdict}{see_warnings}"
 
     def _access_object(self) -> dict[str, Any]:
         acls, quotas, users, without_password = self.access
@@ -296,34 +310,45 @@ class Report:
     def lines(self) -> Iterator[str]:
         """Yield the text output of `tier restore`, after its first line."""
         offsets, progress, access = self.copy.offsets, self.copy.progress, self.access
-        for columns, rows in (
-            (_PARTITION_COLUMNS, list(map(_partition_row, self._partitions))),
-            (("GROUP", *_GROUP_COLUMNS), [group.values() for group in _group_objects(offsets.groups)]),
-            (
-                ("SHARE-GROUP", *_GROUP_COLUMNS),
-                [group.values() for group in _group_objects(offsets.share_groups)],
-            ),
-        ):
-            if rows:
-                yield from ("", format_table(columns, [list(map(str, row)) for row in rows]))
+        yield from _table(_PARTITION_COLUMNS, map(_partition_row, self._partitions))
+        for title, reports in (("GROUP", offsets.groups), ("SHARE-GROUP", offsets.share_groups)):
+            yield from _table((title, *_GROUP_COLUMNS), [group.values() for group in _group_objects(reports)])
         yield from ("", self._verdict, *map(str, self.gaps.ranges), *self.notes)
         if offsets.keys is None:
             yield "the bucket has no group offsets"
         for label, why in self.copy.topics.skipped:
-            yield f"{label}: {'stays deleted' if label in self._deleted else f'not restored, {why}'}"
+            if label in self._deleted_labels:
+                yield f"{label}: stays deleted"
+            else:
+                yield f"{label}: not restored, {why}"
         if any(why == DELETED for _, why in self.copy.topics.skipped):
             yield "--topic NAME-ID undeletes a topic that is not purged yet; --include-deleted, all whose names are free"
         yield from (f"warning: {warning}" for warning in self.warnings)
         if any(access):
             counts = f"{plural(access.acls, 'ACL')}, {plural(access.quotas, 'quota')} and {plural(access.users, 'user')}"
             yield f"{counts} that Kafka clients had created"
-        if groups := declared_groups(self.copy.source.contents):
+        groups = declared_groups(self.copy.source.contents)
+        if groups:
             yield f"the declared configs of {plural(len(groups), 'group')}, which apply until their Users are applied again"
         if self.is_done:
             yield (
                 f"{plural(progress.objects, 'segment')}, {size(progress.bytes)}; {progress.objects_kept} of them were "
                 f"there already, {progress.objects_repaired} were damaged and copied again"
             )
+
+
+def _about_topics(names: list[str], predicate: str) -> Iterator[str]:
+    """Yield one sentence about these topics, or nothing if there are none."""
+    if names:
+        yield f"{plural(len(names), 'topic')} {predicate}: {first_names(names)}"
+
+
+def _table(columns: tuple[str, ...], rows: Iterable[Iterable[object]]) -> Iterator[str]:
+    """Yield an empty line and a table, or nothing if there are no rows."""
+    cells = [[str(value) for value in row] for row in rows]
+    if cells:
+        yield ""
+        yield format_table(columns, cells)
 
 
 def _ends(partition: PartitionPlan) -> dict[str, int]:

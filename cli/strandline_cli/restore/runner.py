@@ -1,7 +1,10 @@
 """Runs a Cluster's restore until it has completed or is skipped (design 7.7).
 
-Every write of the status tests the previous one. An attempt that has lost this comparison stops, so a restore that the
-controller cancelled, or that another process took over, never completes.
+`run_restore` starts one `Attempt` after another. An attempt chooses the source, runs the steps of `procedure`, and writes
+its phase to the restore status, which is an annotation of the ClusterState.
+
+Each write succeeds only if the stored status is still the one that this attempt last read or wrote. If the controller has
+cancelled the restore, or another process has taken it over, the next write fails, so this attempt never completes.
 """
 
 from __future__ import annotations
@@ -107,7 +110,10 @@ async def run_restore(platform: Platform, cluster_name: str) -> None:
     while True:
         try:
             cluster, state = await _read(platform.store, cluster_name)
-            if not state.restoring or await Attempt(platform, cluster, state).run():
+            if not state.restoring:
+                return
+            is_finished = await Attempt(platform, cluster, state).run()
+            if is_finished:
                 return
             await _wait_for_change(platform.store, cluster, delay_s)
             delay_s = min(2 * delay_s, LONGEST_RETRY_S)
@@ -134,9 +140,11 @@ async def _read(store: ClusterStore, name: str) -> tuple[Cluster, ClusterState]:
 
 
 async def _wait_for_change(store: ClusterStore, cluster: Cluster, timeout_s: float) -> None:
+    """Return when the Cluster's spec has changed, or after the timeout."""
     for _ in range(round(timeout_s / POLL_INTERVAL_S)):
         await asyncio.sleep(POLL_INTERVAL_S)
-        if (await store.get(CLUSTER, cluster.name))["spec"] != cluster.spec:
+        current = await store.get(CLUSTER, cluster.name)
+        if current["spec"] != cluster.spec:
             return
 
 
@@ -183,45 +191,54 @@ class Attempt:
         return self._status.is_finished
 
     async def _choose_and_restore(self) -> None:
-        bucket, own_id = self._platform.bucket, UUID(self._state.cluster_id)
-        await unstarted_partition_sets(self._store, self._cluster.name)
+        """Choose the source and restore it, or let the Cluster start empty if there is none."""
+        await unstarted_partition_sets(self._store, self._cluster.name)  # This stalls if the cluster has run.
         check_pinned(self._spec, self._status)
-        own_bucket = [one for one in await read_clusters(bucket) if one.cluster_id != own_id]
+        own_bucket = await self._other_clusters(self._platform.bucket)
         async with contextlib.AsyncExitStack() as stack:
-            source_bucket, clusters = bucket, own_bucket
+            source_bucket, clusters = self._platform.bucket, own_bucket
             if self._spec.source is not None:
                 source_bucket = await stack.enter_async_context(self._platform.open_source(self._spec.source))
-                clusters = [one for one in await read_clusters(source_bucket) if one.cluster_id != own_id]
-            warnings: list[str] = []
+                clusters = await self._other_clusters(source_bucket)
             if self._spec.as_of:
                 source = await self._earlier_source(source_bucket, own_bucket)
-            elif chosen := choose_source(self._cluster, clusters, self._status.source_cluster_id):
-                source = source_of(
-                    source_bucket, chosen, clusters, is_elsewhere=self._spec.source is not None
-                )
-                warnings += passed_over(self._cluster, chosen, own_bucket)
-            else:
-                await self._check_spec_unchanged()
-                message = f"started empty when it was first created, because {nothing_found(self._cluster, clusters)}"
-                await self._write(RestorePhase.SKIPPED, message=message)
+                await self._restore(source, warnings=[])
                 return
-            copy = Copy(
-                source,
-                bucket,
-                own_id,
-                # The manifest stays in Git, so it may skip a topic that a later source no longer has.
-                choice=Choice(left_out=self._spec.skip_topics),
-                attempt=int(self._kept["attempt"] or 0) + 1,
-                started_at_ms=self._started_at_ms,
-                target=self._spec.recovery_target,
-                allows_gaps=self._spec.allows_gaps,
-            )
-            restore = Restore(copy, self._target(self._cluster))
-            await restore.prepare()
-            await self._begin(copy)
-            async with self._reporting_progress(copy):
-                await restore.copy_objects()
-            await self._complete(restore, warnings)
+            chosen = choose_source(self._cluster, clusters, self._status.source_cluster_id)
+            if chosen is None:
+                await self._start_empty(clusters)
+                return
+            source = source_of(source_bucket, chosen, clusters, is_elsewhere=self._spec.source is not None)
+            await self._restore(source, warnings=list(passed_over(self._cluster, chosen, own_bucket)))
+
+    async def _other_clusters(self, bucket: ObjectStore) -> list[StoredCluster]:
+        """Return the clusters in a bucket, without the new cluster itself."""
+        own_id = UUID(self._state.cluster_id)
+        return [stored for stored in await read_clusters(bucket) if stored.cluster_id != own_id]
+
+    async def _start_empty(self, clusters: Sequence[StoredCluster]) -> None:
+        await self._check_spec_unchanged()
+        message = f"started empty when it was first created, because {nothing_found(self._cluster, clusters)}"
+        await self._write(RestorePhase.SKIPPED, message=message)
+
+    async def _restore(self, source: Source, warnings: Sequence[str]) -> None:
+        copy = Copy(
+            source,
+            self._platform.bucket,
+            UUID(self._state.cluster_id),
+            # The manifest stays in Git, so it may skip a topic that a later source no longer has.
+            choice=Choice(left_out=self._spec.skip_topics),
+            attempt=int(self._kept["attempt"] or 0) + 1,
+            started_at_ms=self._started_at_ms,
+            target=self._spec.recovery_target,
+            allows_gaps=self._spec.allows_gaps,
+        )
+        restore = Restore(copy, self._target(self._cluster))
+        await restore.prepare()
+        await self._begin(copy)
+        async with self._reporting_progress(copy):
+            await restore.copy_objects()
+        await self._complete(restore, warnings)
 
     async def _earlier_source(self, bucket: ObjectStore, own_bucket: Sequence[StoredCluster]) -> Source:
         """Return the source as of `spec.bootstrap.asOf`. Such a Cluster never starts empty."""
@@ -230,8 +247,9 @@ class Attempt:
         except ValueError as error:
             raise StalledError(NO_HISTORY, f"spec.bootstrap.asOf is not a valid time: {error}") from error
         past = Past(bucket, time_ms, self._platform.now_ms())
-        if wanted := self._status.source_cluster_id or self._spec.cluster_id:
-            cluster_id = UUID(wanted)
+        wanted_id = self._status.source_cluster_id or self._spec.cluster_id
+        if wanted_id:
+            cluster_id = UUID(wanted_id)
         else:
             await past.check(None)
             chosen = choose_source(self._cluster, await read_clusters(past.bucket), "")
@@ -244,12 +262,20 @@ class Attempt:
 
     async def _check_spec_unchanged(self) -> None:
         """Raise Conflict if the user has corrected the spec, because an empty start cannot be undone."""
-        if (await self._store.get(CLUSTER, self._cluster.name))["spec"] != self._cluster.spec:
+        current = await self._store.get(CLUSTER, self._cluster.name)
+        if current["spec"] != self._cluster.spec:
             raise Conflict(CLUSTER, self._cluster.name, ())
 
     def _target(self, cluster: Cluster) -> Target:
-        has_users, has_authorizer = self._platform.has_users(cluster), self._platform.has_authorizer
-        return Target(self._store, *identity_of(cluster), cluster, None, has_users, has_authorizer)
+        namespace, name = identity_of(cluster)
+        return Target(
+            self._store,
+            namespace,
+            name,
+            cluster,
+            has_users=self._platform.has_users(cluster),
+            has_authorizer=self._platform.has_authorizer,
+        )
 
     async def _begin(self, copy: Copy) -> None:
         """Fence earlier attempts, and pin the source."""
@@ -270,15 +296,7 @@ class Attempt:
                 try:
                     await asyncio.wait_for(done.wait(), PROGRESS_INTERVAL_S)
                 except TimeoutError:
-                    progress = copy.progress
-                    copied = f"{size(progress.bytes)} of {size(progress.bytes_total)}"
-                    message = f"copying cluster {copy.source.cluster_id}: {copied}"
-                    try:
-                        await self._write(
-                            RestorePhase.RESTORING, message=message, progress=progress_fields(progress)
-                        )
-                    except Unavailable as error:
-                        logger.warning("cannot report the progress of the restore: %s", error)
+                    await self._write_progress(copy)
 
         # The task is not cancelled, because a cancelled write would leave the stored status unknown.
         task = asyncio.create_task(report_progress())
@@ -288,12 +306,23 @@ class Attempt:
             done.set()
             await task
 
+    async def _write_progress(self, copy: Copy) -> None:
+        progress = copy.progress
+        copied = f"{size(progress.bytes)} of {size(progress.bytes_total)}"
+        message = f"copying cluster {copy.source.cluster_id}: {copied}"
+        try:
+            await self._write(RestorePhase.RESTORING, message=message, progress=progress_fields(progress))
+        except Unavailable as error:
+            logger.warning("cannot report the progress of the restore: %s", error)
+
     async def _complete(self, restore: Restore, warnings: Sequence[str]) -> None:
         """Create the cluster's objects, and then let its brokers start."""
         # This write shows that no later attempt had begun when the keys to delete were listed.
         progress = progress_fields(restore.copy.progress)
         await self._write(RestorePhase.RESTORING, message="creating topics", progress=progress)
-        restore.check_target(self._target((await _read(self._store, self._cluster.name))[0]))
+        # The user may have changed the Cluster during the copy, and may do so while its objects are created.
+        cluster, _ = await _read(self._store, self._cluster.name)
+        restore.check_target(self._target(cluster))
         await restore.create_objects()
         cluster, state = await _read(self._store, self._cluster.name)
         restore.check_target(self._target(cluster))

@@ -1,4 +1,9 @@
-"""Decides which cluster and which access state are restored, and explains a choice that only the user can make. Pure."""
+"""Decides which cluster and which access state are restored, and explains a choice that only the user can make. Pure.
+
+A bucket can have many clusters, each under its own id. Unless `spec.bootstrap` names another one, a Cluster restores its
+*predecessor*: the stored cluster that last had the same *identity* (namespace and name). The *access state* is the ACLs,
+quotas and users in a cluster's record. Once an attempt has begun to copy, its source is *pinned* for all later attempts.
+"""
 
 from __future__ import annotations
 
@@ -102,7 +107,8 @@ def identity_of(cluster: Cluster) -> tuple[str, str]:
 
 def check_pinned(spec: BootstrapSpec, status: RestoreStatus) -> None:
     """Raise StalledError if the spec names another source or time than the copy that has begun."""
-    if not (pinned := status.source_cluster_id):
+    pinned = status.source_cluster_id
+    if not pinned:
         return
     if spec.cluster_id not in ("", pinned):
         change = f"clusterId is {spec.cluster_id}"
@@ -171,8 +177,8 @@ def _accepts_any_name(spec: BootstrapSpec) -> bool:
 
 
 def _wanted_identity(cluster: Cluster) -> tuple[str, str]:
-    named = (BootstrapSpec.of(cluster.spec).source or {}).get("clusterRef") or {}
-    return named.get("namespace", cluster.meta.namespace), named.get("name", cluster.name)
+    reference = (BootstrapSpec.of(cluster.spec).source or {}).get("clusterRef") or {}
+    return reference.get("namespace", cluster.meta.namespace), reference.get("name", cluster.name)
 
 
 def nothing_found(cluster: Cluster, clusters: Sequence[StoredCluster]) -> str:
@@ -186,26 +192,28 @@ def passed_over(
 ) -> Iterator[str]:
     """Yield a warning if `clusterId` or `source` selected another cluster than this Cluster's own predecessor."""
     try:
-        own = [one] if (one := predecessor(own_bucket, identity_of(cluster))) else []
+        own_predecessor = predecessor(own_bucket, identity_of(cluster))
+        candidates = [own_predecessor] if own_predecessor else []
     except AmbiguousPredecessorError as error:
-        own = list(error.candidates)
-    if own and source not in own and not source.is_deleted:
+        candidates = list(error.candidates)
+    if candidates and source not in candidates and not source.is_deleted:
         yield (
-            f"spec.bootstrap selected cluster {source.cluster_id}, so the data of {_listed(own)} was not restored. Without "
-            "clusterId and source, a Cluster restores its own predecessor"
+            f"spec.bootstrap selected cluster {source.cluster_id}, so the data of {_listed(candidates)} was not "
+            "restored. Without clusterId and source, a Cluster restores its own predecessor"
         )
 
 
 def _listed(clusters: Sequence[StoredCluster]) -> str:
-    more = f" and {len(clusters) - _MAX_LISTED} more" if len(clusters) > _MAX_LISTED else ""
-    return ", ".join(map(describe, clusters[:_MAX_LISTED])) + more
+    omitted = f" and {len(clusters) - _MAX_LISTED} more" if len(clusters) > _MAX_LISTED else ""
+    return ", ".join(map(describe, clusters[:_MAX_LISTED])) + omitted
 
 
 def describe(cluster: StoredCluster) -> str:
     """Return a cluster's id, followed by its name, origin and state in parentheses."""
     record = cluster.record
     if record is None:
-        return f"{cluster.cluster_id} ({'damaged record' if cluster.damage else 'unnamed, from an older release'})"
+        cause = "damaged record" if cluster.damage else "unnamed, from an older release"
+        return f"{cluster.cluster_id} ({cause})"
     facts = [_qualified((record.namespace, record.name))]
     if record.lineage is not None:
         facts.append(f"restored from {record.lineage.restored_from}")

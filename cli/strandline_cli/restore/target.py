@@ -1,4 +1,13 @@
-"""Reads the state of the source that the recovery target selects: its newest objects, or its restore point (design 7.8)."""
+"""Reads the state of the source that the recovery target selects (design 7.8).
+
+| recovery target | restores |
+|---|---|
+| `Newest` | everything that was uploaded; partitions end at different times, so a transaction may be split |
+| `Point` | the last *restore point*, a set of end offsets at which transactions are whole |
+
+If the source's last upload was a *flush* with stopped applications, the newest objects are consistent, and both targets
+restore them.
+"""
 
 from __future__ import annotations
 
@@ -64,44 +73,65 @@ async def read_source(source: Source, target: RecoveryTarget, *, allows_gaps: bo
 async def _read_state(
     source: Source, target: RecoveryTarget, inventory: InventoryCheck, *, allows_gaps: bool
 ) -> SourceState:
-    point, damage, missing = None, "", inventory.missing
+    point, point_damage = None, ""
     try:
         point = await load_newest_point(source.bucket, source.cluster_id)
     except FormatError as error:
-        damage = f"the restore point is unreadable: {error}"
+        point_damage = f"the restore point is unreadable: {error}"
     newest = await read_cluster(source.bucket, source.cluster_id)
     if source.as_of is not None and point is not None:
         newest = _requiring_topics(source.cluster_id, point, newest, inventory)
-    newest = with_missing_objects(newest, missing, are_problems=not allows_gaps)
-    # The point may have what the newest objects lack.
-    if matches_flush(source, newest) and not any(item.parsed for item in missing):
+    newest = with_missing_objects(newest, inventory.missing, are_problems=not allows_gaps)
+    # If a topic has lost an object, the flush is not enough, and the point may still have that object's records.
+    if matches_flush(source, newest) and not any(item.parsed for item in inventory.missing):
         return SourceState(newest, newest)
-    if target is RecoveryTarget.NEWEST and source.as_of is not None:
-        warning = "without a restore point, nothing proves that the bucket still has all objects of that time"
-        return SourceState(newest, newest, warning=warning)
     if target is RecoveryTarget.NEWEST:
-        warning = ""
-        if point is not None and not await _obstacle(source, point, newest):
-            warning = (
-                f"transactions may be split, although the restore point of {format_time(point.taken_at_ms)} keeps them "
-                "whole; to use it, restore again with the recovery target Point"
-            )
+        warning = await _warning_for_newest(source, point, newest)
         return SourceState(newest, newest, warning=warning)
-    if damage:
-        raise unusable(damage)
+    if point_damage:
+        raise unusable(point_damage)
+    _check_point_not_lost(source, point, inventory)
+    if point is None:
+        return SourceState(
+            newest, newest, warning="the source has no restore point, so all uploads are restored"
+        )
+    return await _state_at_point(source, point, newest)
+
+
+async def _warning_for_newest(source: Source, point: Point | None, newest: Sequence[FoundTopic]) -> str:
+    """Return what the user gives up by restoring the newest objects instead of a point, or an empty string."""
+    if source.as_of is not None:
+        return "without a restore point, nothing proves that the bucket still has all objects of that time"
+    if point is None:
+        return ""
+    obstacle = await _obstacle(source, point, newest)
+    if obstacle:
+        return ""
+    return (
+        f"transactions may be split, although the restore point of {format_time(point.taken_at_ms)} keeps them "
+        "whole; to use it, restore again with the recovery target Point"
+    )
+
+
+def _check_point_not_lost(source: Source, point: Point | None, inventory: InventoryCheck) -> None:
+    """Raise StalledError if the source may have had a restore point that the bucket lacks."""
     if point is None and source.as_of is not None:
         raise unusable(
             f"the bucket has no restore point as of {source.as_of.time}: the source had taken none, or its version has "
             "expired"
         )
-    for item in missing:
+    for item in inventory.missing:
         if item.is_point:
             raise unusable(f"{item.meaning} ({item.key})")
-    if point is None:
-        return SourceState(
-            newest, newest, warning="the source has no restore point, so all uploads are restored"
-        )
-    if obstacle := await _obstacle(source, point, newest):
+
+
+async def _state_at_point(source: Source, point: Point, newest: Sequence[FoundTopic]) -> SourceState:
+    """Return the topics as of the point. Raises StalledError, SourceChangedError, ObjectStoreError.
+
+    A running source replaces its point, which looks like damage. `check_point` rules that out before each error.
+    """
+    obstacle = await _obstacle(source, point, newest)
+    if obstacle:
         await check_point(source, point)
         raise unusable(obstacle)
     try:
@@ -121,7 +151,7 @@ def _requiring_topics(
 
     A topic without records that is newer than the inventories gets no problem, so the restore skips and names it.
     """
-    incomplete = {parsed.topic for item in inventory.missing if (parsed := item.parsed)}
+    incomplete = {item.parsed.topic for item in inventory.missing if item.parsed}
     by_keys = {topic.keys: topic for topic in topics}
     for topic_id, (name, _) in point.topics.items():
         keys = TopicKeys(cluster_id, name, topic_id)
