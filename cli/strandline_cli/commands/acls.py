@@ -80,27 +80,36 @@ class Selection:
     operations: list[str]
     hosts: list[str]
 
+    @property
+    def is_empty(self) -> bool:
+        """Whether no option was given, so that the filter would match every ACL."""
+        return not (self.principals or self.resources or self.operations or self.hosts)
+
     def matches(self, acl: Acl, pattern: str) -> bool:
         """Return whether the filter selects an ACL. The pattern `match` selects every ACL that affects a resource."""
-        wildcards = pattern == "match"
+        if pattern == "match":
+            return self._affects(acl)
+        return pattern in ("any", acl.pattern_type.lower()) and self._names_exactly(acl)
+
+    def _affects(self, acl: Acl) -> bool:
+        """Return whether an ACL applies to the filter's values, also through a prefix, a wildcard or an implication."""
         return (
-            pattern in ("any", "match", acl.pattern_type.lower())
+            _any_or_empty(acl.applies_to(resource.type, resource.name) for resource in self.resources)
             and _any_or_empty(
-                acl.applies_to(*resource) if wildcards else resource == (acl.resource_type, acl.resource_name)
-                for resource in self.resources
+                acl.permission == subject.permission and acl.principal in (subject.principal, "User:*")
+                for subject in self.principals
             )
-            and _any_or_empty(
-                permission == acl.permission and acl.principal in (name, "User:*" if wildcards else name)
-                for permission, name in self.principals
-            )
-            and _any_or_empty(
-                acl.affects(operation) if wildcards else acl.operation == operation
-                for operation in self.operations
-            )
-            and _any_or_empty(
-                normal_host(acl.host) in (normal_host(host), "*" if wildcards else None)
-                for host in self.hosts
-            )
+            and _any_or_empty(acl.affects(operation) for operation in self.operations)
+            and _any_or_empty(normal_host(acl.host) in (normal_host(host), "*") for host in self.hosts)
+        )
+
+    def _names_exactly(self, acl: Acl) -> bool:
+        """Return whether each field of an ACL equals one of the filter's values."""
+        return (
+            _any_or_empty(resource == (acl.resource_type, acl.resource_name) for resource in self.resources)
+            and _any_or_empty(subject == (acl.permission, acl.principal) for subject in self.principals)
+            and _any_or_empty(operation == acl.operation for operation in self.operations)
+            and _any_or_empty(normal_host(host) == normal_host(acl.host) for host in self.hosts)
         )
 
 
@@ -126,7 +135,8 @@ def principal(text: str) -> str:
     name = re.sub(r"(?i)^user:\s*", "", text)
     if not name:
         raise click.UsageError(f"the principal {text!r} has no name; write for example User:alice")
-    return text if name == text and re.match(r"[A-Z][A-Za-z]*:", text) else f"User:{name}"
+    has_other_type = name == text and re.match(r"[A-Z][A-Za-z]*:", text) is not None
+    return text if has_other_type else f"User:{name}"
 
 
 def _operation(text: str) -> str:
@@ -140,7 +150,11 @@ def _split(values: Iterable[str]) -> list[str]:
     """Split comma-separated lists. The subject of a certificate contains commas, and stays whole."""
     parts = []
     for text in values:
-        parts += [text] if "=" in text else text.split(",")
+        is_certificate_subject = "=" in text
+        if is_certificate_subject:
+            parts.append(text)
+        else:
+            parts.extend(text.split(","))
     return [part.strip() for part in parts]
 
 
@@ -149,16 +163,16 @@ def _selection_options(command: Command) -> Command:
 
     @functools.wraps(command)
     def run(*args: Any, cluster: bool, principal_: Sequence[str] = (), **options: Any) -> Any:
+        # `principal_` has the values of --principal, which selects the rules of both permissions.
         principals = []
         for permission in ("Allow", "Deny"):
             names = _split([*options.pop(f"{permission.lower()}_principal"), *principal_])
             principals += [Subject(permission, principal(name)) for name in names]
-        resources = [
-            *(Resource("Topic", name) for name in _split(options.pop("topic"))),
-            *(Resource("Group", name) for name in options.pop("group")),
-            *(Resource("TransactionalId", name) for name in options.pop("transactional_id")),
-            *([Resource("Cluster", CLUSTER_NAME)] if cluster else []),
-        ]
+        resources = [Resource("Topic", name) for name in _split(options.pop("topic"))]
+        resources += [Resource("Group", name) for name in options.pop("group")]
+        resources += [Resource("TransactionalId", name) for name in options.pop("transactional_id")]
+        if cluster:
+            resources.append(Resource("Cluster", CLUSTER_NAME))
         for _, name in (*principals, *resources):
             check_encoding(name)
         operations = [_operation(name) for name in _split(options.pop("operation"))]
@@ -220,9 +234,8 @@ def list_(selection: Selection, pattern: str, output: str, target: Target) -> No
     For the cluster of a data directory, this also names the super users, which Kafka's protocol does not report.
     """
     state = _read_access_state(target)
-    _print_listing(
-        _select(state, selection, pattern), output, if_empty=_explain_no_match(state, selection, pattern)
-    )
+    matching = _select(state, selection, pattern)
+    _print_listing(matching, output, if_empty=_explain_no_match(state, selection, pattern))
 
 
 def _read_access_state(target: Target) -> _AccessState:
@@ -272,9 +285,9 @@ def _explain_no_match(state: _AccessState, selection: Selection, pattern: str) -
 def _print_listing(state: _AccessState, output: str, *, if_empty: str) -> None:
     super_users = sorted(state.super_users)
     items = [dict(zip(_FIELDS, astuple(acl), strict=True)) for acl in state.acls]
-    document = (
-        {"items": items, "superUsers": super_users} if state.is_known_to_authorize else {"items": items}
-    )
+    document: dict[str, Any] = {"items": items}
+    if state.is_known_to_authorize:
+        document["superUsers"] = super_users
     if print_object(output, document, (f"acl/{':'.join(astuple(acl))}" for acl in state.acls)):
         return
     if state.acls:
@@ -305,13 +318,12 @@ def create(selection: Selection, pattern: str, target: Target) -> None:
 
 def combinations(selection: Selection, pattern: str) -> list[Acl]:
     """Return the ACLs to create. Each resource gets the operations that its type has. Raises UsageError."""
-    for given, options in (
-        (selection.principals, "--allow-principal or --deny-principal"),
-        (selection.resources, "--topic, --group, --transactional-id or --cluster"),
-        (selection.operations, "--operation"),
-    ):
-        if not given:
-            raise click.UsageError(f"an ACL needs {options}")
+    if not selection.principals:
+        raise click.UsageError("an ACL needs --allow-principal or --deny-principal")
+    if not selection.resources:
+        raise click.UsageError("an ACL needs --topic, --group, --transactional-id or --cluster")
+    if not selection.operations:
+        raise click.UsageError("an ACL needs --operation")
     new_acls = set()
     for resource in selection.resources:
         _check_wildcard(resource, pattern)
@@ -366,14 +378,15 @@ def _applicable_operations(resource: Resource, requested: Iterable[str]) -> set[
 @needs(cluster="Alter")
 def delete(selection: Selection, pattern: str | None, dry_run: bool, yes: bool, target: Target) -> None:
     """Delete the ACLs that match all the options. An ACL that a User declares can be removed only from that User."""
-    if not any(astuple(selection)):
+    if selection.is_empty:
         raise click.UsageError("select the ACLs, for example with --principal NAME or --topic NAME")
     if is_spelled("--remove") and selection.principals:
         # For a principal, kafka-acls.sh removes exactly the ACLs that --add would create with the same options.
         selection = replace(
             selection, operations=selection.operations or ["All"], hosts=selection.hosts or ["*"]
         )
-    pattern = pattern or ("literal" if selection.resources else "any")
+    if pattern is None:
+        pattern = "literal" if selection.resources else "any"
     matching_acls = [acl for acl in list_acls(target.admin()) if selection.matches(acl, pattern)]
     if not matching_acls:
         raise click.ClickException(

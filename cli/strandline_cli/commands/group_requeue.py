@@ -1,4 +1,9 @@
-"""`strandline groups requeue`: writes the jobs of a share group's dead letters to their queue again."""
+"""`strandline groups requeue`: writes the jobs of a share group's dead letters to their queue again.
+
+A *queue* is a topic that a share group reads, and a *job* is one of its records. If the group gives up on a job, the
+broker writes a *letter* about it to the group's dead-letter topic. This module checks the arguments and prints the
+report. `strandline_cli.requeue` reads the letters and writes the jobs.
+"""
 
 from __future__ import annotations
 
@@ -90,17 +95,18 @@ def requeue(group: str, queue: str, dry_run: bool, output: str, target: Target) 
     report = Report(print_finding)
     failure = _run(request, target, report)
     _print_report(request, report, failure, output)
-    if failure or not report.is_complete:
-        raise click.ClickException(
-            failure or _explain_incomplete(request, report, current_cluster_options(target))
-        )
+    if failure:
+        raise click.ClickException(failure)
+    if not report.is_complete:
+        raise click.ClickException(_explain_incomplete(request, report, current_cluster_options(target)))
 
 
 def _letter_topic(admin: AdminClient, group: str) -> str:
     configs, omitted = describe_configs(admin, [group], check_permission=False)
     if group in omitted:
         raise click.ClickException(f"the configs of the group {group} are unknown, because {omitted[group]}")
-    if not (topic := configs[group].get(DEAD_LETTER_TOPIC)):
+    topic = configs[group].get(DEAD_LETTER_TOPIC)
+    if not topic:
         raise click.ClickException(
             f"the group {group} does not set {DEAD_LETTER_TOPIC}; see: strandline groups describe {shlex.quote(group)}"
         )
@@ -112,7 +118,8 @@ def _check_queue(admin: AdminClient, queue: str) -> None:
     find_topic(admin, queue)
     if not permitted_topics(admin, [queue], "WRITE"):
         raise click.ClickException(f"cannot write to {queue}: {advice('TOPIC_AUTHORIZATION_FAILED')}")
-    if (settings := describe_settings(admin, queue)) is None:
+    settings = describe_settings(admin, queue)
+    if settings is None:
         note(
             f"you cannot read the settings of {queue}; if it is compacted, each job replaces any newer record with its key"
         )
@@ -123,8 +130,11 @@ def _check_queue(admin: AdminClient, queue: str) -> None:
 def _warn_about_other_readers(admin: AdminClient, cluster: AllGroups, request: Request) -> None:
     listings = [listing for name, listing in cluster.listings().items() if name != request.group]
     progress = cluster.topic_progress(cluster.describe(listings, skip_failed=True), [request.queue])
-    if readers := sorted(name for name, topics in progress.items() if request.queue in topics):
-        names = ", ".join(readers[:_MAX_NAMED_GROUPS]) + (", ..." if len(readers) > _MAX_NAMED_GROUPS else "")
+    readers = sorted(name for name, topics in progress.items() if request.queue in topics)
+    if readers:
+        names = ", ".join(readers[:_MAX_NAMED_GROUPS])
+        if len(readers) > _MAX_NAMED_GROUPS:
+            names += ", ..."
         warn(
             f"{request.queue} has {plural(len(readers), 'other group')}, which will get the jobs again too: {names}"
         )
@@ -143,7 +153,9 @@ def _run(request: Request, target: Target, report: Report) -> str | None:
     from strandline_cli.export.protocol_source import SIDE
     from strandline_cli.requeue import run
 
-    endpoint, clock, line = Endpoint(target.addresses, target.settings), SystemClock(), ProgressLine()
+    endpoint = Endpoint(target.addresses, target.settings)
+    clock = SystemClock()
+    line = ProgressLine()
 
     async def show_progress() -> None:
         while line.is_enabled:
@@ -177,9 +189,18 @@ def _name_letters(request: Request, finding: Finding) -> str:
 
 
 def _print_report(request: Request, report: Report, failure: str | None, output: str) -> None:
+    if print_object(output, _report_json(request, report, failure), [f"group/{request.group}"]):
+        return
+    text = f"{plural(report.requeued, 'job')} written to {request.queue}"
+    if skipped := report.counts[Outcome.SKIPPED]:
+        text += f", {plural(skipped, 'letter')} skipped"
+    click.echo(printable(f"{text} (dry run)" if request.is_dry_run else text))
+
+
+def _report_json(request: Request, report: Report, failure: str | None) -> dict[str, Any]:
     from strandline_cli.requeue.progress import progress_group
 
-    result: dict[str, Any] = {
+    return {
         "group": request.group,
         "topic": request.queue,
         "deadLetterTopic": request.letter_topic,
@@ -199,12 +220,6 @@ def _print_report(request: Request, report: Report, failure: str | None, output:
             for finding in report.findings
         ],
     }
-    if print_object(output, result, [f"group/{request.group}"]):
-        return
-    text = f"{plural(report.requeued, 'job')} written to {request.queue}"
-    if skipped := report.counts[Outcome.SKIPPED]:
-        text += f", {plural(skipped, 'letter')} skipped"
-    click.echo(printable(f"{text} (dry run)" if request.is_dry_run else text))
 
 
 def _explain_incomplete(request: Request, report: Report, options: ClusterOptions) -> str:
@@ -215,12 +230,12 @@ def _explain_incomplete(request: Request, report: Report, options: ClusterOption
         lines.append(f"no job can be recovered for {plural(gone, 'letter')}; see the warnings")
     if without_headers := report.counts[Outcome.WITHOUT_HEADERS]:
         lines.append(f"the headers of {plural(without_headers, 'job')} cannot be recovered")
-    name = progress_group(request.group, request.queue)
+    progress_group_name = progress_group(request.group, request.queue)
     additions = f" (add your {', '.join(options.omitted)})" if options.omitted else ""
     for finding in report.findings:
         if finding.outcome is Outcome.BLOCKED:
             reset = reset_command(
-                name, request.letter_topic, [finding.partition], finding.offsets.stop, options
+                progress_group_name, request.letter_topic, [finding.partition], finding.offsets.stop, options
             )
             lines.append(
                 f"the run stopped at {_name_letters(request, finding)}; remove the cause and run the command again, or "

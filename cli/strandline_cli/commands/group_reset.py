@@ -46,6 +46,7 @@ if TYPE_CHECKING:
     from confluent_kafka.admin import AdminClient
 
 Command = Callable[..., Any]
+_MAX_NAMED_CLIENTS = 5
 _KAFKA_SPELLINGS = ("--reset-offsets", "--reset-offset", "reset-offsets", "reset-offset")
 
 
@@ -54,6 +55,7 @@ class _Reset(NamedTuple):
 
     group: Group
     before: Mapping[Partition, int | None]
+    """The current offsets. A share group's start offset is None if it is unknown."""
     after: Offsets
 
 
@@ -62,13 +64,14 @@ def _position_options(command: Command) -> Command:
 
     @functools.wraps(command)
     def run(*, to: Position | None, to_earliest: bool, to_latest: bool, **options: Any) -> Any:
-        given = [
-            number_as_time(to) if to is not None and is_spelled("seek") else to,
-            *(options.pop(name) for name in ("to_offset", "to_datetime", "by_duration")),
-            Position(Kind.BEGINNING) if to_earliest else None,
-            Position(Kind.END) if to_latest else None,
-        ]
-        positions = set(filter(None, given))
+        if to is not None and is_spelled("seek"):
+            to = number_as_time(to)
+        candidates = [to, options.pop("to_offset"), options.pop("to_datetime"), options.pop("by_duration")]
+        positions = {position for position in candidates if position is not None}
+        if to_earliest:
+            positions.add(Position(Kind.BEGINNING))
+        if to_latest:
+            positions.add(Position(Kind.END))
         if not positions:
             raise click.UsageError(
                 f"--to is required: strandline groups reset {options['names'][0]} --to beginning"
@@ -153,33 +156,36 @@ def reset(
         raise click.UsageError("--topic and --all-topics cannot be combined; remove one of them")
     if numbers and len(topics) != 1:
         raise click.UsageError("--partition needs exactly one --topic")
-    if not (yes or dry_run) and any(map(is_spelled, _KAFKA_SPELLINGS)):
+    has_kafka_spelling = any(is_spelled(spelling) for spelling in _KAFKA_SPELLINGS)
+    if has_kafka_spelling and not yes and not dry_run:
         warn("this is a preview, and no offset changes; add --execute to reset the offsets")
         dry_run = True
     admin, cluster = connect(target)
-    prompts = not (yes or dry_run) and sys.stdin.isatty()
+    should_prompt = not yes and not dry_run and sys.stdin.isatty()
     selected = _selected_partitions(admin, topics, numbers)
     # Validate every group before changing any.
-    planned = []
+    plans = []
     for name in names:
         group = _group_to_reset(cluster, name, group_type, may_create=bool(topics), dry_run=dry_run)
         before = {} if group.state == DEAD else cluster.offsets(group)
-        partitions = selected or _read_partitions(admin, before)
+        partitions = selected or _default_partitions(admin, before)
         _reject_lost_partitions(admin, partitions)
         after = locate(target, admin, partitions, position, warn)
         if not after:
             raise click.ClickException(f"group {name} has read no topic that exists; name one with --topic")
-        planned.append(_Reset(group, before, after))
-    for plan in planned:
+        plans.append(_Reset(group, before, after))
+    for plan in plans:
         _warn_about_reset(cluster, plan.group)
-        if prompts:
+        if dry_run:
+            _print_moves(plan, "WOULD BE")
+        elif should_prompt:
             _print_moves(plan, "WOULD BE")
             verb = "Create" if plan.group.state == DEAD else "Move"
             click.confirm(f"{verb} group {printable(plan.group.name)}?", abort=True)
-        if not dry_run:
             cluster.set_offsets(plan.group, plan.after)
-        if not prompts:
-            _print_moves(plan, "WOULD BE" if dry_run else "NOW")
+        else:
+            cluster.set_offsets(plan.group, plan.after)
+            _print_moves(plan, "NOW")
 
 
 def _selected_partitions(admin: AdminClient, topics: Sequence[str], numbers: Sequence[int]) -> set[Partition]:
@@ -189,27 +195,33 @@ def _selected_partitions(admin: AdminClient, topics: Sequence[str], numbers: Seq
         count = len(find_topic(admin, topic).partitions)
         if numbers and max(numbers) >= count:
             raise click.ClickException(f"{topic} has no partition {max(numbers)}, only 0 to {count - 1}")
-        selected |= {(topic, number) for number in numbers or range(count)}
+        selected_numbers = numbers or range(count)
+        selected |= {(topic, number) for number in selected_numbers}
     return selected
 
 
-def _read_partitions(admin: AdminClient, offsets: Mapping[Partition, int | None]) -> set[Partition]:
-    """Return the partitions to reset if no topic is named."""
+def _default_partitions(admin: AdminClient, offsets: Mapping[Partition, int | None]) -> set[Partition]:
+    """Return the partitions to reset if no topic is named.
+
+    These are the partitions in which the group has offsets. `seek` also resets the other partitions of the same topics.
+    """
     if not is_spelled("seek"):
         return set(offsets)
     existing = admin.list_topics(timeout=TIMEOUT_S).topics
-    read = {topic for topic, _ in offsets if topic in existing}
-    return {(topic, number) for topic in read for number in existing[topic].partitions}
+    read_topics = {topic for topic, _ in offsets if topic in existing}
+    return {(topic, number) for topic in read_topics for number in existing[topic].partitions}
 
 
 def _reject_lost_partitions(admin: AdminClient, partitions: Collection[Partition]) -> None:
     """Raise ClickException if a partition has no replicas, because a request for its offsets could only time out."""
     topics = admin.list_topics(timeout=TIMEOUT_S).topics
     for name in sorted({topic for topic, _ in partitions} & topics.keys()):
-        rows = topics[name].partitions
-        if lost := [
-            number for number, row in rows.items() if not row.replicas and (name, number) in partitions
-        ]:
+        lost = [
+            number
+            for number, metadata in topics[name].partitions.items()
+            if not metadata.replicas and (name, number) in partitions
+        ]
+        if lost:
             raise click.ClickException(describe_lost_partitions(name, lost))
 
 
@@ -230,7 +242,8 @@ def _group_to_reset(
             f"group {name} is a {actual_type} group; omit --type, or choose another name"
         )
     if group.members and not dry_run:
-        clients = ", ".join(sorted({printable(member.client_id) for member in group.members})[:5])
+        client_ids = sorted({printable(member.client_id) for member in group.members})
+        clients = ", ".join(client_ids[:_MAX_NAMED_CLIENTS])
         raise click.ClickException(
             f"group {name} has {plural(len(group.members), 'member')} ({clients}); stop them first, "
             "or preview with --dry-run. A consumer that was killed or has a group.instance.id remains a member "

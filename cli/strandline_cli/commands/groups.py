@@ -1,18 +1,20 @@
-"""`strandline groups`: lists, describes, configures and deletes consumer and share groups, and shows their lag."""
+"""`strandline groups`: lists, describes, configures and deletes consumer and share groups, and shows their lag.
+
+This module defines the commands. `group_listing` and `group_description` read and print the results of `list` and
+`describe`. The commands `reset` and `requeue` have modules of their own.
+"""
 
 from __future__ import annotations
 
-import shlex
 from collections import Counter
-from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING
 
 import click
 
 from strandline_cli.client.admin.all_groups import AllGroups, connect
 from strandline_cli.client.admin.group_configs import alter_configs, describe_configs
-from strandline_cli.client.admin.groups import SHARE, Group, no_group, total_lag
-from strandline_cli.client.admin.losses import total_lost
+from strandline_cli.client.admin.groups import SHARE, Group, no_group
 from strandline_cli.client.config_options import config_option, parse_changes, unset_option
 from strandline_cli.client.connection import (
     Target,
@@ -24,9 +26,15 @@ from strandline_cli.client.connection import (
     result_of,
 )
 from strandline_cli.client.denials import needs, user_of
+from strandline_cli.commands.group_description import (
+    GroupDescription,
+    description_json,
+    print_description,
+    read_description,
+)
+from strandline_cli.commands.group_listing import print_summaries, read_summaries
 from strandline_cli.commands.group_requeue import requeue
 from strandline_cli.commands.group_reset import reset
-from strandline_cli.commands.lag_table import print_recovery, print_with_losses
 from strandline_cli.commands.words import Commands
 from strandline_cli.output import (
     NAME,
@@ -34,11 +42,9 @@ from strandline_cli.output import (
     output_option,
     plural,
     print_object,
-    print_table,
     printable,
     warn,
 )
-from strandline_cluster.group_config import DEAD_LETTER_TOPIC
 
 if TYPE_CHECKING:
     from confluent_kafka.admin import AdminClient
@@ -52,6 +58,10 @@ def groups() -> None:
     """
 
 
+groups.add_command(reset)
+groups.add_command(requeue)
+
+
 @groups.command("list")
 @names_argument("group")
 @output_option
@@ -63,62 +73,17 @@ def list_groups(names: Sequence[str], output: str, target: Target) -> None:
     jumped over records that still existed.
     """
     admin, cluster = connect(target)
-    known = cluster.listings()
-    for name in names:
-        if name not in known:
-            raise no_group(name, known)
-    chosen = sorted(names or known)
-    described = cluster.describe([known[name] for name in chosen], skip_failed=not names)
-    progress = cluster.topic_progress(described)
-    if omitted := len(chosen) - len(progress):
-        warn(
-            f"the lag of {plural(omitted, 'group')} is omitted, because it needs the permission Describe on the group "
-            "and a response from the group's coordinator"
-        )
-    found: list[dict[str, Any]] = [
-        {
-            "group": name,
-            "type": known[name].type,
-            "state": known[name].state,
-            "topics": list(progress.get(name, ())),
-            "lag": total_lag([topic.lag for topic in progress[name].values()]) if name in progress else None,
-            "lost": total_lost(topic.lost for topic in progress[name].values()) if name in progress else None,
-            "skipped": total_lost(topic.skipped for topic in progress[name].values())
-            if name in progress
-            else None,
-        }
-        for name in chosen
-    ]
-    items = found[0] if len(names) == 1 else {"items": found}
-    if print_object(output, items, (f"group/{name}" for name in chosen)):
+    summaries = read_summaries(cluster, names)
+    items = [summary.to_json() for summary in summaries]
+    document = items[0] if len(names) == 1 else {"items": items}
+    if print_object(output, document, (f"group/{summary.name}" for summary in summaries)):
         return
-    if not found:
-        if is_permitted_on_cluster(admin, "DESCRIBE"):
-            click.echo("no groups; a consumer creates one: strandline consume TOPIC --group NAME", err=True)
-        else:
-            click.echo(printable(f"no groups that {user_of(target.settings)} may describe"), err=True)
-        return
-    columns = ["GROUP", "STATE", "LAG", "TOPICS"]
-    more: dict[str, tuple[str | None, ...]] = {}
-    if output == WIDE:
-        columns += ["MEMBERS", "COORDINATOR", "TYPE"]
-        more = {name: (None, None, known[name].type) for name in chosen}
-        for name, group in described.items():
-            coordinator = "" if group.coordinator is None else str(group.coordinator)
-            more[name] = str(len(group.members)), coordinator, group.type
-    elif any(row["type"] == SHARE for row in found):
-        columns.append("TYPE")
-        more = {name: (known[name].type,) for name in chosen}
-    rows = [
-        (row["group"], row["state"], row["lag"], ",".join(row["topics"]), *more.get(row["group"], ()))
-        for row in found
-    ]
-    print_with_losses(columns, rows, [row["lost"] for row in found], [row["skipped"] for row in found])
-    if unknown := [row["group"] for row in found if row["group"] in progress and row["lag"] is None]:
-        warn(
-            f"the lag of {plural(len(unknown), 'group')} is unknown in some partitions; for the others, see: "
-            f"strandline groups describe {shlex.quote(min(unknown))}"
-        )
+    if summaries:
+        print_summaries(summaries, wide=output == WIDE)
+    elif is_permitted_on_cluster(admin, "DESCRIBE"):
+        click.echo("no groups; a consumer creates one: strandline consume TOPIC --group NAME", err=True)
+    else:
+        click.echo(printable(f"no groups that {user_of(target.settings)} may describe"), err=True)
 
 
 @groups.command()
@@ -131,115 +96,35 @@ def describe(names: Sequence[str], output: str, target: Target) -> None:
     The configs that a group sets come last. If a named group does not exist, the error lists its configs.
     """
     admin, cluster = connect(target)
-    listed = names or sorted(cluster.listings())
-    existing = {name: cluster.get(name) for name in listed}
-    configs, omitted = describe_configs(admin, listed)
-    found: list[dict[str, Any]] = []
-    for name, described in existing.items():
-        if described is None and configs.get(name):
-            pairs = ", ".join(f"{key}={value}" for key, value in configs[name].items())
-            raise click.ClickException(
-                printable(f"there is no group {name}; its configs apply once it is created: {pairs}")
-            )
-        if described is None:
-            raise no_group(name, cluster.list_consuming()[0])
-        found.append(_described(cluster, described) | {"config": configs.get(name)})
+    selected_names = names or sorted(cluster.listings())
+    groups_by_name = {name: cluster.get(name) for name in selected_names}
+    configs, omission_reasons = describe_configs(admin, selected_names)
+    descriptions: list[GroupDescription] = []
+    for name, group in groups_by_name.items():
+        if group is None:
+            raise _missing_group(cluster, name, configs.get(name))
+        descriptions.append(read_description(cluster, group, configs.get(name)))
+
     if output != NAME:
-        for reason, count in Counter(omitted.values()).items():
+        for reason, count in Counter(omission_reasons.values()).items():
             warn(f"the configs of {plural(count, 'group')} are omitted, because {reason}")
-    items = found[0] if len(names) == 1 else {"items": found}
-    if print_object(output, items, (f"group/{name}" for name in listed)):
+    items = [description_json(description) for description in descriptions]
+    document = items[0] if len(names) == 1 else {"items": items}
+    if print_object(output, document, (f"group/{name}" for name in selected_names)):
         return
-    for group in found:
-        (_print_share_group if group["type"] == SHARE else _print_consumer_group)(group)
-        for key, value in (group["config"] or {}).items():
-            click.echo(printable(f"{key}={value}"))
+    for description in descriptions:
+        print_description(description)
 
 
-def _print_consumer_group(group: dict[str, Any]) -> None:
-    click.echo(f"group {printable(group['group'])}: {group['state']}, {plural(group['members'], 'member')}")
-    keys = ("topic", "partition", "committed", "end", "lag", "client")
-    if rows := [(*(part[key] for key in keys), _host(part["host"])) for part in group["partitions"]]:
-        columns = ("TOPIC", "PARTITION", "COMMITTED", "END", "LAG", "CLIENT", "HOST")
-        parts = group["partitions"]
-        print_with_losses(
-            columns, rows, [part["lost"] for part in parts], [part["skipped"] for part in parts]
+def _missing_group(cluster: AllGroups, name: str, config: Mapping[str, str] | None) -> click.ClickException:
+    """Return the error for a group that does not exist. Such a group can already have configs."""
+    if config:
+        pairs = ", ".join(f"{key}={value}" for key, value in config.items())
+        return click.ClickException(
+            printable(f"there is no group {name}; its configs apply once it is created: {pairs}")
         )
-        recoverable = [part for part in parts if part["recoverFrom"] is not None]
-        print_recovery(
-            group["group"], {(part["topic"], part["partition"]): part["recoverFrom"] for part in recoverable}
-        )
-
-
-def _print_share_group(group: dict[str, Any]) -> None:
-    click.echo(
-        f"share group {printable(group['group'])}: {group['state']}, {plural(group['members'], 'member')}"
-    )
-    rows = [
-        (*(part[key] for key in ("topic", "partition", "committed", "end", "lag")), len(part["memberIds"]))
-        for part in group["partitions"]
-    ]
-    if rows:
-        columns = ("TOPIC", "PARTITION", "START", "END", "LAG", "MEMBERS")
-        print_with_losses(columns, rows, [part["lost"] for part in group["partitions"]])
-        counts = [part["dropped"] for part in group["partitions"]]
-        click.echo(
-            f"records dropped since the leaders started: {'unknown' if None in counts else sum(counts)}"
-        )
-        if group["config"] is not None:
-            click.echo(printable(f"dead-letter topic: {group['config'].get(DEAD_LETTER_TOPIC) or 'none'}"))
-    if group["consumers"]:
-        click.echo()
-        members = [{**member, "host": _host(member["host"])}.values() for member in group["consumers"]]
-        print_table(("MEMBER", "CLIENT", "HOST", "PARTITIONS"), members)
-
-
-def _host(host: str | None) -> str | None:
-    """Kafka reports a host in Java's notation, as in `/10.0.0.1`."""
-    return host and host.removeprefix("/")
-
-
-def _described(cluster: AllGroups, group: Group) -> dict[str, Any]:
-    is_share = group.type == SHARE
-    partitions: list[dict[str, Any]] = []
-    for progress in cluster.partition_lags(group):
-        owner = progress.members[0] if progress.members and not is_share else None
-        partitions.append(
-            {
-                "topic": progress.topic,
-                "partition": progress.partition,
-                "committed": progress.committed,
-                "end": progress.end,
-                "lag": progress.lag,
-                "lost": progress.lost,
-                "skipped": progress.skipped,
-                "recoverFrom": progress.recover_from,
-                "client": owner.client_id if owner else None,
-                "host": owner.host if owner else None,
-                **({"memberIds": [member.member_id for member in progress.members]} if is_share else {}),
-            }
-        )
-    if is_share:
-        dropped = cluster.dropped_records(group, [(part["topic"], part["partition"]) for part in partitions])
-        for part in partitions:
-            part["dropped"] = dropped.get((part["topic"], part["partition"]))
-    consumers = [
-        {
-            "memberId": member.member_id,
-            "client": member.client_id,
-            "host": member.host,
-            "partitions": len(member.partitions),
-        }
-        for member in sorted(group.members, key=lambda member: (member.client_id, member.member_id))
-    ]
-    return {
-        "group": group.name,
-        "type": group.type,
-        "state": group.state,
-        "members": len(group.members),
-        "partitions": partitions,
-        **({"consumers": consumers} if is_share else {}),
-    }
+    listings, _ = cluster.list_consuming()
+    return no_group(name, listings)
 
 
 @groups.command()
@@ -254,38 +139,39 @@ def alter(names: Sequence[str], assignments: Sequence[str], unset: Sequence[str]
     A group need not exist yet. Set share.auto.offset.reset before a share group's first consumer starts, because it
     applies only to partitions without a start offset.
     """
-    wanted = parse_changes(assignments, unset)
-    if not wanted:
+    changes = parse_changes(assignments, unset)
+    if not changes:
         raise click.UsageError(
             f"no change given; for example: strandline groups alter {names[0]} --config share.auto.offset.reset=earliest"
         )
     admin = target.admin()
     # All groups are validated first, so that a rejected command changes nothing.
-    failures = alter_configs(admin, names, wanted, validate_only=True)
-    if not failures:
-        _warn_about_absent_configs(admin, names, [key for key, value in wanted.items() if value is None])
-        failures = alter_configs(admin, names, wanted, validate_only=False)
-        for name in names:
-            if name not in failures:
-                click.echo(f"group/{printable(name)} configured")
+    _raise_failures(alter_configs(admin, names, changes, validate_only=True))
+    removed_keys = [key for key, value in changes.items() if value is None]
+    _warn_about_absent_configs(admin, names, removed_keys)
+    failures = alter_configs(admin, names, changes, validate_only=False)
+    for name in names:
+        if name not in failures:
+            click.echo(f"group/{printable(name)} configured")
+    _raise_failures(failures)
+
+
+def _raise_failures(failures: Mapping[str, object]) -> None:
+    """Raise ClickException with the error of each group, if there are any."""
     if failures:
         raise click.ClickException("\n".join(f"group {name}: {error}" for name, error in failures.items()))
 
 
-def _warn_about_absent_configs(admin: AdminClient, names: Sequence[str], removed: Sequence[str]) -> None:
+def _warn_about_absent_configs(admin: AdminClient, names: Sequence[str], removed_keys: Sequence[str]) -> None:
     """Brokers accept the removal of any key, so a misspelled one would go unnoticed."""
     from strandline_cluster.validation.schema import did_you_mean
 
     # AlterConfigs implies DescribeConfigs.
-    configs, _ = describe_configs(admin, names if removed else (), check_permission=False)
+    configs, _ = describe_configs(admin, names if removed_keys else (), check_permission=False)
     for name, config in configs.items():
-        for key in removed:
+        for key in removed_keys:
             if key not in config:
                 warn(f"group {name} does not set {key}{did_you_mean(key, config)}")
-
-
-groups.add_command(reset)
-groups.add_command(requeue)
 
 
 @groups.command()
@@ -302,39 +188,50 @@ def delete(names: Sequence[str], topic: str | None, target: Target) -> None:
     """Delete groups and their offsets. Their consumers must be stopped."""
     check_name("topic", topic)
     admin, cluster = connect(target)
-    found = [cluster.find(name) for name in names]
-    for group in found:
-        if group.members:
-            raise click.ClickException(
-                f"group {group.name} is not empty; stop its consumers first. No group was deleted"
-            )
-        if topic is not None and topic not in {name for name, _ in cluster.offsets(group)}:
-            raise click.ClickException(
-                f"group {group.name} has no offsets in {topic}; see: strandline groups describe {group.name}"
-            )
-    if any(group.type != SHARE for group in found):
-        warn("committed offsets are deleted permanently; consumers then start according to auto.offset.reset")
-    if any(group.type == SHARE for group in found):
-        warn(
-            "start offsets and delivery counts are deleted permanently; share consumers then start according to the "
-            "group's share.auto.offset.reset"
-        )
+    selected_groups = [cluster.find(name) for name in names]
+    _check_deletable(cluster, selected_groups, topic)
+    _warn_about_deletion(selected_groups)
     if topic is None:
         _delete_groups(admin, names)
         return
-    for group in found:
+    for group in selected_groups:
         cluster.delete_offsets(group, topic)
         click.echo(f"offsets of group/{printable(group.name)} in {topic} deleted")
 
 
+def _check_deletable(cluster: AllGroups, selected_groups: Sequence[Group], topic: str | None) -> None:
+    """Raise ClickException if a group has members, or has no offsets in `topic`."""
+    for group in selected_groups:
+        if group.members:
+            raise click.ClickException(
+                f"group {group.name} is not empty; stop its consumers first. No group was deleted"
+            )
+        if topic is None:
+            continue
+        topics_with_offsets = {name for name, _ in cluster.offsets(group)}
+        if topic not in topics_with_offsets:
+            raise click.ClickException(
+                f"group {group.name} has no offsets in {topic}; see: strandline groups describe {group.name}"
+            )
+
+
+def _warn_about_deletion(selected_groups: Sequence[Group]) -> None:
+    if any(group.type != SHARE for group in selected_groups):
+        warn("committed offsets are deleted permanently; consumers then start according to auto.offset.reset")
+    if any(group.type == SHARE for group in selected_groups):
+        warn(
+            "start offsets and delivery counts are deleted permanently; share consumers then start according to the "
+            "group's share.auto.offset.reset"
+        )
+
+
 def _delete_groups(admin: AdminClient, names: Sequence[str]) -> None:
-    failures = []
+    failures = {}
     for name, future in admin.delete_consumer_groups(list(names), request_timeout=30).items():
         try:
             result_of(future)
         except click.ClickException as error:
-            failures.append(f"group {name}: {error.message}")
+            failures[name] = error.message
         else:
             click.echo(f"group/{printable(name)} deleted")
-    if failures:
-        raise click.ClickException("\n".join(failures))
+    _raise_failures(failures)

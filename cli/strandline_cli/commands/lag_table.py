@@ -1,4 +1,8 @@
-"""Prints the tables that show a lag, with the lost and the skipped records beside it."""
+"""Prints the tables that show a lag, with the lost and the skipped records beside it.
+
+A record is *lost* to a group if it was deleted before the group read it. It is *skipped* if it still existed when the
+group's consumers jumped over it. A count of None is unknown.
+"""
 
 from __future__ import annotations
 
@@ -24,21 +28,13 @@ def print_with_losses(
 ) -> None:
     """Print a table. If a row has lost or skipped records, add them as the last columns, so that no other column moves."""
     has_skipped = any(skipped)
-    if not has_skipped and not any(losses):
+    if has_skipped:
+        print_table((*columns, "LOST", "SKIPPED"), _with_column(_with_column(rows, losses), skipped))
+    elif any(losses):
+        print_table((*columns, "LOST"), _with_column(rows, losses))
+    else:
         print_table(columns, rows)
-        # A row without a lag already shows that the group's progress is unknown.
-        lag_index = columns.index("LAG")
-        counts = [lost for row, lost in zip(rows, losses, strict=True) if row[lag_index] is not None]
-        if None in counts:
-            warn(
-                f"the number of records that were deleted unread is unknown for {plural(counts.count(None), 'row')}, "
-                "because a broker does not count them or did not respond"
-            )
-        return
-    added = {"LOST": losses, "SKIPPED": skipped} if has_skipped else {"LOST": losses}
-    print_table(
-        (*columns, *added), [(*row, *counts) for row, *counts in zip(rows, *added.values(), strict=True)]
-    )
+        _warn_about_unknown_losses(columns, rows, losses)
     if any(losses):
         warn(
             "LOST counts records that were deleted before the group read them; check the retention of its topics"
@@ -46,6 +42,26 @@ def print_with_losses(
     if has_skipped:
         next_step = "; to recover them, see: strandline groups describe GROUP" if "GROUP" in columns else ""
         warn(_SKIPPED + next_step)
+
+
+def _with_column(rows: Sequence[Sequence[Any]], counts: Sequence[int | None]) -> list[Sequence[Any]]:
+    return [(*row, count) for row, count in zip(rows, counts, strict=True)]
+
+
+def _warn_about_unknown_losses(
+    columns: Sequence[str], rows: Sequence[Sequence[Any]], losses: Sequence[int | None]
+) -> None:
+    lag_index = columns.index("LAG")
+    unknown_count = 0
+    for row, lost in zip(rows, losses, strict=True):
+        # A row without a lag already shows that the group's progress is unknown.
+        if lost is None and row[lag_index] is not None:
+            unknown_count += 1
+    if unknown_count:
+        warn(
+            f"the number of records that were deleted unread is unknown for {plural(unknown_count, 'row')}, "
+            "because a broker does not count them or did not respond"
+        )
 
 
 def print_recovery(group: str, offsets: Mapping[Partition, int]) -> None:

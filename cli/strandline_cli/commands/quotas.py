@@ -26,8 +26,11 @@ from strandline_cluster.validation.quantity import size
 Command = Callable[..., Any]
 _ENTITY_TYPES: Final = ("user", "client-id", "ip")
 _KEYS: Final = (
-    *("producer_byte_rate", "consumer_byte_rate", "request_percentage"),
-    *("controller_mutation_rate", "connection_creation_rate"),
+    "producer_byte_rate",
+    "consumer_byte_rate",
+    "request_percentage",
+    "controller_mutation_rate",
+    "connection_creation_rate",
 )
 
 
@@ -52,8 +55,10 @@ def _entity_options(command: Command) -> Command:
                 raise click.UsageError(f"--{kind} needs one name; for all others, use --default {kind}")
             if name is not None and kind in defaults:
                 raise click.UsageError(f"--{kind} and --default {kind} cannot be combined")
-            if name is not None or kind in defaults:
+            if name is not None:
                 entity[kind] = name
+            elif kind in defaults:
+                entity[kind] = None
         return command(*args, entity=entity, **options)
 
     for option in (
@@ -74,8 +79,9 @@ def _entity_options(command: Command) -> Command:
 
 def parse_key(text: str) -> str:
     """Return Kafka's name of a quota, which may also be spelled as in a User. Raises UsageError."""
+    letters = re.sub(r"[-_.\s]", "", text.lower())
     for key in _KEYS:
-        if key.replace("_", "") == re.sub(r"[-_.\s]", "", text.lower()):
+        if key.replace("_", "") == letters:
             return key
     raise click.UsageError(f"there is no quota {text!r}; the quotas are {', '.join(_KEYS)}")
 
@@ -86,17 +92,20 @@ def parse_limit(assignment: str) -> Limit:
 
     name, _, text = assignment.partition("=")
     key = parse_key(name)
-    word = re.sub(r"(?i)\s*/\s*s(ec)?$", "", text.strip())
+    # A rate may end with `/s` or `/sec`.
+    amount = re.sub(r"(?i)\s*/\s*s(ec)?$", "", text.strip())
     is_bytes = key.endswith("byte_rate")
-    if is_bytes and re.search(r"[KMGT]i?b$|(?i:bits?|bps)$", word):
+    if is_bytes and re.search(r"[KMGT]i?b$|(?i:bits?|bps)$", amount):
         raise click.UsageError(
             f"{assignment}: this may mean bits, but the quota counts bytes; write MB or MiB"
         )
     try:
         if is_bytes:
-            value = float(parse_whole_number(word, Unit.SIZE))
+            value = float(parse_whole_number(amount, Unit.SIZE))
+        elif key == "request_percentage":
+            value = float(amount.removesuffix("%"))
         else:
-            value = float(word.removesuffix("%") if key == "request_percentage" else word)
+            value = float(amount)
     except (ValueError, OverflowError):
         example = (
             "bytes per second, such as 1048576, 1MiB or 10MB" if is_bytes else "a number, such as 25 or 0.5"
@@ -203,7 +212,8 @@ def _select_limits(quota: Quota, keys: Sequence[str]) -> Quota:
         raise click.ClickException(
             f"{_entity_name(quota.entity)} has no {missing}; list them with: strandline quotas"
         )
-    return Quota(quota.entity, {key: quota.limits[key] for key in keys or quota.limits})
+    selected_keys = keys or list(quota.limits)
+    return Quota(quota.entity, {key: quota.limits[key] for key in selected_keys})
 
 
 # -- output ------------------------------------------------------------------------------------------------------------

@@ -59,9 +59,10 @@ PLAN_TIMEOUT_S = 15.0
 REJECTION_RETRY_S = 12.0
 HTTP_TIMEOUT_S = 3.0
 MOVE_COLUMNS = ("PARTITION", "FROM", "TO", "TO-COPY", "REASON")
-_SUSPENDED = "the cluster is suspended; wake it by applying its Cluster with suspended: false"
 LOAD_COLUMNS = ("BROKER", "LOAD-BEFORE", "LOAD-AFTER")
+_SUSPENDED = "the cluster is suspended; wake it by applying its Cluster with suspended: false"
 _BROKER = re.compile(r"(?:(?:broker|node)s?[-/ ]?)?([0-9]{1,4})", re.IGNORECASE)
+_SCALE_TARGET = re.compile(r"(cluster|broker)s?(\.[\w.]+)?(/|$)")
 _NUMBERS = ("zero", "one", "two", "three", "four", "five", "six", "seven", "eight", "nine", "ten")
 
 
@@ -106,9 +107,9 @@ def scale(words: Sequence[str], replicas: int | None, *, wait: bool, output: str
     """
     # Also accept kubectl's form: `scale cluster demo --replicas 5`.
     target_words = list(words)
-    broker_count = replicas or (
-        _COUNT.convert(target_words.pop(), None, click.get_current_context()) if target_words else None
-    )
+    broker_count = replicas
+    if broker_count is None and target_words:
+        broker_count = _COUNT.convert(target_words.pop(), None, click.get_current_context())
     if broker_count is None or not _names_the_cluster(target_words):
         raise click.UsageError("give the number of brokers, for example: strandline scale 5")
 
@@ -129,9 +130,9 @@ def scale(words: Sequence[str], replicas: int | None, *, wait: bool, output: str
 
 def _names_the_cluster(words: Sequence[str]) -> bool:
     """Return whether the words only name the scale target, as in `cluster demo`, `cluster/demo` or `brokers`."""
-    return not words or (
-        len(words) <= 2 and re.match(r"(cluster|broker)s?(\.[\w.]+)?(/|$)", words[0].lower()) is not None
-    )
+    if not words:
+        return True
+    return len(words) <= 2 and _SCALE_TARGET.match(words[0].lower()) is not None
 
 
 def _describe_scaling(old: Cluster, new: Cluster) -> str:
@@ -140,9 +141,11 @@ def _describe_scaling(old: Cluster, new: Cluster) -> str:
             f"cluster {new.name} has {plural(new.replicas, 'broker')} already, or is scaling to that number"
         )
     line = f"cluster {new.name}: {old.replicas} -> {plural(new.replicas, 'broker')}"
-    changed = summary.brokers_text(range(*sorted((old.replicas, new.replicas))))
+    changed_ids = range(min(old.replicas, new.replicas), max(old.replicas, new.replicas))
+    changed = summary.brokers_text(changed_ids)
     if new.replicas < old.replicas:
-        return f"{line}; {changed} first hand{'s' * (old.replicas - new.replicas == 1)} over all partitions"
+        verb = "hands" if len(changed_ids) == 1 else "hand"
+        return f"{line}; {changed} first {verb} over all partitions"
     if not new.rebalance_automatic:
         return f"{line}; partitions move to {changed} with: strandline rebalance --run"
     return f"{line}; partitions spread to {changed}"
@@ -155,7 +158,7 @@ def cordon(brokers: Sequence[frozenset[int]], output: str, data_dir: Path) -> No
     """Stop assigning new partitions to brokers. They keep their current partitions. Undo with `uncordon`."""
 
     def edit(spec: dict[str, Any], ids: frozenset[int]) -> None:
-        _add(spec, "cordonedBrokers", ids)
+        _add_broker_ids(spec, "cordonedBrokers", ids)
 
     _change_brokers(brokers, edit, "take no new partitions", output, data_dir)
 
@@ -168,7 +171,7 @@ def drain(brokers: Sequence[frozenset[int]], *, wait: bool, output: str, data_di
     """Move all partitions off brokers without stopping them. Undo with `uncordon`."""
 
     def edit(spec: dict[str, Any], ids: frozenset[int]) -> None:
-        _add(spec, "drainedBrokers", ids)
+        _add_broker_ids(spec, "drainedBrokers", ids)
 
     _change_brokers(brokers, edit, "hand over all partitions and keep running", output, data_dir, wait=wait)
 
@@ -182,13 +185,14 @@ def uncordon(brokers: Sequence[frozenset[int]], *, wait: bool, output: str, data
 
     def edit(spec: dict[str, Any], ids: frozenset[int]) -> None:
         for key in ("cordonedBrokers", "drainedBrokers"):
-            if left := sorted(set(spec.pop(key, ())) - ids):
-                spec[key] = left
+            remaining_ids = set(spec.pop(key, ())) - ids
+            if remaining_ids:
+                spec[key] = sorted(remaining_ids)
 
     _change_brokers(brokers, edit, "take partitions again", output, data_dir, wait=wait)
 
 
-def _add(spec: dict[str, Any], key: str, ids: frozenset[int]) -> None:
+def _add_broker_ids(spec: dict[str, Any], key: str, ids: frozenset[int]) -> None:
     spec[key] = sorted(ids.union(spec.get(key) or ()))
 
 
@@ -201,6 +205,7 @@ def _change_brokers(
     *,
     wait: bool = False,
 ) -> None:
+    """Apply `edit` to the Cluster's spec, and report the `effect`, which is worded for several brokers."""
     ids = frozenset().union(*brokers)
 
     async def run(store: SqliteStore) -> None:
@@ -246,8 +251,9 @@ def rebalance(
     async def work(store: SqliteStore) -> None:
         session = _Session(store, DataDir(data_dir), output)
         if not session.running:
-            raise click.ClickException(session.not_running())
-        if (await session.read_snapshot()).cluster.suspended:
+            raise click.ClickException(session.not_running_message())
+        snapshot = await session.read_snapshot()
+        if snapshot.cluster.suspended:
             raise click.ClickException(_SUSPENDED)
         if cancel:
             await session.cancel_rebalance()
@@ -280,7 +286,7 @@ class _Session:
         """Whether `strandline dev` is running. Changes take effect only while it runs."""
         return self._layout.in_use()
 
-    def not_running(self) -> str:
+    def not_running_message(self) -> str:
         """Return the message for a stopped cluster."""
         return f"the cluster is not running; start it with: strandline dev --data-dir {self._layout.path}"
 
@@ -289,6 +295,7 @@ class _Session:
         click.echo(text, err=self._output in MACHINE_FORMATS)
 
     def _print(self, obj: Object) -> bool:
+        """Print an object if the output format is machine-readable, and return whether it is."""
         return print_object(self._output, obj, [f"{obj['kind'].lower()}/{obj['metadata']['name']}"])
 
     def warn(self, text: str) -> None:
@@ -298,13 +305,17 @@ class _Session:
     async def read_snapshot(self) -> Snapshot:
         """Read a snapshot. Raises ClickException if the Cluster does not exist yet."""
         name = await self._store.cluster_name(CLUSTER_NAME)
-        states = [ClusterState.from_object(obj) for obj in (await self._store.list(CLUSTER_STATE))[0]]
-        leases = summary.read_leases((await self._store.list(LEASE))[0])
+        state_objects, _ = await self._store.list(CLUSTER_STATE)
+        states = [ClusterState.from_object(obj) for obj in state_objects]
+        lease_objects, _ = await self._store.list(LEASE)
+        leases = summary.read_leases(lease_objects)
+        cluster = Cluster.from_object(await self._cluster(name))
+        rebalance_objects, _ = await self._store.list(REBALANCE)
         return Snapshot(
-            cluster=Cluster.from_object(await self._cluster(name)),
+            cluster=cluster,
             state=next((state for state in states if state.cluster == name), None),
             leases={lease.broker_id: lease for lease in leases},
-            rebalances=[Rebalance.from_object(obj) for obj in (await self._store.list(REBALANCE))[0]],
+            rebalances=[Rebalance.from_object(obj) for obj in rebalance_objects],
             slices=await read_slices(self._store),
         )
 
@@ -312,7 +323,9 @@ class _Session:
         try:
             return await self._store.get(CLUSTER, name)
         except NotFound:
-            raise click.ClickException(f"there is no Cluster {name} yet; {self.not_running()}") from None
+            raise click.ClickException(
+                f"there is no Cluster {name} yet; {self.not_running_message()}"
+            ) from None
 
     async def check_brokers(self, ids: frozenset[int]) -> None:
         """Raise ClickException for unknown broker ids."""
@@ -326,7 +339,7 @@ class _Session:
     async def change_cluster(self, edit: Callable[[dict[str, Any]], None], *, wait: bool) -> _SpecChange:
         """Change the Cluster's spec. A ClickException means that nothing changed."""
         if wait and not self.running:
-            raise click.ClickException(f"{self.not_running()}, or omit --wait; nothing was changed")
+            raise click.ClickException(f"{self.not_running_message()}, or omit --wait; nothing was changed")
         name = await self._store.cluster_name(CLUSTER_NAME)
 
         async def attempt() -> _SpecChange:
@@ -363,11 +376,14 @@ class _Session:
     async def follow(self, change: _SpecChange, *, wait: bool) -> None:
         """Report the progress of a change until it completes or, without `wait`, until it has a plan."""
         if not self.running or change.new.suspended:
-            obstacle = _SUSPENDED if self.running else self.not_running()
+            obstacle = _SUSPENDED if self.running else self.not_running_message()
             if wait:
                 raise click.ClickException(f"{obstacle}: the change is stored and takes effect then")
             self.report(f"{obstacle}: the change takes effect then")
             return
+        await self._follow_controller(change, wait=wait)
+
+    async def _follow_controller(self, change: _SpecChange, *, wait: bool) -> None:
         started_s = time.monotonic()
         snapshot = await self.read_snapshot()
         # An existing rejection may be stale, so wait for the controller's retry before reporting it.
@@ -379,8 +395,8 @@ class _Session:
             if rejected is not None and (rejected != earlier_rejection or waited_s > REJECTION_RETRY_S):
                 await self._handle_rejection(change, snapshot, wait=wait)
                 return
-            planned = any(rebalance.plan for rebalance in snapshot.active_rebalances)
-            if not wait and (planned or waited_s > PLAN_TIMEOUT_S):
+            has_plan = any(rebalance.plan for rebalance in snapshot.active_rebalances)
+            if not wait and (has_plan or waited_s > PLAN_TIMEOUT_S):
                 self.report(f"{remaining_work}; follow the progress with: strandline status")
                 return
             if wait and remaining_work != last_line:
@@ -394,11 +410,13 @@ class _Session:
         """Revert a change that the controller rejects. Raises ClickException unless an earlier change is the cause."""
         assert snapshot.rejected_rebalance is not None
         reason = snapshot.rejected_rebalance.status.get("message")
-        is_cause = empties_more(change.old, change.new)
-        if is_cause and await self._revert(change):
-            raise click.ClickException(f"{reason}; the change was reverted")
+        is_caused_by_change = empties_more(change.old, change.new)
+        if is_caused_by_change:
+            is_reverted = await self._revert(change)
+            if is_reverted:
+                raise click.ClickException(f"{reason}; the change was reverted")
         message = f"{reason}. The request to empty these brokers stays in force; to withdraw it: {snapshot.undo_commands}"
-        if wait or is_cause or change.old.spec == change.new.spec:
+        if wait or is_caused_by_change or change.old.spec == change.new.spec:
             raise click.ClickException(message)
         self.warn(message)
 
@@ -415,6 +433,7 @@ class _Session:
         return True
 
     async def _pause(self) -> None:
+        """Wait until the next poll. Raises ClickException if the cluster has stopped."""
         await asyncio.sleep(POLL_INTERVAL_S)
         if not self.running:
             raise click.ClickException(
@@ -427,7 +446,8 @@ class _Session:
         """Print the plan that would balance the brokers and empty the `leaving` ones."""
         await self.check_brokers(leaving)
         rebalance = await self._request_plan(RebalanceMode.DRY_RUN, leaving)
-        if self._print(await self._store.get(REBALANCE, rebalance.name)):
+        stored = await self._store.get(REBALANCE, rebalance.name)
+        if self._print(stored):
             return
         await self._report_plan(rebalance)
         if rebalance.plan and not leaving:
@@ -539,7 +559,8 @@ def _choose_rebalance_to_cancel(snapshot: Snapshot) -> Rebalance:
     if not active:
         raise click.ClickException("no partitions are being moved that could be cancelled: strandline status")
     for candidate in active:
-        if not (summary.is_automatic(candidate) and candidate.leaving):
+        is_automatic_drain = summary.is_automatic(candidate) and bool(candidate.leaving)
+        if not is_automatic_drain:
             return candidate
     leaving = active[0].leaving
     verb = "is" if len(leaving) == 1 else "are"
@@ -563,7 +584,8 @@ def move_row(move: Move, replica_bytes: Mapping[Partition, int]) -> summary.Row:
     new_replicas = set(move.after).difference(move.before)
     bytes_each = replica_bytes.get((move.topic, move.partition)) if new_replicas else 0
     to_copy = "?" if bytes_each is None else size(bytes_each * len(new_replicas))
-    before, after = (",".join(map(str, ids)) for ids in (move.before, move.after))
+    before = ",".join(map(str, move.before))
+    after = ",".join(map(str, move.after))
     return f"{move.topic}-{move.partition}", before, after, to_copy, move.reason
 
 
@@ -586,7 +608,13 @@ def bytes_to_copy(leases: Iterable[BrokerLease]) -> dict[Partition, int]:
                 replicas = json.load(response)["partitions"]
             for replica in replicas:
                 if replica["role"] == "leader":
-                    unprotected = replica.get("tier", {}).get("unprotectedBytes", -1)
-                    byte_count = unprotected if unprotected >= 0 else replica["sizeBytes"]
-                    replica_bytes[replica["topic"], replica["partition"]] = byte_count
+                    replica_bytes[replica["topic"], replica["partition"]] = _untiered_bytes(replica)
     return replica_bytes
+
+
+def _untiered_bytes(replica: Mapping[str, Any]) -> int:
+    """Return the bytes of a replica that are not in the bucket, or its whole size if the broker does not report them."""
+    unprotected_bytes: int = replica.get("tier", {}).get("unprotectedBytes", -1)
+    if unprotected_bytes >= 0:
+        return unprotected_bytes
+    return int(replica["sizeBytes"])

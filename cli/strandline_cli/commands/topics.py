@@ -207,7 +207,8 @@ def _list_stored(target: Target, names: Sequence[str], output: str) -> None:
         stored = _select_stored(stored, names)
     if _print_stored_objects(stored, output, single=len(names) == 1):
         return
-    if not (stored.objects or stored.retained_names) and asyncio.run(_is_restoring(data_dir)):
+    is_empty = not stored.objects and not stored.retained_names
+    if is_empty and asyncio.run(_is_restoring(data_dir)):
         click.echo("no topics until the restore from the bucket ends; see: strandline status", err=True)
         return
     columns, *rows = _stored_table(stored, data_dir, wide=output == WIDE)
@@ -258,8 +259,9 @@ def _stored_table(stored: _StoredTopics, data_dir: Path, *, wide: bool) -> list[
 
 def _print_deleted(names: Sequence[str]) -> None:
     if names:
-        unlisted = len(names) - _MAX_LISTED_DELETED
-        shown = ", ".join(names[:_MAX_LISTED_DELETED]) + (f" and {unlisted} more" if unlisted > 0 else "")
+        shown = ", ".join(names[:_MAX_LISTED_DELETED])
+        if len(names) > _MAX_LISTED_DELETED:
+            shown += f" and {len(names) - _MAX_LISTED_DELETED} more"
         click.echo(f"deleted, but not purged yet: {shown}; see: strandline topics undelete --help", err=True)
 
 
@@ -277,7 +279,8 @@ def _select_stored(stored: _StoredTopics, names: Sequence[str]) -> _StoredTopics
 
     by_either_name = {}
     for obj in stored.objects:
-        by_either_name[obj["metadata"]["name"]] = by_either_name[topic_name(obj)] = obj
+        by_either_name[obj["metadata"]["name"]] = obj
+        by_either_name[topic_name(obj)] = obj
     selected_objects = {}
     for name in names:
         if name in by_either_name:
@@ -315,13 +318,24 @@ def _record_counts(target: Target, partition_counts: Mapping[str, int]) -> dict[
 
 
 def _count_and_print(target: Target, columns: Sequence[str], rows: Sequence[tuple[str, ...]]) -> None:
-    """Print a table of topics, and add their record counts."""
-    if rows:
-        counts = _record_counts(target, {row[0]: int(row[columns.index("PARTITIONS")] or 0) for row in rows})
-        position = columns.index("REASON") if "REASON" in columns else len(columns)
-        rows_with_counts = [(*row[:position], str(counts.get(row[0], "-")), *row[position:]) for row in rows]
-        click.echo(format_table((*columns[:position], "RECORDS", *columns[position:]), rows_with_counts))
-    elif target.server and target.settings.get("security.protocol", "PLAINTEXT").upper() != "PLAINTEXT":
+    """Print a table of topics, and add their record counts. The first cell of each row is the topic's name."""
+    if not rows:
+        _explain_empty_list(target)
+        return
+    partitions_index = columns.index("PARTITIONS")
+    partition_counts = {row[0]: int(row[partitions_index] or 0) for row in rows}
+    record_counts = _record_counts(target, partition_counts)
+    # REASON is free text, so RECORDS goes before it.
+    position = columns.index("REASON") if "REASON" in columns else len(columns)
+    rows_with_counts = []
+    for row in rows:
+        count = str(record_counts.get(row[0], "-"))
+        rows_with_counts.append((*row[:position], count, *row[position:]))
+    click.echo(format_table((*columns[:position], "RECORDS", *columns[position:]), rows_with_counts))
+
+
+def _explain_empty_list(target: Target) -> None:
+    if target.server and target.settings.get("security.protocol", "PLAINTEXT").upper() != "PLAINTEXT":
         click.echo(printable(f"no topics that {user_of(target.settings)} may describe"), err=True)
     else:
         click.echo(
@@ -373,10 +387,8 @@ def _describe_stored(target: Target, names: Sequence[str], output: str) -> None:
     stored = asyncio.run(_read_stored(target.existing_data_dir))
     served_slices = [slice_ for slice_ in stored.slices if not slice_.deleting]
     known_names = {*map(summary.topic_name, stored.objects), *(slice_.topic_name for slice_ in served_slices)}
-    descriptions = [
-        _find_stored(name, stored.objects, served_slices, known_names)
-        for name in names or sorted(known_names)
-    ]
+    selected_names = names or sorted(known_names)
+    descriptions = [_find_stored(name, stored.objects, served_slices, known_names) for name in selected_names]
     if output != NAME and any(topic.slices for topic in descriptions):
         descriptions = _with_contents(target, descriptions)
     inspect.describe_objects(descriptions, output)
@@ -392,7 +404,7 @@ def _with_contents(target: Target, descriptions: Sequence[Description]) -> list[
             numbers = [number for _, number, state in summary.partitions(topic.slices) if state.leader >= 0]
             online_partitions[topic.slices[0].topic_name] = numbers
     report = read_contents(target, online_partitions)
-    _warn(report.omissions)
+    _warn_each(report.omissions)
     if report.failure is not None:
         warn(f"this is the stored state, without offsets and consumers: {report.failure.message}")
     return [
@@ -409,14 +421,7 @@ def _find_stored(
     from strandline_cli.store.summary import topic_name
     from strandline_cluster.internal_topics import INTERNAL_TOPICS
 
-    obj = next(
-        (
-            candidate
-            for candidate in objects
-            if name in (candidate["metadata"]["name"], topic_name(candidate))
-        ),
-        None,
-    )
+    obj = _find_object(name, objects)
     kafka_name = topic_name(obj) if obj is not None else name
     own_slices = [slice_ for slice_ in slices if slice_.topic_name == kafka_name]
     if obj is None and not own_slices:
@@ -430,6 +435,15 @@ def _find_stored(
     return Description(obj, own_slices)
 
 
+def _find_object(name: str, objects: Sequence[Object]) -> Object | None:
+    from strandline_cli.store.summary import topic_name
+
+    for obj in objects:
+        if name in (obj["metadata"]["name"], topic_name(obj)):
+            return obj
+    return None
+
+
 def _describe_remote(target: Target, names: Sequence[str], output: str) -> None:
     from strandline_cluster.internal_topics import INTERNAL_TOPICS
 
@@ -438,7 +452,7 @@ def _describe_remote(target: Target, names: Sequence[str], output: str) -> None:
     descriptions = [_read_description(admin, name) for name in selected_names]
     if descriptions and output != NAME:
         report = read_contents(target, {topic.name: topic.online_partitions for topic in descriptions}, admin)
-        _warn(report.omissions)
+        _warn_each(report.omissions)
         if report.failure is not None:
             raise report.failure
         descriptions = [replace(topic, contents=report.by_topic[topic.name]) for topic in descriptions]
@@ -465,10 +479,12 @@ def _print_description(topic: _RemoteDescription) -> None:
 
 
 def _read_description(admin: AdminClient, name: str) -> _RemoteDescription:
-    partitions, settings = describe_partitions(admin, name), describe_settings(admin, name)
+    partitions = describe_partitions(admin, name)
+    settings = describe_settings(admin, name)
     if settings is None:
-        _warn([f"topic/{name}: its settings are omitted, because they need the permission DescribeConfigs"])
-    config = {setting.name: setting.value for setting in settings or () if not setting.is_default}
+        warn(f"topic/{name}: its settings are omitted, because they need the permission DescribeConfigs")
+        return _RemoteDescription(name, {}, partitions)
+    config = {setting.name: setting.value for setting in settings if not setting.is_default}
     return _RemoteDescription(name, config, partitions)
 
 
@@ -478,6 +494,8 @@ def _read_description(admin: AdminClient, name: str) -> _RemoteDescription:
 # librdkafka cannot send larger numbers. The cluster may have lower limits.
 _PARTITION_COUNT = click.IntRange(1, 100_000)
 _REPLICA_COUNT = click.IntRange(1, 10_000)
+# In CreateTopics, this count selects the cluster's default.
+_CLUSTER_DEFAULT = -1
 _config_option = config_option("Topic setting, such as retention.ms=7d.")
 
 
@@ -509,7 +527,12 @@ def create(
 
     config = parse_assignments(assignments)
     new_topics = [
-        NewTopic(name, num_partitions=partitions or -1, replication_factor=replicas or -1, config=config)
+        NewTopic(
+            name,
+            num_partitions=partitions or _CLUSTER_DEFAULT,
+            replication_factor=replicas or _CLUSTER_DEFAULT,
+            config=config,
+        )
         for name in names
     ]
     target.warn_about_deleted(names)
@@ -543,17 +566,20 @@ def alter(
     from confluent_kafka.admin import ConfigResource, NewPartitions  # type: ignore[attr-defined]
 
     new_settings = parse_changes(assignments, unset)
-    changes = incremental_changes(new_settings)
-    if not changes and not partitions:
+    config_entries = incremental_changes(new_settings)
+    if not config_entries and not partitions:
         raise click.UsageError(
             f"no change given; for example: strandline topics alter {names[0]} --config retention.ms=7d"
         )
     admin = target.admin()
     for name in names:
-        (find_topic if partitions else _check_configurable)(admin, name)
+        if partitions:
+            find_topic(admin, name)
+        else:
+            _check_configurable(admin, name)
     new_partitions = [NewPartitions(name, partitions) for name in names] if partitions else []
     resources = [
-        ConfigResource(ConfigResource.Type.TOPIC, name, incremental_configs=changes) for name in names
+        ConfigResource(ConfigResource.Type.TOPIC, name, incremental_configs=config_entries) for name in names
     ]
 
     def configure(*, validate_only: bool) -> dict[str, Future[Any]]:
@@ -563,16 +589,16 @@ def alter(
     # Everything is validated first, so that a rejected command changes nothing.
     if new_partitions:
         _report_results(None, admin.create_partitions(new_partitions, request_timeout=30, validate_only=True))
-    if changes:
+    if config_entries:
         _report_results(None, configure(validate_only=True))
-    planned = [
+    topic_changes = [
         _read_change(admin, name, new_settings, adds_partitions=bool(new_partitions)) for name in names
     ]
-    _warn_about_changes(target, planned)
-    losses = preview_changes(target, planned)
+    _warn_about_changes(target, topic_changes)
+    losses = preview_changes(target, topic_changes)
     confirm_losses(losses, "Apply this change?", yes=yes or dry_run)
     suffix = " (dry run)" if dry_run else ""
-    if changes:
+    if config_entries:
         _report_results(f"configured{suffix}", configure(validate_only=dry_run))
     if new_partitions:
         futures = admin.create_partitions(new_partitions, request_timeout=30, validate_only=dry_run)
@@ -587,9 +613,11 @@ def _warn_about_changes(target: Target, changes: Sequence[TopicChange]) -> None:
 
     world = None if target.server else read_local_world(target.data_dir)
     for change in changes:
-        _warn(f"topic/{change.topic}: {loss}" for loss in config_losses(change.before, change.after))
+        _warn_each(f"topic/{change.topic}: {loss}" for loss in config_losses(change.before, change.after))
         owner = world.owner(change.topic) if world else None
-        if owner and (warning := manifest_warning(change.topic, owner.meta.annotations)):
+        if owner is None:
+            continue
+        if warning := manifest_warning(change.topic, owner.meta.annotations):
             warn(warning)
 
 
@@ -599,9 +627,8 @@ def _check_configurable(admin: AdminClient, name: str) -> None:
     from confluent_kafka.admin import ConfigResource  # type: ignore[attr-defined]
 
     resource = ConfigResource(ConfigResource.Type.TOPIC, name)
-    if is_error(
-        admin.describe_configs([resource], request_timeout=30)[resource], KafkaError.UNKNOWN_TOPIC_OR_PART
-    ):
+    future = admin.describe_configs([resource], request_timeout=30)[resource]
+    if is_error(future, KafkaError.UNKNOWN_TOPIC_OR_PART):
         raise no_topic(admin, name)
 
 
@@ -684,15 +711,16 @@ def _objects_to_delete_alone(data_dir: Path, names: Sequence[str]) -> dict[str, 
 
     stalled = asyncio.run(stalled_topics.find(data_dir, names))
     parent = click.get_current_context().parent
-    if parent is not None and parent.command.name == "delete":
-        retaining = asyncio.run(stalled_topics.find_retaining(data_dir, names))
-        for name in sorted(retaining.keys() - stalled.keys()):
-            warn(
-                f"topic/{name} has deletionPolicy Retain, so only the object is deleted, as with kubectl; to delete the "
-                f"topic and its records: strandline topics delete {topic_name(retaining[name])}"
-            )
-        return retaining | stalled
-    return stalled
+    is_kubectl_form = parent is not None and parent.command.name == "delete"
+    if not is_kubectl_form:
+        return stalled
+    retaining = asyncio.run(stalled_topics.find_retaining(data_dir, names))
+    for name in sorted(retaining.keys() - stalled.keys()):
+        warn(
+            f"topic/{name} has deletionPolicy Retain, so only the object is deleted, as with kubectl; to delete the "
+            f"topic and its records: strandline topics delete {topic_name(retaining[name])}"
+        )
+    return retaining | stalled
 
 
 def _delete_topics(
@@ -703,7 +731,7 @@ def _delete_topics(
     for name in names:
         find_topic(admin, name)
     losses = preview_deletion(target, names)
-    _warn(warnings)
+    _warn_each(warnings)
     if dry_run:
         for name in names:
             click.echo(f"topic/{name} deleted (dry run)")
@@ -748,13 +776,13 @@ def undelete(
         asyncio.run(undelete_in_directory(target.existing_data_dir, names, topic_id))
 
 
-def _warn(warnings: Iterable[str]) -> None:
+def _warn_each(warnings: Iterable[str]) -> None:
     for warning in warnings:
         warn(warning)
 
 
-def _report_results(done: str | None, futures: Mapping[str, Future[Any]]) -> None:
-    """Print `done` for each topic that succeeded. Raises ClickException for the others."""
+def _report_results(outcome: str | None, futures: Mapping[str, Future[Any]]) -> None:
+    """Print `outcome`, unless it is None, for each topic that succeeded. Raises ClickException for the others."""
     failures = []
     for name, future in futures.items():
         try:
@@ -763,12 +791,12 @@ def _report_results(done: str | None, futures: Mapping[str, Future[Any]]) -> Non
             raise
         except click.ClickException as error:
             # librdkafka sends a version of DeleteTopics whose response has no error message.
-            advice = _DELETION_ADVICE if (done, error.message) == ("deleted", "Policy violation") else ""
-            failures.append(
-                f"topic {name}: {error.message}{advice}".replace("describe NAME", f"describe {name}")
-            )
+            is_deletion_forbidden = outcome == "deleted" and error.message == "Policy violation"
+            advice = _DELETION_ADVICE if is_deletion_forbidden else ""
+            message = f"topic {name}: {error.message}{advice}"
+            failures.append(message.replace("describe NAME", f"describe {name}"))
         else:
-            if done is not None:
-                click.echo(f"topic/{name} {done}")
+            if outcome is not None:
+                click.echo(f"topic/{name} {outcome}")
     if failures:
         raise click.ClickException("\n".join(failures))

@@ -52,14 +52,14 @@ _WRITE_COLUMNS: Final = ("TOPIC", "PARTITION", "START-OFFSET", "PRODUCER", "TRAN
 _COORDINATORS_OFFLINE: Final = (
     "partitions of __transaction_state are offline, so some transactional ids have no coordinator"
 )
-_MAY_BE_HIDDEN: Final = (
+_FALSE_HANG_CAVEAT: Final = (
     "also appears to hang if you may not describe its transactional id, or if its coordinator is offline and you may "
     "not describe the topic __transaction_state"
 )
 
 
 @dataclass(frozen=True, slots=True)
-class _Partitions:
+class _SearchedPartitions:
     """The partitions to search for open writes. An offline partition has no leader that could report them."""
 
     online: list[Partition]
@@ -158,7 +158,7 @@ def _read_all_transactions(target: Target) -> list[Transaction]:
         return queries.describe_transactions(admin, queries.list_ids(admin))
 
 
-def _read_partitions(admin: AdminClient, only_topic: str | None) -> _Partitions:
+def _read_partitions(admin: AdminClient, only_topic: str | None) -> _SearchedPartitions:
     """Return the partitions of all topics, or of `only_topic`. Raises ClickException if that topic does not exist."""
     if only_topic is not None:
         find_topic(admin, only_topic)
@@ -171,7 +171,7 @@ def _read_partitions(admin: AdminClient, only_topic: str | None) -> _Partitions:
                 online.append((topic, index))
             else:
                 offline.append((topic, index))
-    return _Partitions(online, offline)
+    return _SearchedPartitions(online, offline)
 
 
 def _read_open_writes(target: Target, admin: AdminClient, partitions: Sequence[Partition]) -> list[OpenWrite]:
@@ -213,7 +213,7 @@ def _abort_hanging(target: Target, topic: str, partition: int, start_offset: int
         write = _choose_hanging_write(writes, topic, partition, start_offset)
         warn(
             f"this discards the records of producer {write.producer_id} in {topic}-{partition} from offset "
-            f"{start_offset}. A transaction {_MAY_BE_HIDDEN}"
+            f"{start_offset}. A transaction {_FALSE_HANG_CAVEAT}"
         )
         confirm("Abort the transaction?", yes=yes)
         queries.abort_write(admin, write)
@@ -354,7 +354,7 @@ def _print_writes(writes: Sequence[OpenWrite], output: str, *, if_empty: str) ->
 def _caveats(writes: Sequence[OpenWrite]) -> Iterator[str]:
     """Yield the reasons why a write without a transactional id may not hang after all."""
     if any(not write.transactional_id and not _is_mirrored(write) for write in writes):
-        yield f"a transaction {_MAY_BE_HIDDEN}"
+        yield f"a transaction {_FALSE_HANG_CAVEAT}"
     if mirrored_partitions := [write.partition for write in writes if _is_mirrored(write)]:
         topics = ", ".join(sorted({topic for topic, _ in mirrored_partitions}))
         yield (

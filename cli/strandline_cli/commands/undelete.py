@@ -2,6 +2,9 @@
 
 Kafka has no request that undeletes a topic. The command therefore writes a Topic with the annotation
 `strandline.io/undelete` to the cluster store, as a user would with kubectl, and the controller restores the topic.
+
+A deleted topic keeps its PartitionSets (`TopicSets`) until it is purged. Several deleted topics and one live topic can
+therefore have the same name, and only their ids differ. A name's *owner* is the Topic object that declares it.
 """
 
 from __future__ import annotations
@@ -9,9 +12,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
+from uuid import UUID
 
 import click
 
@@ -41,13 +45,17 @@ from strandline_operator.controller.world import (
 
 TIMEOUT_S = 30.0
 POLL_INTERVAL_S = 0.2
+_MAX_LISTED_TOPICS = 10
 
 
 async def deletion_warnings(data_dir: Path, names: Sequence[str]) -> list[str]:
     """Return when the records of these topics of `strandline dev` will be purged, and how to get them back."""
     async with open_store(data_dir) as store:
         world = await read_world(store, await store.cluster_name(CLUSTER_NAME))
-    return [line for name in names for line in _deletion_warnings(name, world.owner(name), data_dir)]
+    warnings: list[str] = []
+    for name in names:
+        warnings.extend(_deletion_warnings(name, world.owner(name), data_dir))
+    return warnings
 
 
 def _deletion_warnings(name: str, topic: Topic | None, data_dir: Path) -> Iterator[str]:
@@ -55,11 +63,8 @@ def _deletion_warnings(name: str, topic: Topic | None, data_dir: Path) -> Iterat
     if topic is not None:
         with contextlib.suppress(ValueError):  # The controller then uses the default, too.
             period, grace_ms = topic.deletion_grace_period, parse_duration_ms(topic.deletion_grace_period)
-    retain = (
-        ""
-        if topic is not None and topic.deletion_policy == "Delete"
-        else ", regardless of deletionPolicy Retain"
-    )
+    has_delete_policy = topic is not None and topic.deletion_policy == "Delete"
+    retain = "" if has_delete_policy else ", regardless of deletionPolicy Retain"
     if grace_ms == 0:
         yield f"the records of topic {name} will be purged at once and cannot be recovered{retain}"
     else:
@@ -69,7 +74,8 @@ def _deletion_warnings(name: str, topic: Topic | None, data_dir: Path) -> Iterat
             f"the records of topic {name} will be purged in {period} ({until}), or earlier if a disk fills up{retain}. "
             f"To get them back until then: {command}"
         )
-    if topic is not None and (source := topic.meta.annotations.get(ANNOTATION_SOURCE)):
+    source = None if topic is None else topic.meta.annotations.get(ANNOTATION_SOURCE)
+    if source:
         yield f"{source} in the --manifests directory declares {name}, and creates an empty topic at the next start"
 
 
@@ -107,14 +113,15 @@ async def _undelete(
     world = await _read_after_deletions(store, cluster, names, is_running)
     if world.cluster is None:
         raise click.ClickException(f"there is no Cluster {cluster}")
-    chosen = [_choose(world, name, topic_id, is_running=is_running()) for name in names]
+    chosen = [_choose_deleted_topic(world, name, topic_id, is_running=is_running()) for name in names]
     for sets in chosen:
         try:
-            await _request(store, world, sets)
+            await _request_undelete(store, world, sets)
         except (ManifestError, StoreError) as error:
             raise click.ClickException(f"topic {sets.topic_name} cannot be undeleted: {error}") from error
     for sets in chosen:
-        if await _wait(store, cluster, sets, is_running):
+        is_served = await _wait_until_served(store, cluster, sets, is_running)
+        if is_served:
             click.echo(f"topic/{sets.topic_name} undeleted")
         else:
             click.echo(f"topic/{sets.topic_name} will be undeleted when the cluster starts")
@@ -140,22 +147,15 @@ async def _read_after_deletions(
         await asyncio.sleep(POLL_INTERVAL_S)
 
 
-def _choose(world: World, name: str, topic_id: str | None, *, is_running: bool) -> TopicSets:
+def _choose_deleted_topic(world: World, name: str, topic_id: str | None, *, is_running: bool) -> TopicSets:
     """Select the deleted topic by name and optional id. Raises ClickException if it cannot be undeleted."""
-    deleted, served = world.deleted_sets(name), world.live_sets(name)
+    deleted = world.deleted_sets(name)
+    served = world.live_sets(name)
     if not deleted and served is not None:
         raise click.ClickException(f"topic {name} is not deleted")
     if not deleted:
-        others = sorted(
-            {sets.topic_name for sets in world.sets if sets.deleting and sets.topic_id not in world.purged}
-        )
-        listed = f"; deleted topics: {', '.join(others[:10])}" if others else ""
-        raise click.ClickException(
-            f"there is no deleted topic {name}: it never existed, or it was purged{listed}"
-        )
-    chosen = next(
-        (sets for sets in deleted if topic_id is None or sets.topic_id == parse_topic_id(topic_id)), None
-    )
+        raise _no_deleted_topic(world, name)
+    chosen = deleted[0] if topic_id is None else _find_by_id(deleted, parse_topic_id(topic_id))
     if chosen is None:
         raise click.ClickException(
             f"no deleted topic {name} has the id {topic_id}; {describe_deleted(deleted)}"
@@ -169,6 +169,21 @@ def _choose(world: World, name: str, topic_id: str | None, *, is_running: bool) 
             err=True,
         )
     return chosen
+
+
+def _find_by_id(candidates: Iterable[TopicSets], topic_id: UUID | None) -> TopicSets | None:
+    for sets in candidates:
+        if sets.topic_id == topic_id:
+            return sets
+    return None
+
+
+def _no_deleted_topic(world: World, name: str) -> click.ClickException:
+    deleted_names = sorted(
+        {sets.topic_name for sets in world.sets if sets.deleting and sets.topic_id not in world.purged}
+    )
+    hint = f"; deleted topics: {', '.join(deleted_names[:_MAX_LISTED_TOPICS])}" if deleted_names else ""
+    return click.ClickException(f"there is no deleted topic {name}: it never existed, or it was purged{hint}")
 
 
 def _name_taken(world: World, sets: TopicSets) -> click.ClickException:
@@ -186,7 +201,7 @@ def _is_blocked_by_records(topic: Topic) -> bool:
     return ("Stalled", "True", Reason.NOT_UNDELETED) in states
 
 
-async def _withdraw(store: ClusterStore, topic: Topic, sets: TopicSets) -> None:
+async def _withdraw_request(store: ClusterStore, topic: Topic, sets: TopicSets) -> None:
     """Remove this command's request, so that the Topic does not stay stalled. Raises StoreError."""
     path = pointer("metadata", "annotations", ANNOTATION_UNDELETE)
     with contextlib.suppress(Conflict, NotFound):
@@ -199,7 +214,7 @@ async def _withdraw(store: ClusterStore, topic: Topic, sets: TopicSets) -> None:
         )
 
 
-async def _request(store: ClusterStore, world: World, sets: TopicSets) -> None:
+async def _request_undelete(store: ClusterStore, world: World, sets: TopicSets) -> None:
     """Write the Topic that undeletes a topic. Raises ManifestError, StoreError, ClickException."""
     annotations = {ANNOTATION_UNDELETE: str(sets.topic_id)}
     owner = world.owner(sets.topic_name)
@@ -231,30 +246,22 @@ def _topic_object(world: World, sets: TopicSets, annotations: dict[str, str]) ->
     return validate(apply_patch(obj, operations))
 
 
-async def _wait(store: ClusterStore, cluster: str, sets: TopicSets, is_running: Callable[[], bool]) -> bool:
+async def _wait_until_served(
+    store: ClusterStore, cluster: str, sets: TopicSets, is_running: Callable[[], bool]
+) -> bool:
     """Return True once the topic is served, and False if no controller runs. Raises ClickException."""
     deadline = time.monotonic() + TIMEOUT_S
     while is_running():
         world = await read_world(store, cluster)
-        found = next(
-            (
-                candidate
-                for candidate in world.sets_named(sets.topic_name)
-                if candidate.topic_id == sets.topic_id
-            ),
-            None,
-        )
-        if found is None:
+        current_sets = _find_by_id(world.sets_named(sets.topic_name), sets.topic_id)
+        if current_sets is None:
             raise click.ClickException(f"topic {sets.topic_name} was purged before it could be undeleted")
-        if not any(slice_.deleting for slice_ in found.slices):
+        if not any(slice_.deleting for slice_ in current_sets.slices):
             return True
         owner = world.owner(sets.topic_name)
-        if (
-            owner is not None
-            and world.live_sets(sets.topic_name) is not None
-            and _is_blocked_by_records(owner)
-        ):
-            await _withdraw(store, owner, sets)
+        has_new_topic = world.live_sets(sets.topic_name) is not None
+        if has_new_topic and owner is not None and _is_blocked_by_records(owner):
+            await _withdraw_request(store, owner, sets)
             raise _name_taken(world, sets)
         if time.monotonic() > deadline:
             reason = summary.reason(owner.status if owner else {}) or "check that the operator is running"

@@ -64,7 +64,9 @@ if TYPE_CHECKING:
     from strandline_cluster.sqlite_store import SqliteStore
 
 _MAX_INPUT_BYTES = 1 << 16
-_REMOVAL = "{name} can no longer authenticate. Its ACLs and quotas stay, and apply to a new user of that name"
+_REMOVAL_WARNING = (
+    "{name} can no longer authenticate. Its ACLs and quotas stay, and apply to a new user of that name"
+)
 
 _file_option = click.option(
     "--file",
@@ -136,8 +138,11 @@ def _uses_api(target: Target, file: Path | None) -> bool:
     )
     if names_server and file is not None:
         raise click.UsageError("--file cannot be combined with --server or --properties")
-    if names_server or file is not None or not target.server:
-        return names_server
+    if names_server:
+        return True
+    if file is not None or not target.server:
+        return False
+    # The server comes from the environment, not from the command line.
     if DataDir(target.data_dir).store_file.exists():
         warn(f"using the cluster of {target.data_dir}; for the other one, add --server {target.server}")
         return False
@@ -232,7 +237,8 @@ def _read_password(password_stdin: bool) -> str:
 def _no_user(name: str, known: Iterable[str], file: Path | None = None) -> click.ClickException:
     from strandline_cluster.validation.schema import did_you_mean
 
-    location, option = (f" in {file}", f" --file {shlex.quote(str(file))}") if file else ("", "")
+    location = f" in {file}" if file else ""
+    option = f" --file {shlex.quote(str(file))}" if file else ""
     return click.ClickException(
         f"there is no user {name!r}{location}{did_you_mean(name, known)}; list them with: strandline users{option}"
     )
@@ -266,7 +272,7 @@ class _KafkaUsers:
             if not mechanisms_by_user.get(name):
                 raise _no_user(name, mechanisms_by_user)
             remote.delete_credentials(admin, name, mechanisms_by_user[name])
-        warn(_REMOVAL.format(name=name))
+        warn(_REMOVAL_WARNING.format(name=name))
 
 
 class _DevUsers:
@@ -294,7 +300,8 @@ class _DevUsers:
 
     async def _set_entry(self, entry: UserEntry) -> bool:
         async with open_store(self._data_dir) as store:
-            if user := await _find_user_object(store, entry.name):
+            user = await _find_user_object(store, entry.name)
+            if user is not None:
                 raise click.ClickException(
                     f"user/{user.name} declares this user: its password is generated and cannot be set here"
                 )
@@ -305,11 +312,12 @@ class _DevUsers:
     async def _remove(self, name: str) -> None:
         async with open_store(self._data_dir) as store:
             entries = await _read_entries(store)
-            if user := await _find_user_object(store, name):
+            user = await _find_user_object(store, name)
+            if user is not None:
                 _warn_about_deleting(user)
                 await store.delete_if(USER, user.name, uid=user.uid)
             elif client_key(name) in entries:
-                warn(_REMOVAL.format(name=name))
+                warn(_REMOVAL_WARNING.format(name=name))
             # A password from `users add` or a Kafka client must not outlive the User. An unreadable entry is removed too.
             await _write_entry(store, name, None)
         if user is None and client_key(name) not in entries:
@@ -318,7 +326,11 @@ class _DevUsers:
 
 async def _find_user_object(store: SqliteStore, username: str) -> User | None:
     objects, _ = await store.list(USER)
-    return next((user for user in map(User.from_object, objects) if user.username == username), None)
+    for obj in objects:
+        user = User.from_object(obj)
+        if user.username == username:
+            return user
+    return None
 
 
 async def _read_entries(store: SqliteStore) -> Mapping[str, UserEntry]:
@@ -365,10 +377,11 @@ class _FileUsers:
         return existed
 
     def remove(self, name: str) -> None:
-        if self._document["users"].pop(name, None) is None:
+        removed_credentials = self._document["users"].pop(name, None)
+        if removed_credentials is None:
             raise _no_user(name, self._document["users"], self._file)
         _write_file(self._file, self._document)
-        warn(_REMOVAL.format(name=name))
+        warn(_REMOVAL_WARNING.format(name=name))
 
 
 def _read_file(file: Path) -> dict[str, Any]:
@@ -381,7 +394,7 @@ def _read_file(file: Path) -> dict[str, Any]:
         raise click.ClickException(f"{file}: {error.strerror}") from None
     try:
         document = parse_document(decode(data), is_json=_is_json(file))
-        users_of(document, bytes(SECRET_BYTES))
+        users_of(document, bytes(SECRET_BYTES))  # Called only for its validation, so any secret will do.
     except (TextError, UsersError) as error:
         raise click.ClickException("\n".join(f"{file}: {line}" for line in str(error).splitlines())) from None
     document.setdefault("users", {})
@@ -401,17 +414,17 @@ def _write_file(file: Path, document: dict[str, Any]) -> None:
         text = json.dumps(ordered, indent=2, ensure_ascii=False) + "\n"
     else:
         text = yaml.safe_dump(ordered, sort_keys=False, allow_unicode=True, width=200)
-    target = file.resolve()
+    real_path = file.resolve()
     temporary = ""
     try:
-        descriptor, temporary = tempfile.mkstemp(dir=target.parent, prefix=f".{target.name}.")
+        descriptor, temporary = tempfile.mkstemp(dir=real_path.parent, prefix=f".{real_path.name}.")
         with os.fdopen(descriptor, "w", encoding="utf-8") as out:
             out.write(text)
             out.flush()
             with contextlib.suppress(FileNotFoundError):
-                os.fchmod(out.fileno(), target.stat().st_mode & 0o777)
+                os.fchmod(out.fileno(), real_path.stat().st_mode & 0o777)
             sync_file(out.fileno())
-        Path(temporary).replace(target)
+        Path(temporary).replace(real_path)
     except OSError as error:
         if temporary:
             Path(temporary).unlink(missing_ok=True)

@@ -1,0 +1,182 @@
+"""Reads and prints the details that `strandline groups describe` shows.
+
+The two types of groups are shown differently. In a consumer group, each partition has a committed offset and at most one
+member. In a share group, a partition has a start offset and any number of members, so the members get their own table.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any
+
+import click
+
+from strandline_cli.client.admin.all_groups import AllGroups
+from strandline_cli.client.admin.groups import SHARE, Group, Member, PartitionLag
+from strandline_cli.client.positions import Partition
+from strandline_cli.commands.lag_table import print_recovery, print_with_losses
+from strandline_cli.output import plural, print_table, printable
+from strandline_cluster.group_config import DEAD_LETTER_TOPIC
+
+
+@dataclass(frozen=True, slots=True)
+class GroupDescription:
+    """A group with its progress in each partition."""
+
+    group: Group
+    partitions: list[PartitionLag]
+    dropped_records: Mapping[Partition, int]
+    """The records that a share group has dropped since the leaders started. It lacks the unknown counts."""
+    config: Mapping[str, str] | None
+    """The configs that the group sets, or None if they cannot be read."""
+
+    @property
+    def is_share(self) -> bool:
+        """Whether this is a share group."""
+        return self.group.type == SHARE
+
+    @property
+    def sorted_members(self) -> list[Member]:
+        """The members, ordered by client id and member id."""
+        return sorted(self.group.members, key=lambda member: (member.client_id, member.member_id))
+
+    def dropped_in(self, progress: PartitionLag) -> int | None:
+        """Return the number of dropped records in a partition, or None if it is unknown."""
+        return self.dropped_records.get((progress.topic, progress.partition))
+
+
+def read_description(cluster: AllGroups, group: Group, config: Mapping[str, str] | None) -> GroupDescription:
+    """Read a group's progress from the brokers. Raises ClickException."""
+    partitions = cluster.partition_lags(group)
+    dropped_records: dict[Partition, int] = {}
+    if group.type == SHARE:
+        keys = [(progress.topic, progress.partition) for progress in partitions]
+        dropped_records = cluster.dropped_records(group, keys)
+    return GroupDescription(group, partitions, dropped_records, config)
+
+
+# -- text --------------------------------------------------------------------------------------------------------------
+
+
+def print_description(description: GroupDescription) -> None:
+    """Print a headline, the tables of the group's type, and the group's configs."""
+    group = description.group
+    noun = "share group" if description.is_share else "group"
+    click.echo(f"{noun} {printable(group.name)}: {group.state}, {plural(len(group.members), 'member')}")
+    if description.is_share:
+        _print_share_partitions(description)
+        _print_share_members(description.sorted_members)
+    else:
+        _print_consumer_partitions(group.name, description.partitions)
+    for key, value in (description.config or {}).items():
+        click.echo(printable(f"{key}={value}"))
+
+
+def _print_consumer_partitions(group_name: str, partitions: list[PartitionLag]) -> None:
+    if not partitions:
+        return
+    print_with_losses(
+        ("TOPIC", "PARTITION", "COMMITTED", "END", "LAG", "CLIENT", "HOST"),
+        [[*_progress_cells(progress), *_owner_cells(progress)] for progress in partitions],
+        losses=[progress.lost for progress in partitions],
+        skipped=[progress.skipped for progress in partitions],
+    )
+    recovery_offsets = {
+        (progress.topic, progress.partition): progress.recover_from
+        for progress in partitions
+        if progress.recover_from is not None
+    }
+    print_recovery(group_name, recovery_offsets)
+
+
+def _print_share_partitions(description: GroupDescription) -> None:
+    partitions = description.partitions
+    if not partitions:
+        return
+    print_with_losses(
+        ("TOPIC", "PARTITION", "START", "END", "LAG", "MEMBERS"),
+        [[*_progress_cells(progress), len(progress.members)] for progress in partitions],
+        losses=[progress.lost for progress in partitions],
+    )
+    counts = [description.dropped_in(progress) for progress in partitions]
+    known_counts = [count for count in counts if count is not None]
+    total = "unknown" if None in counts else str(sum(known_counts))
+    click.echo(f"records dropped since the leaders started: {total}")
+    if description.config is not None:
+        click.echo(printable(f"dead-letter topic: {description.config.get(DEAD_LETTER_TOPIC) or 'none'}"))
+
+
+def _print_share_members(members: list[Member]) -> None:
+    if not members:
+        return
+    click.echo()
+    rows = [(member.member_id, member.client_id, _host(member), len(member.partitions)) for member in members]
+    print_table(("MEMBER", "CLIENT", "HOST", "PARTITIONS"), rows)
+
+
+def _progress_cells(progress: PartitionLag) -> list[object]:
+    return [progress.topic, progress.partition, progress.committed, progress.end, progress.lag]
+
+
+def _owner_cells(progress: PartitionLag) -> list[object]:
+    if not progress.members:
+        return [None, None]
+    owner = progress.members[0]
+    return [owner.client_id, _host(owner)]
+
+
+def _host(member: Member) -> str | None:
+    """Return a member's address. Kafka reports it in Java's notation, as in `/10.0.0.1`."""
+    return member.host.removeprefix("/") if member.host else member.host
+
+
+# -- JSON --------------------------------------------------------------------------------------------------------------
+
+
+def description_json(description: GroupDescription) -> dict[str, Any]:
+    """Return the document that `-o json` prints."""
+    group = description.group
+    document: dict[str, Any] = {
+        "group": group.name,
+        "type": group.type,
+        "state": group.state,
+        "members": len(group.members),
+        "partitions": [_partition_json(description, progress) for progress in description.partitions],
+    }
+    if description.is_share:
+        document["consumers"] = [_member_json(member) for member in description.sorted_members]
+    document["config"] = description.config
+    return document
+
+
+def _partition_json(description: GroupDescription, progress: PartitionLag) -> dict[str, Any]:
+    document: dict[str, Any] = {
+        "topic": progress.topic,
+        "partition": progress.partition,
+        "committed": progress.committed,
+        "end": progress.end,
+        "lag": progress.lag,
+        "lost": progress.lost,
+        "skipped": progress.skipped,
+        "recoverFrom": progress.recover_from,
+        "client": None,
+        "host": None,
+    }
+    if description.is_share:
+        document["memberIds"] = [member.member_id for member in progress.members]
+        document["dropped"] = description.dropped_in(progress)
+    elif progress.members:
+        owner = progress.members[0]
+        document["client"] = owner.client_id
+        document["host"] = owner.host
+    return document
+
+
+def _member_json(member: Member) -> dict[str, Any]:
+    return {
+        "memberId": member.member_id,
+        "client": member.client_id,
+        "host": member.host,
+        "partitions": len(member.partitions),
+    }

@@ -1,0 +1,129 @@
+"""Reads and prints the rows of `strandline groups list`.
+
+Brokers list a group even if the user may not describe it, or if its coordinator does not respond. Such a group still
+gets a row, with only its name, type and state.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from strandline_cli.client.admin.all_groups import AllGroups, TopicProgress
+from strandline_cli.client.admin.groups import SHARE, Group, GroupListing, no_group, total_lag
+from strandline_cli.client.admin.losses import total_lost
+from strandline_cli.commands.lag_table import print_with_losses
+from strandline_cli.output import plural, warn
+
+
+@dataclass(frozen=True, slots=True)
+class GroupSummary:
+    """A group, with its progress summed over all its topics. A sum is None if it is unknown."""
+
+    listing: GroupListing
+    description: Group | None
+    """None if the group could not be described."""
+    progress_by_topic: Mapping[str, TopicProgress] | None
+    """None if the group's offsets could not be read."""
+
+    @property
+    def name(self) -> str:
+        """The group's name."""
+        return self.listing.name
+
+    @property
+    def topics(self) -> list[str]:
+        """The topics that the group is known to read."""
+        return list(self.progress_by_topic or ())
+
+    @property
+    def lag(self) -> int | None:
+        """The records that the group has yet to read."""
+        if self.progress_by_topic is None:
+            return None
+        return total_lag([topic.lag for topic in self.progress_by_topic.values()])
+
+    @property
+    def lost(self) -> int | None:
+        """The records that were deleted before the group read them."""
+        if self.progress_by_topic is None:
+            return None
+        return total_lost(topic.lost for topic in self.progress_by_topic.values())
+
+    @property
+    def skipped(self) -> int | None:
+        """The records that existed when the group's consumers jumped over them."""
+        if self.progress_by_topic is None:
+            return None
+        return total_lost(topic.skipped for topic in self.progress_by_topic.values())
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the document that `-o json` prints."""
+        return {
+            "group": self.name,
+            "type": self.listing.type,
+            "state": self.listing.state,
+            "topics": self.topics,
+            "lag": self.lag,
+            "lost": self.lost,
+            "skipped": self.skipped,
+        }
+
+
+def read_summaries(cluster: AllGroups, names: Sequence[str]) -> list[GroupSummary]:
+    """Return the named groups, or all groups, sorted by name. Raises ClickException for an unknown name."""
+    listings = cluster.listings()
+    for name in names:
+        if name not in listings:
+            raise no_group(name, listings)
+    selected_names = sorted(names or listings)
+    descriptions = cluster.describe([listings[name] for name in selected_names], skip_failed=not names)
+    progress = cluster.topic_progress(descriptions)
+    omitted_count = len(selected_names) - len(progress)
+    if omitted_count:
+        warn(
+            f"the lag of {plural(omitted_count, 'group')} is omitted, because it needs the permission Describe on the "
+            "group and a response from the group's coordinator"
+        )
+    return [
+        GroupSummary(listings[name], descriptions.get(name), progress.get(name)) for name in selected_names
+    ]
+
+
+def print_summaries(groups: Sequence[GroupSummary], *, wide: bool) -> None:
+    """Print the table of groups. The narrow table shows the type only if there is a share group."""
+    columns = ["GROUP", "STATE", "LAG", "TOPICS"]
+    if wide:
+        columns += ["MEMBERS", "COORDINATOR", "TYPE"]
+        rows = [[*_basic_cells(group), *_wide_cells(group)] for group in groups]
+    elif any(group.listing.type == SHARE for group in groups):
+        columns.append("TYPE")
+        rows = [[*_basic_cells(group), group.listing.type] for group in groups]
+    else:
+        rows = [_basic_cells(group) for group in groups]
+    print_with_losses(columns, rows, [group.lost for group in groups], [group.skipped for group in groups])
+    _warn_about_unknown_lag(groups)
+
+
+def _basic_cells(group: GroupSummary) -> list[object]:
+    return [group.name, group.listing.state, group.lag, ",".join(group.topics)]
+
+
+def _wide_cells(group: GroupSummary) -> list[object]:
+    description = group.description
+    if description is None:
+        return [None, None, group.listing.type]
+    coordinator = "" if description.coordinator is None else description.coordinator
+    return [len(description.members), coordinator, description.type]
+
+
+def _warn_about_unknown_lag(groups: Sequence[GroupSummary]) -> None:
+    # `read_summaries` has already warned about the groups without any progress.
+    names = [group.name for group in groups if group.progress_by_topic is not None and group.lag is None]
+    if names:
+        warn(
+            f"the lag of {plural(len(names), 'group')} is unknown in some partitions; for the others, see: "
+            f"strandline groups describe {shlex.quote(min(names))}"
+        )
