@@ -2,6 +2,9 @@ r"""`strandline consume`: prints records as lines of text or JSON.
 
 Records are untrusted input. On a terminal, control characters and invalid UTF-8 are escaped, as in `\xff`. A file or a
 pipe receives the exact bytes.
+
+The command first turns its positions into offsets (`_Bounds`), and `_Reader` then polls until each partition has reached
+its end. `consume_records` selects and formats the records, and `consume_losses` warns about missing ones.
 """
 
 from __future__ import annotations
@@ -10,6 +13,7 @@ import os
 import sys
 import time
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -26,7 +30,6 @@ from strandline_cli.client.connection import (
     find_topic,
     is_end,
     names_of,
-    read_headers,
     topic_argument,
 )
 from strandline_cli.client.counting import find_older, locate
@@ -40,13 +43,12 @@ from strandline_cli.client.positions import (
     list_offsets,
 )
 from strandline_cli.commands.consume_losses import GapWatch, watch_group_start, watch_start
+from strandline_cli.commands.consume_records import COLUMNS, Formatter, record_filter
 from strandline_cli.commands.words import has_option
-from strandline_cli.output import printable, warn
+from strandline_cli.output import warn
 from strandline_cli.progress_line import ProgressLine
-from strandline_cli.schemas import key_types
 from strandline_cli.schemas.options import key_type_option, registry_options
-from strandline_cli.schemas.records import Decoder, Part, json_line
-from strandline_cluster.validation.quantity import format_time
+from strandline_cli.schemas.records import Decoder
 
 if TYPE_CHECKING:
     from confluent_kafka import Consumer, Message
@@ -54,11 +56,21 @@ if TYPE_CHECKING:
 
     from strandline_cli.schemas.codec import Codec
 
-COLUMNS = ("partition", "offset", "time", "key", "headers")
 _POLL_S = 0.2
-_MAX_WARNINGS = 20
-# Placeholder partition until the group's first assignment arrives.
-_UNKNOWN = -1
+# This partition counts as unfinished until the group's first assignment arrives, so that the reader keeps polling.
+_PLACEHOLDER_PARTITION = -1
+
+
+@dataclass(frozen=True, slots=True)
+class _Bounds:
+    """The offsets between which each partition is read."""
+
+    starts: dict[Partition, int]
+    """Empty for a group, which resumes from its committed offsets."""
+    ends: dict[Partition, int]
+    """The first offsets that are not printed. Empty with --follow."""
+    blocked: dict[Partition, int]
+    """The ends that an open transaction has lowered to its first offset."""
 
 
 class _Columns(click.ParamType[tuple[str, ...]]):
@@ -72,8 +84,8 @@ class _Columns(click.ParamType[tuple[str, ...]]):
 
         if isinstance(value, tuple):
             return value
-        # The value is always printed.
-        words = [word for part in value.split(",") if (word := part.strip().lower()) != "value"]
+        words = [part.strip().lower() for part in value.split(",")]
+        words = [word for word in words if word != "value"]  # The value is always printed.
         if words == ["all"]:
             return COLUMNS
         for word in words:
@@ -173,41 +185,40 @@ def consume(
         )
     if follow and end:
         raise click.UsageError("--follow and --to cannot be combined; remove one of them")
-    if group and (key is not None or headers):
+    has_filter = key is not None or bool(headers)
+    if group and has_filter:
         warn(f"group {group} also commits the records that do not match; omit --group to keep its offsets")
     decoder = Decoder(codec, key_type, topic=topic)
-    wanted = _record_filter(decoder, key, headers)
+    is_wanted = record_filter(decoder, key, headers)
     start = start or Position(Kind.BEGINNING)
     # Reading from the end is useful only with --follow.
     follow = follow or (start.kind is Kind.END and end is None)
     admin = target.admin()
     partitions = _select_partitions(admin, topic, partition)
-    first = {} if group else _locate(target, admin, partitions, start)
-    ends, blocked = ({}, {}) if follow else _ends(target, admin, partitions, end or Position(Kind.END))
-    if first and start.kind in (Kind.OFFSET, Kind.TIME):
-        _note_empty_range(admin, first, {} if follow or blocked else ends)
+    bounds = _locate_bounds(target, admin, partitions, start, end, follow=follow, has_group=bool(group))
     settings: dict[str, Any] = {
         "enable.partition.eof": bool(group) or not follow,
         "queued.max.messages.kbytes": 32 << 10,
     }
-    with target.consumer(settings | _group_settings(target) if group else settings, group) as consumer:
-        formatter = _Formatter(decoder, show, as_json=as_json)
+    if group:
+        settings |= _group_settings(target)
+    with target.consumer(settings, group) as consumer:
+        formatter = Formatter(decoder, show, as_json=as_json)
         gaps = GapWatch(consumer, admin, group)
-        reader = _Reader(consumer, gaps, wanted, formatter.format, follow=follow, commit=bool(group))
+        reader = _Reader(consumer, gaps, is_wanted, formatter.format, follow=follow, commit=bool(group))
         try:
             if group:
                 watch_group_start(gaps, target, admin, group, partitions)
-                reader.join(topic, blocked)
+                reader.join(topic, bounds.blocked)
             else:
-                watch_start(gaps, admin, first, start)
-                reader.assign(first, ends)
+                watch_start(gaps, admin, bounds.starts, start)
+                reader.assign(bounds.starts, bounds.ends)
             printed = reader.run(count)
-            if not printed and (key is not None or headers):
+            if has_filter and not printed:
                 click.echo("no record matches; keys and headers must match exactly", err=True)
-            if printed != count and blocked:
-                click.echo(_open_transactions(blocked), err=True)
-            if printed != count and end is not None and end.kind is Kind.TIME:
-                _warn_about_older(target, admin, ends, end.number)
+            has_reached_count = printed == count
+            if not has_reached_count:
+                _explain_end(target, admin, bounds, end)
         except KeyboardInterrupt:
             if not follow:
                 raise
@@ -229,12 +240,36 @@ def _group_settings(target: Target) -> dict[str, str]:
 
     A file of `--properties` is often an application's, so its choices do not apply to this command.
     """
-    is_kafkas_file = has_option("--consumer.config") or has_option("--command-config")
-    return {
-        name: target.settings[name]
-        for name in ("enable.auto.commit", "auto.offset.reset")
-        if name in target.settings and (is_kafkas_file or name not in target.optional)
-    }
+    is_kafka_script_file = has_option("--consumer.config") or has_option("--command-config")
+    settings = {}
+    for name in ("enable.auto.commit", "auto.offset.reset"):
+        is_from_file = name in target.optional
+        if name in target.settings and (is_kafka_script_file or not is_from_file):
+            settings[name] = target.settings[name]
+    return settings
+
+
+def _locate_bounds(
+    target: Target,
+    admin: AdminClient,
+    partitions: list[Partition],
+    start: Position,
+    end: Position | None,
+    *,
+    follow: bool,
+    has_group: bool,
+) -> _Bounds:
+    """Turn the positions into offsets, and print a note if no existing record lies between them."""
+    starts = {} if has_group else _locate(target, admin, partitions, start)
+    ends: dict[Partition, int] = {}
+    blocked: dict[Partition, int] = {}
+    if not follow:
+        ends = _locate(target, admin, partitions, end or Position(Kind.END))
+        blocked = _find_blocked(target, admin, ends)
+    if starts and start.kind in (Kind.OFFSET, Kind.TIME):
+        # If an open transaction limits the range, `_explain_end` reports that instead of --to.
+        _note_empty_range(admin, starts, {} if blocked else ends)
+    return _Bounds(starts, ends | blocked, blocked)
 
 
 def _locate(
@@ -245,24 +280,34 @@ def _locate(
     return locate(target, admin, partitions, position, warn if is_absolute else lambda _: None)
 
 
-def _ends(
-    target: Target, admin: AdminClient, partitions: list[Partition], end: Position
-) -> tuple[dict[Partition, int], dict[Partition, int]]:
-    """Return each partition's end offset, and separately the ends that an open transaction has lowered."""
-    ends = _locate(target, admin, partitions, end)
-    stable = list_offsets(admin, ends, "latest", committed=True) if target.reads_committed else {}
-    blocked = {partition: offset for partition, offset in stable.items() if offset < ends[partition]}
-    return ends | blocked, blocked
+def _find_blocked(target: Target, admin: AdminClient, ends: dict[Partition, int]) -> dict[Partition, int]:
+    """Return the last stable offset of each partition in which an open transaction starts before the end."""
+    if not target.reads_committed:
+        return {}
+    stable_offsets = list_offsets(admin, ends, "latest", committed=True)
+    return {partition: offset for partition, offset in stable_offsets.items() if offset < ends[partition]}
 
 
-def _note_empty_range(admin: AdminClient, first: dict[Partition, int], ends: dict[Partition, int]) -> None:
+def _note_empty_range(admin: AdminClient, starts: dict[Partition, int], ends: dict[Partition, int]) -> None:
     """Explain why no existing record will be printed, if --from is at or after the end of every partition."""
-    latest = list_offsets(admin, first, "latest")
-    if all(first[partition] >= offset for partition, offset in latest.items()):
+    latest = list_offsets(admin, starts, "latest")
+    if all(starts[partition] >= offset for partition, offset in latest.items()):
         highest = max(latest.values(), default=0)
         click.echo(f"no records at or after --from; the highest end offset is {highest}", err=True)
-    elif ends and all(first[partition] >= offset for partition, offset in ends.items()):
+    elif ends and all(starts[partition] >= offset for partition, offset in ends.items()):
         click.echo("no records between --from and --to; the position of --to is excluded", err=True)
+
+
+def _explain_end(target: Target, admin: AdminClient, bounds: _Bounds, end: Position | None) -> None:
+    """Report the records that the user may have expected, but that follow the offsets at which the reader stopped."""
+    if bounds.blocked:
+        click.echo(
+            f"stopped before an open transaction in {name_offsets(bounds.blocked)}; wait for later records "
+            "with --follow, or read them with --property isolation.level=read_uncommitted",
+            err=True,
+        )
+    if end is not None and end.kind is Kind.TIME:
+        _warn_about_older(target, admin, bounds.ends, end.number)
 
 
 def _warn_about_older(target: Target, admin: AdminClient, ends: dict[Partition, int], end_ms: int) -> None:
@@ -277,13 +322,6 @@ def _warn_about_older(target: Target, admin: AdminClient, ends: dict[Partition, 
             f"timestamps are out of order, so some records from before --to are not printed: {name_offsets(older)}; "
             "omit --to, and filter the output of --json"
         )
-
-
-def _open_transactions(blocked: dict[Partition, int]) -> str:
-    return (
-        f"stopped before an open transaction in {name_offsets(blocked)}; wait for later records "
-        "with --follow, or read them with --property isolation.level=read_uncommitted"
-    )
 
 
 class _Reader:
@@ -306,45 +344,50 @@ class _Reader:
         self._commit = commit
         self._gaps = gaps
         self._ends: dict[Partition, int] = {}
+        """The first offset of each partition that is not printed. Empty for a group, and with --follow."""
         self._unfinished: set[Partition] = set()
+        """The partitions that have not reached their end. Without --follow, the reader stops once there are none."""
 
-    def assign(self, first: dict[Partition, int], ends: dict[Partition, int]) -> None:
-        """Read each partition from its offset in `first` up to its offset in `ends`, if `ends` is not empty."""
+    def assign(self, starts: dict[Partition, int], ends: dict[Partition, int]) -> None:
+        """Read each partition from its offset in `starts` up to its offset in `ends`, if `ends` is not empty."""
         from confluent_kafka import TopicPartition
 
-        self._gaps.reset(first)
+        self._gaps.reset(starts)
         self._ends = ends
         self._unfinished = {
-            partition for partition, offset in first.items() if not ends or offset < ends[partition]
+            partition for partition, offset in starts.items() if not ends or offset < ends[partition]
         }
         # A partition looks empty if all of its wanted records are unavailable.
         self._unfinished |= {
             partition
             for partition, end in ends.items()
-            if first[partition] == end and self._gaps.needs_fetch(partition)
+            if starts[partition] == end and self._gaps.needs_fetch(partition)
         }
         self._consumer.assign(
-            [TopicPartition(*partition, first[partition]) for partition in self._unfinished]
+            [TopicPartition(*partition, starts[partition]) for partition in self._unfinished]
         )
 
     def join(self, topic: str, blocked: dict[Partition, int]) -> None:
         """Subscribe to the topic as a group member. `blocked` has the first offsets of open transactions."""
 
-        def assigned(consumer: Consumer, partitions: Sequence[Any]) -> None:
+        def on_assignment(consumer: Consumer, partitions: Sequence[Any]) -> None:
             self._gaps.reset({})
             self._unfinished = {(partition.topic, partition.partition) for partition in partitions}
             if not partitions:
                 click.echo(f"other members of the group read all partitions of {topic}", err=True)
             # librdkafka reports no end for a partition whose position is after an open transaction.
-            stalled = [
+            with_open_transaction = [
                 partition for partition in partitions if (partition.topic, partition.partition) in blocked
             ]
-            for partition in consumer.committed(stalled, timeout=TIMEOUT_S) if stalled else ():
-                if partition.offset > blocked[partition.topic, partition.partition]:
-                    self._unfinished.discard((partition.topic, partition.partition))
+            if not with_open_transaction:
+                return
+            for committed in consumer.committed(with_open_transaction, timeout=TIMEOUT_S):
+                topic_partition = (committed.topic, committed.partition)
+                if committed.offset > blocked[topic_partition]:
+                    self._unfinished.discard(topic_partition)
 
-        self._unfinished = {(topic, _UNKNOWN)}
-        self._consumer.subscribe([topic], on_assign=assigned)
+        self._unfinished = {(topic, _PLACEHOLDER_PARTITION)}
+        self._consumer.subscribe([topic], on_assign=on_assignment)
 
     def run(self, count: int | None) -> int:
         """Print at most `count` records and return their number. Raises ClickException or BrokenPipeError."""
@@ -368,11 +411,13 @@ class _Reader:
                 progress.show(f"{scanned:,} records read, {printed:,} printed")
             message = self._consumer.poll(0)
             if message is None:
+                # No record is ready, so show the buffered ones before waiting.
                 output.flush()
                 self._gaps.check_when_due()
                 message = self._consumer.poll(_POLL_S)
             if message is None:
-                idle_since = idle_since or time.monotonic()
+                if idle_since is None:
+                    idle_since = time.monotonic()
                 if not self._follow and time.monotonic() - idle_since > RECORD_TIMEOUT_S:
                     raise NoResponseError(f"no response within {RECORD_TIMEOUT_S} s")
                 continue
@@ -415,124 +460,3 @@ class _Reader:
             if self._commit and offset > 0:
                 # Commit past trailing transaction markers, so that tools that subtract offsets show no lag.
                 self._consumer.store_offsets(offsets=[TopicPartition(*topic_partition, offset)])
-
-
-def _headers(message: Message) -> list[tuple[str, bytes | None]]:
-    headers = read_headers(message)
-    if headers is None:
-        warn(
-            f"the headers of offset {message.offset()} in partition {message.partition()} are omitted, because a "
-            "header's name is not UTF-8"
-        )
-    return headers or []
-
-
-def _header(text: str) -> tuple[str, bytes | None]:
-    name, equals, value = text.partition("=")
-    return name, value.encode() if equals else None
-
-
-def _record_filter(decoder: Decoder, key: str | None, headers: Sequence[str]) -> Callable[[Message], bool]:
-    """Return a test for whether a record matches the key filter and all header filters. Raises UsageError."""
-    pairs = [_header(text) for text in headers]
-    try:
-        wanted_key = None if key is None else key_types.to_bytes(key, decoder.key_type)
-    except ValueError as error:
-        raise click.UsageError(f"--key: {error}") from None
-
-    def is_wanted(message: Message) -> bool:
-        has_warned = decoder.key_failure is not None
-        if wanted_key is not None and not decoder.has_key(message.key(), wanted_key):
-            if decoder.key_failure is not None and not has_warned:
-                warn(
-                    printable(f"--key may miss records, because a key is not decoded: {decoder.key_failure}")
-                )
-            return False
-        present = _headers(message) if pairs else []
-        return all(
-            any(name == wanted and value in (None, found) for name, found in present)
-            for wanted, value in pairs
-        )
-
-    return is_wanted
-
-
-def _bytes(data: bytes | str | None) -> bytes | None:
-    return data.encode("utf-8", "surrogateescape") if isinstance(data, str) else data
-
-
-def _time(ms: int) -> str:
-    """Format a record timestamp with milliseconds, in a form that `--from` accepts."""
-    return f"{format_time(ms)[:-1]}.{ms % 1000:03}Z"
-
-
-class _Formatter:
-    """Formats records, and explains on standard error why a key or value is not decoded."""
-
-    def __init__(self, decoder: Decoder, show: Sequence[str], *, as_json: bool) -> None:
-        self._decoder = decoder
-        self._show = show
-        self._as_json = as_json
-        # Escaping protects terminals. Programs need the exact bytes.
-        self._exact = not sys.stdout.isatty()
-        self._warnings = 0
-
-    def format(self, message: Message) -> bytes:
-        """Return a record's line."""
-        if not self._as_json and not self._decoder.is_active:
-            return format_text(message, self._show, exact=self._exact)
-        needs_key = self._as_json or "key" in self._show
-        key, value = (
-            self._decoder.key(message.key() if needs_key else None),
-            self._decoder.value(message.value()),
-        )
-        if self._as_json:
-            return json_line(message, key, value, _headers(message))
-        self._explain(message, "key", key)
-        self._explain(message, "value", value)
-        return format_text(
-            message, self._show, exact=self._exact, decoded=(key.shown, value.json or value.data)
-        )
-
-    def _explain(self, message: Message, name: str, part: Part) -> None:
-        if part.error is None or self._warnings > _MAX_WARNINGS:
-            return
-        self._warnings += 1
-        if self._warnings > _MAX_WARNINGS:
-            warn("more records cannot be decoded; --json prints the reason with each of them")
-        else:
-            position = f"offset {message.offset()} in partition {message.partition()}"
-            warn(printable(f"the {name} of {position} is printed as it is stored: {part.error}"))
-
-
-def format_text(
-    message: Message,
-    show: Sequence[str],
-    *,
-    exact: bool,
-    decoded: tuple[bytes | None, bytes | None] | None = None,
-) -> bytes:
-    """Format a record as a line with the requested columns, followed by the value.
-
-    With `exact`, keys, headers and values are copied unchanged. Otherwise they are escaped for a terminal. `decoded`
-    replaces the key and the value.
-    """
-    key, value = decoded or (message.key(), message.value())
-
-    def text(data: bytes | str | None) -> bytes:
-        return (_bytes(data) if exact else None) or printable(data).encode("utf-8", "backslashreplace")
-
-    if not show:
-        return text(value)
-
-    def cell(data: bytes | str | None) -> bytes:
-        return text(data) if exact else text(data).replace(b"\t", rb"\t")
-
-    cells: dict[str, Callable[[], bytes]] = {
-        "partition": lambda: str(message.partition()).encode(),
-        "offset": lambda: str(message.offset()).encode(),
-        "time": lambda: _time(max(message.timestamp()[1], 0)).encode(),
-        "key": lambda: cell(key),
-        "headers": lambda: b",".join(cell(name) + b"=" + cell(data) for name, data in _headers(message)),
-    }
-    return b"\t".join([*(cells[column]() for column in show), text(value)])

@@ -1,4 +1,10 @@
-"""Warns on standard error when `consume` skips records because they were deleted or are unavailable."""
+"""Warns on standard error when `consume` skips records because they were deleted or are unavailable.
+
+A *gap* is a range of offsets that the consumer passes without receiving a record. Compaction and transaction markers
+leave harmless gaps. Two offsets of the partition reveal the others: the *log start*, which each fetch reports, and the
+*earliest offset*, which ListOffsets reports. Records below the log start were deleted. Records from the log start up to
+the earliest offset are *unavailable*: they were not deleted, but the broker cannot read them.
+"""
 
 from __future__ import annotations
 
@@ -45,6 +51,7 @@ class GapWatch:
         self._admin = admin
         self._group = group
         self._positions: dict[Partition, int] = {}
+        """The offset that is expected next in each partition from which something has arrived."""
         self._unread_starts: dict[Partition, int] = {}
         """The start offsets of the partitions from which nothing has arrived yet."""
         self._before_start: dict[Partition, range] = {}
@@ -60,7 +67,8 @@ class GapWatch:
     def expect(self, wanted: Mapping[Partition, int], earliest: Mapping[Partition, int]) -> None:
         """Note the offsets from which the user wants to read, for the partitions that may start after them."""
         for partition, offset in wanted.items():
-            if missing := range(offset, earliest.get(partition, 0)):
+            missing = range(offset, earliest.get(partition, 0))
+            if missing:
                 self._before_start[partition] = missing
 
     def needs_fetch(self, partition: Partition) -> bool:
@@ -72,12 +80,8 @@ class GapWatch:
         start = self._unread_starts.pop(partition, offset)
         expected = self._positions.get(partition, offset)
         self._positions[partition] = next_offset
-        if self._before_start and (missing := self._before_start.pop(partition, None)):
-            log_start = self._log_start(partition)
-            if log_start >= 0:
-                self._warn_about(
-                    partition, gaps.unavailable_in(missing, Extent(log_start, missing.stop, offset))
-                )
+        if self._before_start and partition in self._before_start:
+            self._check_before_start(partition, offset)
         if offset > start:
             self._note_gap(partition, range(start, offset))
         elif offset > expected + 1:  # A gap of one offset is usually a transaction marker.
@@ -102,7 +106,16 @@ class GapWatch:
                 extent = Extent(log_start, earliest[partition], offsets.stop)
                 self._warn_about(partition, gaps.unavailable_in(offsets, extent))
 
+    def _check_before_start(self, partition: Partition, first_offset: int) -> None:
+        """After a partition's first fetch, warn if wanted records before its earliest offset are unavailable."""
+        missing = self._before_start.pop(partition)
+        log_start = self._log_start(partition)
+        if log_start >= 0:
+            extent = Extent(log_start, missing.stop, first_offset)
+            self._warn_about(partition, gaps.unavailable_in(missing, extent))
+
     def _note_gap(self, partition: Partition, offsets: range) -> None:
+        """Warn at once about the deleted part of a gap, and leave the rest for `check`."""
         log_start = max(self._log_start(partition), 0)
         self._warn_about(partition, gaps.first_gap(offsets, Extent(log_start, log_start, offsets.stop)))
         if log_start < offsets.stop:
@@ -127,7 +140,7 @@ class GapWatch:
                 "strandline status"
             )
         elif self._group:
-            _warn(self._group, len(gap.offsets), topic)
+            _warn_about_group_loss(self._group, len(gap.offsets), topic)
         else:
             warn(
                 f"{skipped}, because the records {gap.cause.value}; check the topic with: "
@@ -136,18 +149,17 @@ class GapWatch:
 
 
 def watch_start(
-    watch: GapWatch, admin: AdminClient, first: Mapping[Partition, int], position: Position
+    watch: GapWatch, admin: AdminClient, starts: Mapping[Partition, int], position: Position
 ) -> None:
-    """Prepare the warning about unavailable records before the offsets in `first`, which `position` has selected."""
+    """Prepare the warning about unavailable records before the offsets in `starts`, which `position` has selected."""
     if position.kind is Kind.END:
         return
-    earliest = first if position.kind is Kind.BEGINNING else known_offsets(admin, first, "earliest")
+    earliest = starts if position.kind is Kind.BEGINNING else known_offsets(admin, starts, "earliest")
     is_absolute = position.kind is Kind.OFFSET and position.number >= 0
     # For any other position, unavailable records may be wanted if it has selected the first readable offset.
+    wanted_offset = position.number if is_absolute else 0
     wanted = {
-        partition: position.number if is_absolute else 0
-        for partition, offset in first.items()
-        if offset == earliest.get(partition)
+        partition: wanted_offset for partition, offset in starts.items() if offset == earliest.get(partition)
     }
     watch.expect(wanted, earliest)
 
@@ -162,27 +174,27 @@ def watch_group_start(
 
     # If the offsets cannot be read, the consumer reports the reason.
     committed = committed_offsets(admin, [name], skip_failed=True).get(name, {})
-    starts = known_offsets(admin, partitions, "earliest")
-    watch.expect({partition: committed.get(partition, 0) for partition in partitions}, starts)
-    overtaken = {
-        partition: start - committed[partition]
-        for partition, start in starts.items()
-        if start > committed.get(partition, start)
-    }
-    if not overtaken:
+    earliest = known_offsets(admin, partitions, "earliest")
+    watch.expect({partition: committed.get(partition, 0) for partition in partitions}, earliest)
+    lost_by_partition = {}
+    for partition, earliest_offset in earliest.items():
+        if partition in committed and committed[partition] < earliest_offset:
+            lost_by_partition[partition] = earliest_offset - committed[partition]
+    if not lost_by_partition:
         return
     # The coordinator knows whether a gap had records. If it does not respond, the gap is the best estimate.
     with contextlib.suppress(click.ClickException), contextlib.closing(ProtocolAdmin(target)) as protocol:
         groups = AllGroups(target, admin, protocol)
         for row in groups.partition_lags(groups.find(name)):
-            if (partition := (row.topic, row.partition)) in overtaken and row.lost is not None:
-                overtaken[partition] = min(overtaken[partition], row.lost)
-    if lost := sum(overtaken.values()):
+            partition = (row.topic, row.partition)
+            if partition in lost_by_partition and row.lost is not None:
+                lost_by_partition[partition] = min(lost_by_partition[partition], row.lost)
+    if lost := sum(lost_by_partition.values()):
         topic, _ = partitions[0]
-        _warn(name, lost, topic)
+        _warn_about_group_loss(name, lost, topic)
 
 
-def _warn(group: str, lost: int, topic: str) -> None:
+def _warn_about_group_loss(group: str, lost: int, topic: str) -> None:
     warn(
         printable(
             f"group {group} lost {plural(lost, 'record')} of {topic}, deleted before it read them; "

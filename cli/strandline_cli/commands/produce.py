@@ -1,7 +1,6 @@
 """`strandline produce`: writes each line of a file, pipe or terminal as a record, or a whole file as one.
 
-Byte-order marks, UTF-16, line ending style, a missing final newline and blank lines do not affect the records. A line
-that cannot be decoded is rejected with its line number, because a corrupt record cannot be withdrawn.
+`produce_input` and `produce_json` turn the input into records, and `produce_outcomes` tracks which of them are written.
 
 The command enforces the delivery timeout itself, and then stops. After a timeout of its own, librdkafka would send the
 later records again with a new producer epoch, so that the broker could not recognize them as duplicates.
@@ -9,27 +8,22 @@ later records again with a new producer epoch, so that the broker could not reco
 
 from __future__ import annotations
 
-import base64
-import binascii
 import codecs
 import functools
-import io
 import math
 import re
 import select
 import shlex
 import sys
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import nullcontext, suppress
 from dataclasses import replace
-from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, BinaryIO, NamedTuple
+from typing import TYPE_CHECKING, Any, BinaryIO
 
 import click
 
-from strandline_cli.client import exact_json
 from strandline_cli.client.admin.expiry import TopicExpiry
 from strandline_cli.client.connection import (
     TIMEOUT_S,
@@ -43,6 +37,18 @@ from strandline_cli.client.connection import (
     topic_argument,
 )
 from strandline_cli.client.denials import advice, needs
+from strandline_cli.commands.produce_input import (
+    BINARY,
+    MAX_RECORD_BYTES,
+    InputError,
+    Record,
+    Splitter,
+    encoding_reader,
+    line_reader,
+    read_lines,
+    read_whole,
+)
+from strandline_cli.commands.produce_json import parse_json
 from strandline_cli.commands.produce_outcomes import Line, Outcome, Outcomes, outcome_of
 from strandline_cli.commands.words import files, is_spelled
 from strandline_cli.output import plural, printable, warn
@@ -55,21 +61,11 @@ if TYPE_CHECKING:
     from confluent_kafka import KafkaError, Producer
     from confluent_kafka.admin import AdminClient
 
-Headers = list[tuple[str, str | bytes | None]]
-Splitter = Callable[[Any], Iterator[tuple[int, bytes]]]
-"""Yields the line number and the bytes of each record of a stream."""
-
-_MAX_RECORD_BYTES = 64 << 20
 # Size of the producer's queue. It must fit the largest record.
-_QUEUE_KIB = 2 * _MAX_RECORD_BYTES >> 10
-_BINARY = "binary"
+_QUEUE_KIB = 2 * MAX_RECORD_BYTES >> 10
 _STDIN = "-"
-_FIELDS = ("key", "keyBase64", "value", "valueBase64", "headers", "timestamp")
-# Fields that `consume --json` prints and `produce` ignores.
-_IGNORED_FIELDS = ("topic", "partition", "offset")
-_DECODING_FIELDS = ("keySchema", "keyError", "valueSchema", "valueError")
-_SURROGATE = re.compile(r"[\ud800-\udfff]")
-_LIKE_SECONDS = range(10**9, 10**10)
+# With this number, librdkafka's partitioner chooses the partition.
+_ANY_PARTITION = -1
 # Number of metadata requests to wait for an auto-created topic.
 _TOPIC_POLLS = 10
 _BROKER_POLL_S = 0.5
@@ -77,32 +73,10 @@ _FIRST_INPUT_WAIT_S = 0.5
 _DELIVERY_TIMEOUT_MS = 30_000
 _TIMEOUT_SETTINGS = ("delivery.timeout.ms", "message.timeout.ms")
 _TIMEOUT_CHECK_S = 0.1
-_INVALID_TIMESTAMP = (
-    'has a "timestamp" that is neither milliseconds since 1970 nor a time such as 2026-12-24T18:00:00Z'
-)
-_BINARY_LOSS = (
-    "--encoding binary sends one record per line, and drops line ends (0x0a, 0x0d 0x0a) and blank lines; to send every "
-    "byte as one record, use --whole-file"
-)
 _OTHER_PARTITIONER = (
     "keys are partitioned by librdkafka's CRC-32, so they reach other partitions than the same keys from Java clients, rpk "
     "or kafka-python; to match those, add -X partitioner=murmur2_random, or keep this with -X partitioner=consistent_random"
 )
-
-
-class Record(NamedTuple):
-    """A parsed input line."""
-
-    value: bytes | None
-    key: bytes | None = None
-    headers: Headers | None = None
-    timestamp: int = 0
-    names_partition: bool = False
-    """Whether the line has a `partition` field, which is ignored."""
-
-
-class InputError(ValueError):
-    """An input line is invalid. The message includes the next step."""
 
 
 @click.command()
@@ -167,33 +141,30 @@ def produce(
 ) -> None:
     """Write records to a topic: one record per line of standard input or of files."""
     if others:
-        raise click.UsageError(_misplaced(topic, others[0]))
-    if (key is not None) + (key_separator is not None) + as_json > 1:
+        raise click.UsageError(_explain_extra_argument(topic, others[0]))
+    key_sources = [key is not None, key_separator is not None, as_json]
+    if key_sources.count(True) > 1:
         raise click.UsageError(
             "--key, --key-separator and --json cannot be combined, because each of them sets the key"
         )
-    if whole_file and (as_json or key_separator is not None or encoding not in (None, _BINARY)):
+    if whole_file and (as_json or key_separator is not None or encoding not in (None, BINARY)):
         raise click.UsageError(
             "--whole-file sends bytes as they are; remove --json, --key-separator and --encoding"
         )
     _check_encoding(encoding)
     if key == "" and _is_rpk():
         key = None  # rpk sends no key.
-    common = [_header(text) for text in headers]
-    read = (
-        functools.partial(parse_json, common=common, encoder=encoder)
-        if as_json
-        else _encoding_reader(_line_reader(key, key_separator, common), encoder)
-    )
+    common_headers = [_parse_header(text) for text in headers]
+    read: Callable[[bytes], Record]
+    if as_json:
+        read = functools.partial(parse_json, common=common_headers, encoder=encoder)
+    else:
+        read = encoding_reader(line_reader(key, key_separator, common_headers), encoder)
     for name in names:
         if name != _STDIN and (not Path(name).exists() or Path(name).is_dir()):
             raise click.ClickException(f"{name}: there is no such file")
-    writer = _Writer(target, topic, partition)
-    writer.run(
-        names or [_STDIN],
-        read_whole if whole_file else functools.partial(read_lines, encoding=encoding),
-        read,
-    )
+    split: Splitter = read_whole if whole_file else functools.partial(read_lines, encoding=encoding)
+    _Writer(target, topic, partition).run(names or [_STDIN], split, read)
 
 
 def _connect(target: Target, admin: AdminClient, topic: str, description: Any) -> Producer:
@@ -201,7 +172,7 @@ def _connect(target: Target, admin: AdminClient, topic: str, description: Any) -
     settings = {
         "enable.idempotence": _allows_idempotence(target.settings),
         "delivery.timeout.ms": 0,
-        "message.max.bytes": _MAX_RECORD_BYTES + 4096,
+        "message.max.bytes": MAX_RECORD_BYTES + 4096,
         "queue.buffering.max.kbytes": _QUEUE_KIB,
     }
     if any(name in target.settings for name in _TIMEOUT_SETTINGS):
@@ -218,10 +189,12 @@ def _connect(target: Target, admin: AdminClient, topic: str, description: Any) -
 def _delivery_timeout_s(settings: Mapping[str, str]) -> float:
     """Return how long a record may wait for its acknowledgement. As in librdkafka, 0 means no limit. Raises UsageError."""
     for name in _TIMEOUT_SETTINGS:
-        if name in settings:
-            if not re.fullmatch(r"[0-9]{1,10}", settings[name].strip()):
-                raise click.UsageError(f"{name}={settings[name]}: expected milliseconds, or 0 for no limit")
-            return int(settings[name]) / 1000 or math.inf
+        if name not in settings:
+            continue
+        if not re.fullmatch(r"[0-9]{1,10}", settings[name].strip()):
+            raise click.UsageError(f"{name}={settings[name]}: expected milliseconds, or 0 for no limit")
+        timeout_ms = int(settings[name])
+        return math.inf if timeout_ms == 0 else timeout_ms / 1000
     return _DELIVERY_TIMEOUT_MS / 1000
 
 
@@ -232,12 +205,26 @@ def _is_idle_pipe(stream: BinaryIO) -> bool:
     return not readable
 
 
+def _parse_header(text: str) -> tuple[str, str | bytes | None]:
+    if is_spelled("-P") and "=" not in text and text:
+        return text, None  # kcat splits only at `=`, and sends a header without a value.
+    if _is_rpk():
+        # rpk splits at the first `:` or `=`, and strips both parts.
+        pair = re.fullmatch(r"([^:=]+)[:=](.*)", text, re.DOTALL)
+        if pair:
+            return pair[1].strip(), pair[2].strip().encode()
+    name, delimiter, value = text.partition("=" if "=" in text else ":")
+    if not delimiter or not name:
+        raise click.UsageError(f"--header {text}: expected NAME=VALUE")
+    return name, value.encode()
+
+
 def _is_rpk() -> bool:
     return is_spelled("topic", "produce")
 
 
 def _check_encoding(encoding: str | None) -> None:
-    if encoding and encoding != _BINARY:
+    if encoding and encoding != BINARY:
         try:
             codecs.lookup(encoding)
         except LookupError:
@@ -252,7 +239,7 @@ def _allows_idempotence(settings: Mapping[str, str]) -> bool:
     return acks.lower() in ("all", "-1") and settings.get("retries") != "0"
 
 
-def _misplaced(topic: str, word: str) -> str:
+def _explain_extra_argument(topic: str, word: str) -> str:
     if Path(word).is_file():
         return f"to send a file's lines: strandline produce {topic} -f {shlex.quote(word)}; add --whole-file for one record"
     return f"records come from standard input: echo {shlex.quote(word)} | strandline produce {topic}"
@@ -325,20 +312,22 @@ class _Writer:
         from confluent_kafka import KafkaException
 
         self._kafka_exception = KafkaException
-        self._target, self._admin = target, target.admin()
+        self._target = target
+        self._admin = target.admin()
         self._connected: Producer | None = None
+        """The producer, once `run` or `_ensure_producer` has created it."""
         self._expiry = TopicExpiry(self._admin, topic)
-        self._expired = 0
+        self._expired_count = 0
         self._progress = ProgressLine()
         self._topic = topic
-        self._partition = -1 if partition is None else partition
+        self._partition = _ANY_PARTITION if partition is None else partition
         self._warn_about_keys = partition is None and "partitioner" not in target.settings
         self._warn_about_partition_field = partition is None
         self._outcomes = Outcomes()
         self._timeout_s = _delivery_timeout_s(target.settings)
         self._next_timeout_check_at = 0.0
 
-    def _producer(self) -> Producer:
+    def _ensure_producer(self) -> Producer:
         """Return the producer. A new topic is created only now, so that rejected input leaves no empty topic."""
         if self._connected is None:
             self._connected = _connect(self._target, self._admin, self._topic, None)
@@ -346,7 +335,8 @@ class _Writer:
 
     def run(self, names: Sequence[str], split: Splitter, read: Callable[[bytes], Record]) -> None:
         """Send the lines of all files. Raises ClickException at the first record that cannot be parsed or written."""
-        if description := _describe(self._admin, self._topic):
+        description = _describe(self._admin, self._topic)
+        if description:
             self._connected = _connect(self._target, self._admin, self._topic, description)
         else:
             self._target.warn_about_deleted([self._topic])
@@ -355,7 +345,7 @@ class _Writer:
             for name in names:
                 if not self._outcomes.failures:
                     self._send_file(name, split, read)
-            self._producer()  # Empty input also creates the topic.
+            self._ensure_producer()  # Empty input also creates the topic.
         except KeyboardInterrupt:
             # Ctrl-C is the normal way to end input from a terminal or `tail -f`, but it leaves a file incomplete.
             if list(names) != [_STDIN]:
@@ -370,8 +360,8 @@ class _Writer:
         except KeyboardInterrupt:
             self._abandon("stopped")
         self._progress.clear()
-        if self._expired > 1:
-            warn(f"{self._expired:,} records of the input have already expired")
+        if self._expired_count > 1:
+            warn(f"{self._expired_count:,} records of the input have already expired")
         self._report(problem)
 
     def _report(self, input_problem: str) -> None:
@@ -380,8 +370,11 @@ class _Writer:
         written = outcomes.written_count
         count = f"{written} record{'' if written == 1 else 's'} written to {self._topic}"
         if outcomes.failures:
-            lines = [f"{outcomes.headline()} ({count})", *filter(None, [input_problem]), *outcomes.details()]
-            # The advice of NoResponseError is to try again, which would store the written records twice.
+            lines = [f"{outcomes.headline()} ({count})"]
+            if input_problem:
+                lines.append(input_problem)
+            lines.extend(outcomes.details())
+            # This is never a NoResponseError, whose advice to try again would store the written records twice.
             raise click.ClickException("\n  ".join(lines))
         if input_problem:
             raise click.ClickException(f"{input_problem} ({count})")
@@ -397,7 +390,7 @@ class _Writer:
             self._progress = ProgressLine(is_wanted=False)
         with nullcontext(sys.stdin.buffer) if name == _STDIN else open(name, "rb") as stream:
             if self._connected is None and _is_idle_pipe(stream):
-                self._producer()  # A script may wait for the topic, or for an error, before it sends any input.
+                self._ensure_producer()  # A script may wait for the topic, or for an error, before it sends any input.
             number = 0
             try:
                 for number, line in split(stream):
@@ -405,11 +398,12 @@ class _Writer:
                     if self._outcomes.failures:
                         return
             except (InputError, SchemaError) as error:
+                # An error from `split` names its line. Any other error concerns the line that was yielded last.
                 line_number = error.args[1] if len(error.args) > 1 else number
                 raise InputError(f"{location(line_number)} {error.args[0]}") from None
 
     def _send(self, record: Record, location: Line) -> None:
-        producer, outcomes = self._producer(), self._outcomes
+        producer, outcomes = self._ensure_producer(), self._outcomes
         self._warn_about_placement(record)
         if record.timestamp and self._expiry.has_expired(record.timestamp):
             self._note_expired(location)
@@ -430,6 +424,7 @@ class _Writer:
                     on_delivery=functools.partial(self._delivered, number),
                 )
             except BufferError:
+                # The queue is full. Wait for deliveries to make room, and try again.
                 self._poll(producer, _TIMEOUT_CHECK_S)
             except self._kafka_exception as error:
                 self._fail(number, Outcome.NOT_WRITTEN, error.args[0])
@@ -448,7 +443,9 @@ class _Writer:
             if not flush:
                 producer.poll(wait_s)
             elif producer.flush(wait_s) == 0:
-                self._outcomes.abandon("stopped")  # Ctrl-C may have interrupted a send or a delivery report.
+                # The queue is empty, so no more reports will arrive. A record is still pending only if Ctrl-C has
+                # interrupted its send or its delivery report.
+                self._outcomes.abandon("stopped")
         except self._kafka_exception as error:  # a fatal error of the idempotent producer
             self._abandon(explain(error.args[0]))
         now = time.monotonic()
@@ -470,8 +467,8 @@ class _Writer:
             self._progress.show(f"{plural(self._outcomes.written_count, 'record')} written")
 
     def _note_expired(self, location: Line) -> None:
-        self._expired += 1
-        if self._expired == 1:
+        self._expired_count += 1
+        if self._expired_count == 1:
             warn(
                 f"{location} is older than the topic's retention of {duration(self._expiry.retention_ms)}, so it may be "
                 f'deleted at once; to keep such records, remove their "timestamp", or first run: strandline topics alter '
@@ -496,14 +493,11 @@ class _Writer:
         deadline = time.monotonic() + TIMEOUT_S
         with suppress(self._kafka_exception):  # The record's delivery reports the failure.
             while time.monotonic() < deadline:
-                if (
-                    found := self._producer()
-                    .list_topics(self._topic, timeout=TIMEOUT_S)
-                    .topics[self._topic]
-                    .partitions
-                ):
-                    return len(found) == 1
-                self._producer().poll(0.1)
+                metadata = self._ensure_producer().list_topics(self._topic, timeout=TIMEOUT_S)
+                partitions = metadata.topics[self._topic].partitions
+                if partitions:
+                    return len(partitions) == 1
+                self._ensure_producer().poll(0.1)
         return False
 
     def _delivered(self, number: int, error: KafkaError | None, _: object) -> None:
@@ -518,232 +512,3 @@ class _Writer:
         if error.name() == "POLICY_VIOLATION":
             reason += "; a mirror copies this topic, so write to its source, or promote it"
         self._outcomes.fail(number, outcome, reason)
-
-
-# -- lines ----------------------------------------------------------------------------------------------------------
-
-
-def read_whole(stream: Any) -> Iterator[tuple[int, bytes]]:
-    """Yield all bytes of a stream as one record, even if there are none. Raises InputError."""
-    data = stream.read(_MAX_RECORD_BYTES + 1)
-    if len(data) > _MAX_RECORD_BYTES:
-        raise InputError(f"is longer than {_MAX_RECORD_BYTES >> 20} MiB, the largest record")
-    yield 1, data
-
-
-def read_lines(stream: Any, encoding: str | None = None) -> Iterator[tuple[int, bytes]]:
-    """Yield the number and UTF-8 text of each non-blank line. Raises InputError(reason, line number)."""
-    readline = _line_source(stream, encoding)
-    number = 0
-    warn_about_loss = encoding == _BINARY
-    while True:
-        number += 1
-        try:
-            line = readline(_MAX_RECORD_BYTES)
-        except UnicodeError:
-            raise InputError(
-                f"cannot be read as {encoding or 'UTF-16'}; name another --encoding", number
-            ) from None
-        if not line:
-            return
-        if len(line) >= _MAX_RECORD_BYTES:
-            raise InputError(f"is longer than {_MAX_RECORD_BYTES >> 20} MiB, the largest record", number)
-        if warn_about_loss and (line.endswith((b"\n", b"\r")) or line.isspace()):
-            warn_about_loss = False
-            warn(_BINARY_LOSS)
-        line = line.removesuffix(b"\n").removesuffix(b"\r")
-        if encoding != _BINARY:
-            # Concatenated files may have a byte-order mark on any line.
-            line = line.removeprefix(codecs.BOM_UTF8)
-            _check_text(line, number)
-        if line.strip():
-            yield number, line
-
-
-def _check_text(line: bytes, number: int) -> None:
-    if line.isascii():
-        return
-    try:
-        line.decode()
-    except UnicodeDecodeError:
-        raise InputError(
-            "has a byte that is not UTF-8, as files in Latin-1 and Windows-1252 have; use --encoding cp1252, or "
-            "--whole-file to send a binary file as one record",
-            number,
-        ) from None
-
-
-def _line_source(stream: Any, encoding: str | None) -> Callable[[int], bytes]:
-    """Return a `readline` function for the stream's encoding and line endings."""
-    readline: Callable[[int], bytes] = stream.readline
-    if encoding == _BINARY:
-        return readline
-    head = stream.peek()
-    if encoding is None:
-        if head.startswith((codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE)):
-            encoding = "utf-32"
-        elif head.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-            encoding = "utf-16"
-        elif 0 in head[:2] and head[:2] != b"\0\0":
-            encoding = "utf-16-be" if head[0] == 0 else "utf-16-le"
-        elif b"\n" in head or b"\r" not in head[:-1]:
-            return readline
-    # The input needs transcoding, or its lines end with a lone carriage return.
-    errors = "strict" if encoding else "surrogateescape"
-    text = io.TextIOWrapper(stream, encoding or "utf-8", errors, newline=None)
-    return lambda limit: text.readline(limit).encode("utf-8", errors)
-
-
-def _line_reader(key: str | None, separator: str | None, headers: Headers) -> Callable[[bytes], Record]:
-    if separator is None:
-        fixed = None if key is None else key.encode()
-        return lambda line: Record(line, fixed, headers)
-    between = separator.replace("\\t", "\t").encode()
-    if not between:
-        raise click.UsageError("--key-separator is empty; give the text between key and value, such as :")
-
-    def split(line: bytes) -> Record:
-        record_key, delimiter, value = line.partition(between)
-        if not delimiter:
-            raise InputError(f"has no {separator!r} between key and value")
-        return Record(value, record_key, headers)
-
-    return split
-
-
-def _encoding_reader(read: Callable[[bytes], Record], encoder: Encoder) -> Callable[[bytes], Record]:
-    def encode(line: bytes) -> Record:
-        record = read(line)
-        return record._replace(key=encoder.key(record.key), value=encoder.value(record.value))
-
-    return encode if encoder.is_active else read
-
-
-def _header(text: str) -> tuple[str, str | bytes | None]:
-    if is_spelled("-P") and "=" not in text and text:
-        return text, None  # kcat splits only at `=`, and sends a header without a value.
-    if _is_rpk() and (pair := re.fullmatch(r"([^:=]+)[:=](.*)", text, re.DOTALL)):
-        return pair[1].strip(), pair[2].strip().encode()
-    name, delimiter, value = text.partition("=" if "=" in text else ":")
-    if not delimiter or not name:
-        raise click.UsageError(f"--header {text}: expected NAME=VALUE")
-    return name, value.encode()
-
-
-def parse_json(line: bytes, common: Headers, encoder: Encoder | None = None) -> Record:
-    """Parse a line in the format of `consume --json`. Raises InputError or SchemaError."""
-    from strandline_cluster.validation.schema import did_you_mean
-
-    try:
-        found = exact_json.loads(line, unique_names=bool(encoder and encoder.value_subject))
-    except ValueError as error:
-        raise InputError(
-            f"is not a JSON object ({error}); --json expects one object per line, as `jq -c .` or `jq -c .[]` print"
-        ) from None
-    if not isinstance(found, dict):
-        raise InputError("is not a JSON object; without --json, lines are sent as they are")
-    encoder = encoder if encoder is not None and encoder.is_active else None
-    for name in found:
-        if name in _DECODING_FIELDS and encoder is None:
-            raise InputError(
-                f"has the unknown field {name!r}; to copy records, consume them without --schema-registry and --key-type"
-            )
-        if name not in _FIELDS + _IGNORED_FIELDS + _DECODING_FIELDS:
-            raise InputError(
-                f"has the unknown field {name!r}{did_you_mean(name, _FIELDS)}; to send whole objects, omit --json"
-            )
-    if "value" not in found and "valueBase64" not in found:
-        raise InputError('has no "value"; to send whole objects, omit --json')
-    headers, timestamp = (
-        _json_headers(found.get("headers") or []),
-        _json_timestamp_ms(found.get("timestamp") or 0),
-    )
-    return Record(
-        _encoded(found, "value", encoder),
-        _encoded(found, "key", encoder),
-        [*common, *headers],
-        timestamp,
-        found.get("partition") is not None,
-    )
-
-
-def _json_headers(headers: object) -> Headers:
-    """Parse a list of headers, or an object with a value for each name. Raises InputError."""
-    if isinstance(headers, dict):
-        if headers.keys() in ({"key", "value"}, {"key", "valueBase64"}):
-            raise InputError(
-                'has "headers" that could be one header or two; write [{"key": "...", "value": ...}]'
-            )
-        headers = [{"key": name, "value": value} for name, value in headers.items()]
-    if not isinstance(headers, list) or not all(map(_is_header, headers)):
-        raise InputError(
-            'has "headers" that are neither an object nor a list of {"key": "...", "value": ...}'
-        )
-    return [(header["key"], _json_bytes(header, "value")) for header in headers]
-
-
-def _json_timestamp_ms(timestamp: object) -> int:
-    """Parse milliseconds since 1970, or a time in ISO 8601. Raises InputError."""
-    if isinstance(timestamp, str) and re.match(r"\s*[0-9]{4}-", timestamp):
-        return _iso_timestamp_ms(timestamp.strip())
-    digits = timestamp.text if isinstance(timestamp, exact_json.Number) else timestamp
-    if isinstance(digits, str) and re.fullmatch(r"[0-9]{1,19}", digits):
-        timestamp = int(digits)
-    if not isinstance(timestamp, int) or isinstance(timestamp, bool) or not 0 <= timestamp < 1 << 63:
-        raise InputError(_INVALID_TIMESTAMP)
-    if timestamp in _LIKE_SECONDS:
-        # As milliseconds, this is a date in early 1970, so retention would delete the record immediately.
-        raise InputError('has a "timestamp" in seconds; write milliseconds')
-    return timestamp
-
-
-def _iso_timestamp_ms(text: str) -> int:
-    try:
-        moment = datetime.fromisoformat(re.sub(r" ?UTC$", "Z", text.upper()))
-    except ValueError:
-        raise InputError(_INVALID_TIMESTAMP) from None
-    if moment.tzinfo is None:
-        # A file may come from any time zone, and a stored timestamp cannot be corrected.
-        raise InputError(
-            'has a "timestamp" without a time zone; write 2026-12-24T18:00:00Z for UTC, or end it with +01:00'
-        )
-    timestamp_ms = (moment - datetime.fromtimestamp(0, UTC)) // timedelta(milliseconds=1)
-    if timestamp_ms <= 0:  # librdkafka replaces 0 with the current time.
-        raise InputError(
-            'has a "timestamp" that is not after 1970-01-01T00:00:00Z; remove it to use the current time'
-        )
-    return timestamp_ms
-
-
-def _encoded(fields: dict[str, Any], name: str, encoder: Encoder | None) -> bytes | None:
-    """Return the key or the value. One that `consume` could not decode is sent as it was stored."""
-    data = _json_bytes(fields, name)
-    if encoder is None or f"{name}Base64" in fields or f"{name}Error" in fields:
-        return data
-    if data is None:
-        if name not in fields or fields.get(f"{name}Schema") is None:
-            return None
-        data = b"null"  # A null that a schema decoded is not a tombstone.
-    return encoder.field(name, fields[name], data, fields.get(f"{name}Schema"))
-
-
-def _is_header(header: object) -> bool:
-    name = header.get("key") if isinstance(header, dict) else None
-    return isinstance(name, str) and not _SURROGATE.search(name)
-
-
-def _json_bytes(fields: dict[str, Any], name: str) -> bytes | None:
-    if f"{name}Base64" in fields:
-        try:
-            return base64.b64decode(fields[f"{name}Base64"], validate=True)
-        except (binascii.Error, TypeError, ValueError):
-            raise InputError(f'has a "{name}Base64" that is not valid Base64') from None
-    value = fields.get(name)
-    if value is None:
-        return None
-    try:
-        return value.encode() if isinstance(value, str) else exact_json.dumps(value)
-    except ValueError as error:
-        raise InputError(
-            f'has a "{name}" that cannot be written as UTF-8 JSON ({error}); use "{name}Base64"'
-        ) from None

@@ -100,9 +100,12 @@ class Outcomes:
     def __init__(self) -> None:
         self.written_count = 0
         self.failures: dict[int, Failure] = {}
+        """The records that were not acknowledged, by their number."""
         self._pending: dict[int, _Pending] = {}
+        """The records that wait for their outcome, by their number, with the oldest first."""
         self._sent_count = 0
         self.last_line: Line | None = None
+        """The line that was sent last."""
 
     @property
     def has_pending(self) -> bool:
@@ -113,17 +116,20 @@ class Outcomes:
         """Note a record that is about to be sent, and return its number."""
         number = self._sent_count
         self._pending[number] = _Pending(line, now)
-        self._sent_count, self.last_line = number + 1, line
+        self._sent_count += 1
+        self.last_line = line
         return number
 
     def acknowledge(self, number: int) -> None:
         """Note that a record is written, unless it has an outcome already."""
-        if self._pending.pop(number, None) is not None:
+        pending = self._pending.pop(number, None)
+        if pending is not None:
             self.written_count += 1
 
     def fail(self, number: int, outcome: Outcome, reason: str) -> None:
         """Note a failure, unless the record has an outcome already."""
-        if (pending := self._pending.pop(number, None)) is not None:
+        pending = self._pending.pop(number, None)
+        if pending is not None:
             self.failures[number] = Failure(pending.line, outcome, reason)
 
     def abandon(self, reason: str) -> None:
@@ -151,11 +157,13 @@ class Outcomes:
         unknown = [str(lines) for lines in ranges if lines.outcome is Outcome.UNKNOWN]
         not_written = [str(lines) for lines in ranges if lines.outcome is Outcome.NOT_WRITTEN]
         not_written.append(f"everything after {self.last_line}")
-        first = ranges[0].first
-        has_later_records = self.written_count > min(self.failures)
+        # A record's number is also the count of the records before it.
+        is_written_after_failure = self.written_count > min(self.failures)
         report = []
-        if self.written_count:
-            report.append(f"written: everything {'else' if has_later_records else f'before {first}'}")
+        if is_written_after_failure:
+            report.append("written: everything else")
+        elif self.written_count:
+            report.append(f"written: everything before {ranges[0].first}")
         if unknown:
             report.append(f"unknown: {', '.join(unknown)}")
         report.append(f"not written: {', '.join(not_written)}")
@@ -168,13 +176,14 @@ class Outcomes:
 
     def _ranges(self) -> list[_Range]:
         ranges: list[_Range] = []
-        previous = None
-        for number, (line, outcome, _) in sorted(self.failures.items()):
+        for number, failure in sorted(self.failures.items()):
+            line, outcome = failure.line, failure.outcome
+            follows_failure = number - 1 in self.failures
             if len(ranges) > _MAX_RANGES:
+                # The last range absorbs all further lines, whatever their outcome is.
                 ranges[-1] = _Range(ranges[-1].first, line, Outcome.UNKNOWN)
-            elif previous == number - 1 and ranges[-1].outcome is outcome:
+            elif follows_failure and ranges[-1].outcome is outcome:
                 ranges[-1] = ranges[-1]._replace(last=line)
             else:
                 ranges.append(_Range(line, line, outcome))
-            previous = number
         return ranges

@@ -15,7 +15,7 @@ from confluent_kafka import Consumer, Message, Producer, TopicPartition
 from tests.harness.commands import strandline
 from tests.harness.dev_cluster import DevCluster, is_descendant
 
-from strandline_cli.commands.consume import format_text
+from strandline_cli.commands.consume_records import format_text
 from strandline_cli.console.records import parse_search
 from strandline_cli.dev.console import PORT_OFFSET, DevConsole
 from strandline_cli.store.layout import DataDir

@@ -21,7 +21,8 @@ from strandline_cli.client.admin.acls import Acl
 from strandline_cli.client.connection import Target, explain
 from strandline_cli.client.positions import Kind, Position, parse
 from strandline_cli.commands import acls
-from strandline_cli.commands.produce import InputError, parse_json, read_lines
+from strandline_cli.commands.produce_input import InputError, read_lines
+from strandline_cli.commands.produce_json import parse_json
 from strandline_cli.commands.topic_contents import describe_retention
 from strandline_cli.main import main
 
