@@ -8,10 +8,11 @@ from __future__ import annotations
 import asyncio
 import re
 import time
+from collections import Counter
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 import click
 
@@ -54,6 +55,7 @@ from strandline_cluster.store import NotFound
 from strandline_cluster.validation.quantity import parse_time_ms
 from strandline_operator.controller.status.conditions import plural
 
+T = TypeVar("T")
 Command = Callable[..., Any]
 _MAX_REASSIGNMENTS = 20
 
@@ -74,110 +76,178 @@ def status(output: str, target: Target) -> None:
     if target.server:
         _show_remote_status(target, output)
         return
-    data_dir = target.existing_data_dir
+    _show_stored_status(target.existing_data_dir, output)
 
-    async def show(store: SqliteStore) -> None:
-        cluster = await _get(store, CLUSTER, await store.cluster_name(CLUSTER_NAME))
-        topic_objects, _ = await store.list(TOPIC)
-        slices = await read_slices(store)
-        leases = summary.read_leases((await store.list(LEASE))[0])
-        layout = DataDir(data_dir)
-        running = layout.in_use()
-        leads = summary.leads(slices)
-        marks = summary.broker_marks(Cluster.from_object(cluster), await _state(store, cluster))
-        brokers = [
-            _broker_row(layout, lease, leads, supervised=running, mark=marks.get(lease.broker_id, ""))
-            for lease in leases
-        ]
-        rebalances = [Rebalance.from_object(obj) for obj in (await store.list(REBALANCE))[0]]
-        others = [kind for kind, info in KINDS.items() if info.declared and kind not in (CLUSTER, TOPIC)]
-        # A Rebalance that is merely running has a line of its own.
-        declared = [
-            obj
-            for kind in others
-            for obj in (await store.list(kind))[0]
-            if summary.condition(obj.get("status") or {}, "Ready").get("reason") != Reason.REBALANCING
-        ]
-        declared += await namespaced_objects(store)
-        found = {
-            "running": running,
-            "cluster": cluster,
-            "brokers": [
-                dict(zip(map(str.lower, summary.BROKER_COLUMNS), row, strict=True)) for row in brokers
-            ],
-            "topics": len(topic_objects) + len(summary.declaring_tenants(slices)),
-            "withoutTopicObject": summary.without_topic_object(
-                slices, map(summary.topic_name, topic_objects)
-            ),
-            "deleted": sorted({s.topic_name for s in slices if s.deleting}),
-            "rebalances": [
-                summary.rebalance_line(rebalance, slices)
-                for rebalance in rebalances
-                if summary.is_active(rebalance)
-            ],
-            "reassignments": summary.reassignments(slices),
-            "problems": summary.problems([cluster, *topic_objects, *declared]),
+
+@dataclass(frozen=True, slots=True)
+class _StoredStatus:
+    """The health of a local cluster, as its store reports it."""
+
+    is_running: bool
+    cluster: Object
+    brokers: list[summary.Row]
+    """The cells for `summary.BROKER_COLUMNS`."""
+    topic_count: int
+    slices: Sequence[PartitionSet]
+    without_topic_object: Sequence[str]
+    deleted_topics: Sequence[str]
+    """The topics that are hidden from clients, but not purged yet."""
+    rebalance_lines: Sequence[str]
+    reassignment_lines: Sequence[str]
+    problem_lines: Sequence[str]
+
+    @property
+    def cluster_name(self) -> str:
+        return str(self.cluster["metadata"]["name"])
+
+    def to_json(self) -> Object:
+        broker_fields = [column.lower() for column in summary.BROKER_COLUMNS]
+        return {
+            "running": self.is_running,
+            "cluster": self.cluster,
+            "brokers": [dict(zip(broker_fields, row, strict=True)) for row in self.brokers],
+            "topics": self.topic_count,
+            "withoutTopicObject": self.without_topic_object,
+            "deleted": self.deleted_topics,
+            "rebalances": self.rebalance_lines,
+            "reassignments": self.reassignment_lines,
+            "problems": self.problem_lines,
         }
-        if not print_object(output, found, [f"cluster/{cluster['metadata']['name']}"]):
-            _print_status(found, brokers, summary.partition_count(slices))
 
-    with_store(data_dir, show)
+
+def _show_stored_status(data_dir: Path, output: str) -> None:
+    health = with_store(data_dir, lambda store: _read_status(store, DataDir(data_dir)))
+    if not print_object(output, health.to_json(), [f"cluster/{health.cluster_name}"]):
+        _print_status(health)
+
+
+async def _read_status(store: SqliteStore, layout: DataDir) -> _StoredStatus:
+    cluster = await _get(store, CLUSTER, await store.cluster_name(CLUSTER_NAME))
+    topic_objects, _ = await store.list(TOPIC)
+    slices = await read_slices(store)
+    lease_objects, _ = await store.list(LEASE)
+    leases = summary.read_leases(lease_objects)
+    is_running = layout.in_use()
+    leads = summary.leads(slices)
+    marks = summary.broker_marks(Cluster.from_object(cluster), await _read_state(store, cluster))
+    broker_rows = [
+        _broker_row(layout, lease, leads, supervised=is_running, mark=marks.get(lease.broker_id, ""))
+        for lease in leases
+    ]
+    rebalance_objects, _ = await store.list(REBALANCE)
+    rebalances = [Rebalance.from_object(obj) for obj in rebalance_objects]
+    other_objects = await _read_other_declared_objects(store)
+    return _StoredStatus(
+        is_running=is_running,
+        cluster=cluster,
+        brokers=broker_rows,
+        topic_count=len(topic_objects) + len(summary.declaring_tenants(slices)),
+        slices=slices,
+        without_topic_object=summary.without_topic_object(slices, map(summary.topic_name, topic_objects)),
+        deleted_topics=sorted({slice_.topic_name for slice_ in slices if slice_.deleting}),
+        rebalance_lines=[
+            summary.rebalance_line(rebalance, slices)
+            for rebalance in rebalances
+            if summary.is_active(rebalance)
+        ],
+        reassignment_lines=summary.reassignments(slices),
+        problem_lines=summary.problems([cluster, *topic_objects, *other_objects]),
+    )
+
+
+async def _read_other_declared_objects(store: SqliteStore) -> list[Object]:
+    """Return the objects whose problems `status` reports, besides the Cluster and the Topics of its namespace."""
+    declared = []
+    for kind, info in KINDS.items():
+        if not info.declared or kind in (CLUSTER, TOPIC):
+            continue
+        objects, _ = await store.list(kind)
+        for obj in objects:
+            ready = summary.condition(obj.get("status") or {}, "Ready")
+            # A Rebalance that is merely running has a line of its own.
+            if ready.get("reason") != Reason.REBALANCING:
+                declared.append(obj)
+    return [*declared, *await namespaced_objects(store)]
+
+
+def _print_status(health: _StoredStatus) -> None:
+    reported = health.cluster.get("status") or {}
+    ready = summary.condition(reported, "Ready").get("status", "Unknown")
+    if not health.is_running:
+        click.echo("the cluster is not running; this is its last state. Start it with: strandline dev")
+    click.echo(
+        f"cluster {health.cluster_name}: ready {ready}, {plural(health.topic_count, 'topic')}, "
+        f"{plural(summary.partition_count(health.slices), 'partition')}, "
+        f"{reported.get('underReplicated', '?')} under-replicated, "
+        f"{reported.get('underMinIsr', '?')} under min.insync.replicas, "
+        f"{reported.get('offline', '?')} offline, {reported.get('reassigning', '?')} being reassigned"
+    )
+    click.echo(format_table(summary.BROKER_COLUMNS, health.brokers))
+    if bucket_line := summary.bucket_line(reported):
+        click.echo(bucket_line)
+    for tenant in reported.get("tenants") or ():
+        click.echo(summary.tenant_line(tenant))
+    if health.without_topic_object:
+        click.echo(
+            f"without a Topic object (re-apply one to manage it): {', '.join(health.without_topic_object)}"
+        )
+    if health.deleted_topics:
+        click.echo(f"deleted, waiting for the end of the grace period: {', '.join(health.deleted_topics)}")
+    for line in health.problem_lines:
+        click.echo(printable(line))
+    for line in health.rebalance_lines:
+        click.echo(line)
+    for line in health.reassignment_lines[:_MAX_REASSIGNMENTS]:
+        click.echo(f"reassigning {line}")
+    unlisted_count = len(health.reassignment_lines) - _MAX_REASSIGNMENTS
+    if unlisted_count > 0:
+        click.echo(f"and {unlisted_count} more (strandline status -o json shows all)")
+
+
+@dataclass(frozen=True, slots=True)
+class _RemoteStatus:
+    """What a Kafka client can see of a cluster. Only `under_replicated` and `offline` include the internal topics."""
+
+    brokers: list[_Broker]
+    topic_count: int
+    partition_count: int
+    under_replicated: int
+    offline: int
+
+    def to_json(self) -> Object:
+        return {
+            "brokers": [broker.object for broker in self.brokers],
+            "topics": self.topic_count,
+            "partitions": self.partition_count,
+            "underReplicated": self.under_replicated,
+            "offline": self.offline,
+        }
 
 
 def _show_remote_status(target: Target, output: str) -> None:
-    """Show what a Kafka client can see of a cluster."""
-    brokers = _remote_brokers(target)
-    topics = target.metadata().topics.values()
-    parts = [part for topic in topics for part in topic.partitions.values()]
-    found: dict[str, Any] = {
-        "brokers": [broker.object for broker in brokers],
-        "topics": sum(topic.topic not in INTERNAL_TOPICS for topic in topics),
-        "partitions": sum(len(topic.partitions) for topic in topics if topic.topic not in INTERNAL_TOPICS),
-        "underReplicated": sum(len(part.isrs) < len(part.replicas) for part in parts),
-        "offline": sum(part.leader < 0 for part in parts),
-    }
-    if print_object(output, found, [f"broker/{broker.row[0]}" for broker in brokers]):
+    health = _read_remote_status(target)
+    if print_object(output, health.to_json(), [f"broker/{broker.id}" for broker in health.brokers]):
         return
     click.echo(
-        f"{target.server}: {plural(len(brokers), 'broker')}, {plural(found['topics'], 'topic')}, "
-        f"{plural(found['partitions'], 'partition')}, "
-        f"{found['underReplicated']} under-replicated, {found['offline']} offline"
+        f"{target.server}: {plural(len(health.brokers), 'broker')}, {plural(health.topic_count, 'topic')}, "
+        f"{plural(health.partition_count, 'partition')}, "
+        f"{health.under_replicated} under-replicated, {health.offline} offline"
     )
-    click.echo(format_table(brokers[0].columns, [broker.row for broker in brokers]))
+    click.echo(format_table(health.brokers[0].columns, [broker.row for broker in health.brokers]))
 
 
-def _print_status(found: dict[str, Any], brokers: list[summary.Row], partitions: int) -> None:
-    shown = found["cluster"].get("status") or {}
-    ready = summary.condition(shown, "Ready").get("status", "Unknown")
-    if not found["running"]:
-        click.echo("the cluster is not running; this is its last state. Start it with: strandline dev")
-    click.echo(
-        f"cluster {found['cluster']['metadata']['name']}: ready {ready}, {plural(found['topics'], 'topic')}, "
-        f"{plural(partitions, 'partition')}, "
-        f"{shown.get('underReplicated', '?')} under-replicated, {shown.get('underMinIsr', '?')} under min.insync.replicas, "
-        f"{shown.get('offline', '?')} offline, {shown.get('reassigning', '?')} being reassigned"
+def _read_remote_status(target: Target) -> _RemoteStatus:
+    remote_brokers = _remote_brokers(target)
+    topics = target.metadata().topics.values()
+    user_topics = [topic for topic in topics if topic.topic not in INTERNAL_TOPICS]
+    partitions = [partition for topic in topics for partition in topic.partitions.values()]
+    return _RemoteStatus(
+        brokers=remote_brokers,
+        topic_count=len(user_topics),
+        partition_count=sum(len(topic.partitions) for topic in user_topics),
+        under_replicated=sum(len(partition.isrs) < len(partition.replicas) for partition in partitions),
+        offline=sum(partition.leader < 0 for partition in partitions),
     )
-    click.echo(format_table(summary.BROKER_COLUMNS, brokers))
-    bucket = summary.bucket_line(shown)
-    if bucket:
-        click.echo(bucket)
-    for tenant in shown.get("tenants") or ():
-        click.echo(summary.tenant_line(tenant))
-    if found["withoutTopicObject"]:
-        click.echo(
-            f"without a Topic object (re-apply one to manage it): {', '.join(found['withoutTopicObject'])}"
-        )
-    if found["deleted"]:
-        click.echo(f"deleted, waiting for the end of the grace period: {', '.join(found['deleted'])}")
-    for line in found["problems"]:
-        click.echo(printable(line))
-    for line in found["rebalances"]:
-        click.echo(line)
-    moving = found["reassignments"]
-    for line in moving[:_MAX_REASSIGNMENTS]:
-        click.echo(f"reassigning {line}")
-    if len(moving) > _MAX_REASSIGNMENTS:
-        click.echo(f"and {len(moving) - _MAX_REASSIGNMENTS} more (strandline status -o json shows all)")
 
 
 def _broker_row(
@@ -195,8 +265,9 @@ def _has_expired(lease: BrokerLease) -> bool:
     return time.time_ns() // 1_000_000 > parse_time_ms(lease.renew_time) + lease.lease_duration_ms
 
 
-async def _state(store: SqliteStore, cluster: Object) -> ClusterState | None:
-    states = [ClusterState.from_object(obj) for obj in (await store.list(CLUSTER_STATE))[0]]
+async def _read_state(store: SqliteStore, cluster: Object) -> ClusterState | None:
+    objects, _ = await store.list(CLUSTER_STATE)
+    states = [ClusterState.from_object(obj) for obj in objects]
     return next((state for state in states if state.cluster == cluster["metadata"]["name"]), None)
 
 
@@ -217,11 +288,15 @@ def brokers() -> None:
 @cluster_options
 def list_brokers(names: Sequence[str], output: str, target: Target) -> None:
     """List all brokers, or those with these ids."""
-    found = _find_brokers(names, target)
-    shown = listed([broker.object for broker in found], one=len(names) == 1)
-    if not print_object(output, shown, (f"broker/{broker.row[0]}" for broker in found)):
-        columns = found[0].columns[: None if output == WIDE else found[0].narrow] if found else ()
-        click.echo(format_table(columns, [broker.row[: len(columns)] for broker in found]))
+    selected = _find_brokers(names, target)
+    if _print_broker_objects(selected, output, single=len(names) == 1):
+        return
+    columns: summary.Row = ()
+    if selected:
+        columns = selected[0].columns
+        if output != WIDE:
+            columns = columns[: selected[0].narrow_column_count]
+    click.echo(format_table(columns, [broker.row[: len(columns)] for broker in selected]))
 
 
 @brokers.command("describe")
@@ -230,75 +305,93 @@ def list_brokers(names: Sequence[str], output: str, target: Target) -> None:
 @cluster_options
 def describe_brokers(names: Sequence[str], output: str, target: Target) -> None:
     """Show the details of brokers."""
-    found = _find_brokers(names, target)
-    shown = listed([broker.object for broker in found], one=len(names) == 1)
-    if print_object(output, shown, (f"broker/{broker.row[0]}" for broker in found)):
+    selected = _find_brokers(names, target)
+    if _print_broker_objects(selected, output, single=len(names) == 1):
         return
-    for broker in found:
+    for broker in selected:
         for column, value in zip(broker.columns, broker.row, strict=True):
             click.echo(f"{column.capitalize() + ':':14}{printable(value)}".rstrip())
 
 
 class _Broker(NamedTuple):
-    """One broker as an object and as a table row. The default table has the first `narrow` columns."""
+    """One broker as an object and as a table row. Local and remote clusters have different columns."""
 
     object: dict[str, Any]
+    """The document that `-o json` prints."""
     columns: summary.Row
     row: summary.Row
-    narrow: int
+    narrow_column_count: int
+    """The number of leading columns that the table shows without `-o wide`."""
+
+    @property
+    def id(self) -> str:
+        return self.row[0]
+
+
+def _print_broker_objects(selected: Sequence[_Broker], output: str, *, single: bool) -> bool:
+    """Print the brokers if `output` is a machine-readable format, and return whether it is."""
+    document = listed([broker.object for broker in selected], one=single)
+    return print_object(output, document, (f"broker/{broker.id}" for broker in selected))
 
 
 def _find_brokers(names: Sequence[str], target: Target) -> list[_Broker]:
     """Return the brokers with these ids, or all brokers. Raises ClickException for an unknown id."""
-    found = _remote_brokers(target) if target.server else _stored_brokers(target.existing_data_dir)
-    numbers = [re.sub(r"^.*-(?=\d+$)", "", name) for name in names]
-    known = {broker.row[0]: broker for broker in found}
-    for number in numbers:
-        if number not in known:
-            raise click.ClickException(f"there is no broker {number}; list them with: strandline brokers")
-    return [known[number] for number in dict.fromkeys(numbers)] if numbers else found
+    if target.server:
+        all_brokers = _remote_brokers(target)
+    else:
+        data_dir = target.existing_data_dir
+        all_brokers = with_store(data_dir, lambda store: _stored_brokers(store, DataDir(data_dir)))
+    if not names:
+        return all_brokers
+    # A name such as `demo-2` or `broker-2` ends with the broker's id.
+    broker_ids = [re.sub(r"^.*-(?=\d+$)", "", name) for name in names]
+    brokers_by_id = {broker.id: broker for broker in all_brokers}
+    for broker_id in broker_ids:
+        if broker_id not in brokers_by_id:
+            raise click.ClickException(f"there is no broker {broker_id}; list them with: strandline brokers")
+    return [brokers_by_id[broker_id] for broker_id in dict.fromkeys(broker_ids)]
 
 
-def _stored_brokers(data_dir: Path) -> list[_Broker]:
-    found: list[_Broker] = []
-
-    async def read(store: SqliteStore) -> None:
-        leads = summary.leads(await read_slices(store))
-        cluster = await _get(store, CLUSTER, await store.cluster_name(CLUSTER_NAME))
-        marks = summary.broker_marks(Cluster.from_object(cluster), await _state(store, cluster))
-        layout = DataDir(data_dir)
-        columns = (*summary.BROKER_COLUMNS, "INCARNATION", "GENERATION", "RENEWED")
-        for obj in (await store.list(LEASE))[0]:
-            for lease in summary.read_leases([obj]):
-                mark = marks.get(lease.broker_id, "")
-                row = _broker_row(layout, lease, leads, supervised=layout.in_use(), mark=mark)
-                more = (lease.incarnation or "(stopped)", str(lease.generation), str(lease.renew_time))
-                found.append(_Broker(obj, columns, (*row, *more), len(row)))
-
-    with_store(data_dir, read)
-    return sorted(found, key=lambda broker: int(broker.row[0]))
+async def _stored_brokers(store: SqliteStore, layout: DataDir) -> list[_Broker]:
+    leads = summary.leads(await read_slices(store))
+    cluster = await _get(store, CLUSTER, await store.cluster_name(CLUSTER_NAME))
+    marks = summary.broker_marks(Cluster.from_object(cluster), await _read_state(store, cluster))
+    columns = (*summary.BROKER_COLUMNS, "INCARNATION", "GENERATION", "RENEWED")
+    lease_objects, _ = await store.list(LEASE)
+    stored_brokers = []
+    for obj in lease_objects:
+        for lease in summary.read_leases([obj]):
+            mark = marks.get(lease.broker_id, "")
+            row = _broker_row(layout, lease, leads, supervised=layout.in_use(), mark=mark)
+            wide_cells = (lease.incarnation or "(stopped)", str(lease.generation), str(lease.renew_time))
+            stored_brokers.append(_Broker(obj, columns, (*row, *wide_cells), narrow_column_count=len(row)))
+    return sorted(stored_brokers, key=lambda broker: int(broker.id))
 
 
 def _remote_brokers(target: Target) -> list[_Broker]:
     admin = target.admin()
     cluster = result_of(admin.describe_cluster(request_timeout=TIMEOUT_S))
-    leads: dict[int, int] = {}
+    led_partitions: Counter[int] = Counter()
     for topic in admin.list_topics(timeout=TIMEOUT_S).topics.values():
-        for part in topic.partitions.values():
-            leads[part.leader] = leads.get(part.leader, 0) + 1
-    found = []
+        led_partitions.update(partition.leader for partition in topic.partitions.values())
+    columns = ("BROKER", "ADDRESS", "RACK", "LEADS", "CONTROLLER")
+    remote_brokers = []
     for node in sorted(cluster.nodes, key=lambda node: int(node.id)):
-        fields = {
+        address = f"{node.host}:{node.port}"
+        leads = led_partitions[node.id]
+        is_controller = cluster.controller is not None and cluster.controller.id == node.id
+        document = {
             "broker": node.id,
-            "address": f"{node.host}:{node.port}",
+            "address": address,
             "rack": node.rack,
-            "leads": leads.get(node.id, 0),
-            "controller": cluster.controller is not None and cluster.controller.id == node.id,
+            "leads": leads,
+            "controller": is_controller,
         }
-        cells = {**fields, "rack": node.rack or "", "controller": str(fields["controller"]).lower()}
-        row = tuple(map(str, cells.values()))
-        found.append(_Broker(fields, tuple(map(str.upper, fields)), row, len(row) - 1))
-    return found
+        row = (str(node.id), address, node.rack or "", str(leads), str(is_controller).lower())
+        remote_brokers.append(
+            _Broker(document, columns, row, narrow_column_count=columns.index("CONTROLLER"))
+        )
+    return remote_brokers
 
 
 # -- the cluster ------------------------------------------------------------------------------------------------------
@@ -392,21 +485,25 @@ def _print_partitions(slices: Sequence[PartitionSet], contents: TopicContents) -
 
 
 def _describe_object(obj: Object, slices: Sequence[PartitionSet], *, with_yaml: bool) -> None:
-    head = {
-        key: obj["metadata"][key] for key in ("name", "labels", "annotations") if obj["metadata"].get(key)
+    metadata = obj["metadata"]
+    reported = obj.get("status") or {}
+    document = {
+        "kind": obj["kind"],
+        "metadata": {key: metadata[key] for key in ("name", "labels", "annotations") if metadata.get(key)},
+        "spec": obj["spec"],
+        # The conditions follow as lines of text.
+        "status": {key: value for key, value in reported.items() if key != "conditions"},
     }
-    shown = {"kind": obj["kind"], "metadata": head, "spec": obj["spec"]}
-    shown["status"] = {key: value for key, value in (obj.get("status") or {}).items() if key != "conditions"}
     if with_yaml:
-        click.echo(to_yaml(shown))
+        click.echo(to_yaml(document))
     elif obj["spec"]:
         policy = obj["spec"].get("deletionPolicy", "Retain")
         click.echo(
             printable(
-                f"Topic object {head['name']}, deletionPolicy {policy}; -o wide shows its spec and status"
+                f"Topic object {metadata['name']}, deletionPolicy {policy}; -o wide shows its spec and status"
             )
         )
-    for entry in (obj.get("status") or {}).get("conditions") or ():
+    for entry in reported.get("conditions") or ():
         line = f"{entry['type']}={entry['status']} {entry['reason']}: {entry['message']}"
         click.echo(printable(line.rstrip(": ")))
     if slices and not slices[0].config:
@@ -424,29 +521,32 @@ def with_current_readiness(
     data_dir: Path, columns: Sequence[str], rows: Sequence[summary.Row]
 ) -> list[summary.Row]:
     """Replace READY and REASON in a table if the cluster is stopped, because the stored status is then outdated."""
-    if DataDir(data_dir).in_use():
+    if DataDir(data_dir).in_use() or "READY" not in columns:
         return list(rows)
-    stopped = {"READY": "False", "REASON": "the cluster is not running"}
-    return [
-        tuple(
+    return [_as_stopped(columns, row) for row in rows]
+
+
+def _as_stopped(columns: Sequence[str], row: summary.Row) -> summary.Row:
+    cells = []
+    for column, cell in zip(columns, row, strict=True):
+        if column == "READY":
+            cells.append("False")
+        elif column == "REASON":
             # An earlier problem stays visible, because it will still apply after the next start.
-            cell if column == "REASON" and cell else stopped.get(column, cell)
-            for column, cell in zip(columns, row, strict=True)
-        )
-        if "READY" in columns
-        else row
-        for row in rows
-    ]
+            cells.append(cell or "the cluster is not running")
+        else:
+            cells.append(cell)
+    return tuple(cells)
 
 
-def with_store(data_dir: Path, show: Callable[[SqliteStore], Coroutine[Any, Any, None]]) -> None:
-    """Run a function with a cluster's store. Raises ClickException if there is no store."""
+def with_store(data_dir: Path, work: Callable[[SqliteStore], Coroutine[Any, Any, T]]) -> T:
+    """Run a function with a cluster's store, and return its result. Raises ClickException if there is no store."""
 
-    async def run() -> None:
+    async def run() -> T:
         async with open_store(data_dir) as store:
-            await show(store)
+            return await work(store)
 
-    asyncio.run(run())
+    return asyncio.run(run())
 
 
 async def _get(store: SqliteStore, kind: str, name: str) -> Object:
@@ -459,10 +559,11 @@ async def _get(store: SqliteStore, kind: str, name: str) -> Object:
 
 async def read_slices(store: SqliteStore) -> list[PartitionSet]:
     """Read all PartitionSets. A malformed one is reported and skipped."""
-    found = []
-    for obj in (await store.list(PARTITION_SET))[0]:
+    objects, _ = await store.list(PARTITION_SET)
+    slices = []
+    for obj in objects:
         try:
-            found.append(PartitionSet.from_object(obj))
+            slices.append(PartitionSet.from_object(obj))
         except MALFORMED as error:
             click.echo(f"PartitionSet {obj['metadata']['name']} cannot be read: {error!r}", err=True)
-    return found
+    return slices

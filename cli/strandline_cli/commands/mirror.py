@@ -1,4 +1,11 @@
-"""`strandline mirror`: copies topics from another cluster with the same offsets, and promotes them."""
+"""`strandline mirror`: copies topics from another cluster with the same offsets, and promotes them.
+
+A mirrored topic is read-only in the target cluster. Its *promotion* ends the copying and makes it writable. The commands
+store a request for that, and a *copier* (`strandline_cli.mirror.copier`) carries it out.
+
+With --filename and --source, each command creates a copier of its own. With --name, `status` and `promote` instead use a
+Mirror on Kubernetes (`mirror_resource`), whose pod runs the copier.
+"""
 
 from __future__ import annotations
 
@@ -9,10 +16,10 @@ import logging
 import re
 import signal
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 import click
 
@@ -28,7 +35,7 @@ from strandline_cli.mirror.errors import RequestError, problem_of
 from strandline_cli.mirror.plan import Plan, PlannedTopic, make_plan
 from strandline_cli.mirror.spec import MirrorSpec, Selector, SpecError
 from strandline_cli.mirror.state import Topic
-from strandline_cli.mirror.status import MirrorStatus, Reason, TopicState, TopicStatus
+from strandline_cli.mirror.status import MirrorStatus, Problem, Reason, TopicState, TopicStatus
 from strandline_cli.output import (
     WIDE,
     confirm,
@@ -58,7 +65,9 @@ class _Arguments:
 
     file: Path
     source: Callable[[], Endpoint]
+    """Loads the source's settings. Each call reads the properties file again, because it may have changed."""
     target: Callable[[], Endpoint]
+    """The same for the target."""
 
     def manifest(self) -> Any:
         return read_manifest(self.file, "Mirror")
@@ -97,24 +106,25 @@ def _mirror_options(command: Command) -> Command:
     def run(filename: Path | None, source: str | None, target: Target, **options: Any) -> Any:
         context = click.get_current_context()
         alternative = ", or only --name for a Mirror on Kubernetes" if "name" in options else ""
-        name, namespace = options.pop("name", None), options.pop("namespace", None)
+        name = options.pop("name", None)
+        namespace = options.pop("namespace", None)
         if name and not (filename or source):
             return command(arguments=MirrorResource(name, namespace), **options)
         if name or namespace or filename is None or not source:
             raise click.UsageError(f"pass --filename and --source{alternative}")
-        is_address = re.search(r":[0-9]+$", source) and not Path(source).exists()
+        is_address = re.search(r":[0-9]+$", source) is not None and not Path(source).exists()
 
         def load_source() -> Endpoint:
             return Endpoint(source) if is_address else Endpoint.from_file(Path(source))
 
         load_source().validate()
         # The addresses of a local cluster come from its store, which cannot be read inside an event loop.
-        first = Endpoint(target.addresses, target.settings)
-        first.validate()
+        initial_target = Endpoint(target.addresses, target.settings)
+        initial_target.validate()
 
         def load_target() -> Endpoint:
             try:
-                return Endpoint(first.servers, target_of(context).settings)
+                return Endpoint(initial_target.servers, target_of(context).settings)
             except click.UsageError as error:
                 raise CommandError(error.message) from None
 
@@ -152,61 +162,65 @@ mirror.add_command(serve)
 @_mirror_options
 def plan(topic_manifests: bool, output: str, arguments: _Arguments) -> None:
     """Show what a mirror would copy and skip, which permissions it lacks and where it would stall. This changes nothing."""
-    found = arguments.call(make_plan)
+    mirror_plan = arguments.call(make_plan)
     if topic_manifests:
-        reference = arguments.manifest()["spec"].get("clusterRef")
-        click.echo("\n---\n".join(to_yaml(_topic_manifest(topic, reference)) for topic in found.topics))
-    elif not print_object(output, found.to_json(), (topic.name for topic in found.topics)):
-        _print_plan(found, wide=output == WIDE)
-    for warning in found.warnings:
+        cluster_ref = arguments.manifest()["spec"].get("clusterRef")
+        click.echo(
+            "\n---\n".join(to_yaml(_topic_manifest(topic, cluster_ref)) for topic in mirror_plan.topics)
+        )
+    elif not print_object(output, mirror_plan.to_json(), (topic.name for topic in mirror_plan.topics)):
+        _print_plan(mirror_plan, wide=output == WIDE)
+    for warning in mirror_plan.warnings:
         warn(warning)
-    if found.problems:
+    if mirror_plan.problems:
         lines = [
-            f"  {problem.reason}: {printable(problem.message)}" for problem in dict.fromkeys(found.problems)
+            f"  {problem.reason}: {printable(problem.message)}"
+            for problem in dict.fromkeys(mirror_plan.problems)
         ]
         raise click.ClickException("\n".join(["the mirror cannot copy everything:", *lines]))
 
 
-def _topic_manifest(topic: PlannedTopic, reference: object) -> dict[str, Any]:
+def _topic_manifest(topic: PlannedTopic, cluster_ref: object) -> dict[str, Any]:
     from strandline_cluster.model.names import topic_object_name
 
     name = topic_object_name(topic.name)
-    spec = {"clusterRef": reference} if reference else {}
-    spec |= {"topicName": topic.name} if name != topic.name else {}
-    spec |= {"partitions": topic.partitions, "config": topic.settings}
+    spec: dict[str, Any] = {}
+    if cluster_ref:
+        spec["clusterRef"] = cluster_ref
+    if name != topic.name:
+        spec["topicName"] = topic.name
+    spec["partitions"] = topic.partitions
+    spec["config"] = topic.settings
     return {"apiVersion": API_VERSION, "kind": "Topic", "metadata": {"name": name}, "spec": spec}
 
 
-def _print_plan(found: Plan, *, wide: bool) -> None:
-    if not found.topics:
+def _plan_row(topic: PlannedTopic) -> tuple[object, ...]:
+    size = "unknown" if topic.size_bytes is None else format_bytes(topic.size_bytes)
+    action = "continue" if topic.exists else "create"
+    return topic.name, topic.partitions, size, action, ",".join(topic.skipped) or None
+
+
+def _print_plan(mirror_plan: Plan, *, wide: bool) -> None:
+    if not mirror_plan.topics:
         return
     print_table(
-        ("TOPIC", "PARTITIONS", "SIZE", "ACTION", "SKIPPED-SETTINGS"),
-        (
-            (
-                topic.name,
-                topic.partitions,
-                "unknown" if topic.size_bytes is None else format_bytes(topic.size_bytes),
-                "continue" if topic.exists else "create",
-                ",".join(topic.skipped) or None,
-            )
-            for topic in found.topics
-        ),
+        ("TOPIC", "PARTITIONS", "SIZE", "ACTION", "SKIPPED-SETTINGS"), map(_plan_row, mirror_plan.topics)
     )
-    click.echo(printable(f"Groups: {', '.join(found.groups) or 'none'}"))
-    if found.acls or found.skipped_acls:
+    click.echo(printable(f"Groups: {', '.join(mirror_plan.groups) or 'none'}"))
+    if mirror_plan.acls or mirror_plan.skipped_acls:
         click.echo(
-            f"ACLs: {len(found.acls)} to copy, {found.skipped_acls} on the cluster or on other names to skip"
+            f"ACLs: {len(mirror_plan.acls)} to copy, {mirror_plan.skipped_acls} on the cluster or on other names to skip"
         )
-    for rule in found.acls if wide else ():
-        click.echo(printable(f"  {rule}"))
-    if found.deleted_acls:
+    if wide:
+        for rule in mirror_plan.acls:
+            click.echo(printable(f"  {rule}"))
+    if mirror_plan.deleted_acls:
         click.echo("ACLs to delete, unless a User declares them:")
-    for rule in found.deleted_acls:
+    for rule in mirror_plan.deleted_acls:
         click.echo(printable(f"  {rule}"))
-    if found.users:
+    if mirror_plan.users:
         click.echo(
-            printable(f"Users that need a password, a certificate or a token: {', '.join(found.users)}")
+            printable(f"Users that need a password, a certificate or a token: {', '.join(mirror_plan.users)}")
         )
 
 
@@ -234,29 +248,55 @@ def run(arguments: _Arguments) -> None:
 
 async def _supervise(copier: Copier, arguments: _Arguments) -> None:
     """Apply changes of the manifest, and log new problems and the progress."""
-    known: set[tuple[str, str]] = set()
-    progress_at, manifest_error = 0.0, ""
+    progress_log = _ProgressLog()
+    last_manifest_error = ""
     while True:
         await asyncio.sleep(_REPORT_S)
-        status = copier.status()
-        problems = status.all_problems()
+        mirror_status = copier.status()
+        problems = mirror_status.all_problems()
         try:
             copier.update(arguments.spec())
-            manifest_error = ""
+            last_manifest_error = ""
         except (click.ClickException, CommandError) as error:
-            if error.message != manifest_error:
+            if error.message != last_manifest_error:
                 logger.warning("%s; the previous manifest still applies", printable(error.message))
-            manifest_error = error.message
-        # A message begins with its subject. The rest may change with every retry.
-        current = {(problem.reason.value, problem.message.partition(":")[0]): problem for problem in problems}
-        for key in sorted(current.keys() - known):
-            logger.warning("%s: %s", key[0], printable(current[key].message))
-        if copier.ready and (time.monotonic() >= progress_at or (known and not current)):
-            progress_at = time.monotonic() + _PROGRESS_S
-            lag = "unknown" if status.lag is None else status.lag
-            topics, size = plural(len(status.topics), "topic"), format_bytes(status.copied_bytes)
-            logger.info("%s, lag %s, %s copied, %s", topics, lag, size, plural(len(current), "problem"))
-        known = set(current)
+            last_manifest_error = error.message
+        progress_log.update(mirror_status, problems, is_ready=copier.ready)
+
+
+class _ProblemKey(NamedTuple):
+    """Identifies a problem across retries, which may change the rest of its message."""
+
+    reason: str
+    subject: str
+    """The part of the message before the first colon."""
+
+
+class _ProgressLog:
+    """Logs each problem when it appears. Logs the progress at intervals, and when the last problem has ended."""
+
+    def __init__(self) -> None:
+        self._logged_problems: set[_ProblemKey] = set()
+        self._next_progress_at = 0.0
+
+    def update(self, mirror_status: MirrorStatus, problems: Iterable[Problem], *, is_ready: bool) -> None:
+        messages = {}
+        for problem in problems:
+            subject, _, _ = problem.message.partition(":")
+            messages[_ProblemKey(problem.reason.value, subject)] = problem.message
+        for key in sorted(messages.keys() - self._logged_problems):
+            logger.warning("%s: %s", key.reason, printable(messages[key]))
+        has_recovered = bool(self._logged_problems) and not messages
+        if is_ready and (time.monotonic() >= self._next_progress_at or has_recovered):
+            self._next_progress_at = time.monotonic() + _PROGRESS_S
+            logger.info(
+                "%s, lag %s, %s copied, %s",
+                plural(len(mirror_status.topics), "topic"),
+                "unknown" if mirror_status.lag is None else mirror_status.lag,
+                format_bytes(mirror_status.copied_bytes),
+                plural(len(messages), "problem"),
+            )
+        self._logged_problems = set(messages)
 
 
 @mirror.command()
@@ -268,16 +308,17 @@ def status(output: str, arguments: _Arguments | MirrorResource) -> None:
     if isinstance(arguments, MirrorResource):
         arguments.show(output)
         return
-    found = arguments.call(_inspect)
-    if not print_object(output, found.to_json(), (topic.name for topic in found.topics)):
-        click.echo(report.render(found.to_json(), partitions=output == WIDE))
+    mirror_status = arguments.call(_inspect)
+    if not print_object(output, mirror_status.to_json(), (topic.name for topic in mirror_status.topics)):
+        click.echo(report.render(mirror_status.to_json(), partitions=output == WIDE))
 
 
 async def _inspect(copier: Copier) -> MirrorStatus:
-    found = await copier.inspect()
-    if problem := copier.mirror.problem("target") or copier.mirror.problem("promotions"):
+    mirror_status = await copier.inspect()
+    problem = copier.mirror.problem("target") or copier.mirror.problem("promotions")
+    if problem:
         raise click.ClickException(problem.message)
-    return found
+    return mirror_status
 
 
 @mirror.command()
@@ -304,94 +345,114 @@ def promote(
 
     The topics of one prefix are promoted together. A promotion cannot be undone.
     """
-    if bool(names) == everything or "" in names:
+    has_one_selection = bool(names) != everything
+    if not has_one_selection or "" in names:
         raise click.UsageError("name the topics or their prefix, or pass --all")
     if cancel and (force or wait):
         raise click.UsageError("--cancel cannot be combined with --force or --wait")
-    limit_s = timeout or (_FORCE_TIMEOUT_S if force else None)
+    timeout_s = timeout
+    if timeout_s is None and force:
+        timeout_s = _FORCE_TIMEOUT_S
+    should_wait = wait or timeout_s is not None
     if isinstance(arguments, MirrorResource):
         if cancel:
             arguments.cancel(names)
         else:
-            arguments.promote(
-                names, force=force, yes=yes, wait=wait or limit_s is not None, timeout_s=limit_s
-            )
-        return
-    if force:
-        losses = arguments.call(lambda copier: _preview(copier, names))
-        click.echo(
-            "\n".join(["A forced promotion gives up:", *(f"  {printable(text)}" for text in losses)]),
-            err=True,
-        )
-        confirm("Promote?", yes=yes)
-    selected = arguments.call(lambda copier: _request(copier, names, force=force, cancel=cancel))
-    if cancel:
-        click.echo(f"promotion of {plural(len(selected), 'topic')} cancelled")
-    elif wait or force or timeout:
-        for topic in arguments.call(lambda copier: _wait(copier, selected, limit_s)):
-            click.echo(printable(f"topic {topic.name} promoted"))
-            for text in topic.given_up:
-                click.echo(printable(f"  {text}"))
+            arguments.promote(names, force=force, yes=yes, wait=should_wait, timeout_s=timeout_s)
+    elif cancel:
+        cancelled_names = arguments.call(lambda copier: _cancel_requests(copier, names))
+        click.echo(f"promotion of {plural(len(cancelled_names), 'topic')} cancelled")
     else:
+        _promote(arguments, names, force=force, yes=yes, wait=should_wait, timeout_s=timeout_s)
+
+
+def _promote(
+    arguments: _Arguments, names: Sequence[str], *, force: bool, yes: bool, wait: bool, timeout_s: int | None
+) -> None:
+    if force:
+        losses = arguments.call(lambda copier: _forced_losses(copier, names))
+        lines = [f"  {printable(text)}" for text in losses]
+        click.echo("\n".join(["A forced promotion gives up:", *lines]), err=True)
+        confirm("Promote?", yes=yes)
+    selected_names = arguments.call(lambda copier: _store_requests(copier, names, force=force))
+    if not wait:
         click.echo(
-            f"promotion of {plural(len(selected), 'topic')} requested; follow it with: strandline mirror status"
+            f"promotion of {plural(len(selected_names), 'topic')} requested; follow it with: strandline mirror status"
         )
+        return
+    promoted_topics = arguments.call(lambda copier: _wait(copier, selected_names, timeout_s))
+    for topic in promoted_topics:
+        click.echo(printable(f"topic {topic.name} promoted"))
+        for text in topic.given_up:
+            click.echo(printable(f"  {text}"))
 
 
 def _select(copier: Copier, names: Sequence[str], *, force: bool) -> dict[Topic, Selector]:
     """Return the request for each named topic. A name that no topic has is a prefix."""
     topics = copier.mirror.topics
-    found = {}
-    for name in names or [""]:
-        request = Selector(name, name not in topics, force)
+    requests = {}
+    selected_names = names or [""]  # The empty prefix matches every topic.
+    for name in selected_names:
+        is_prefix = name not in topics
+        request = Selector(name, is_prefix, force)
         matching = [topic for topic in topics.values() if request.matches(topic.name)]
         if not matching:
             raise click.ClickException(
                 f"the mirror has no topic {name}; list them with: strandline mirror status"
             )
+        has_copied_topic = any(topic.partitions for topic in matching)
         for topic in matching:
             if topic.partitions:
-                found[topic] = request
-                continue
-            problems = [
-                tracked.problem
-                for tracked in (topic.mismatch, *topic.step_problems.values())
-                if tracked.problem
-            ]
-            message = (
-                problems[0].message
-                if problems
-                else f"{topic.name} is not copied yet; use: strandline mirror run"
-            )
-            if not force or topic.follows or not any(other.partitions for other in matching):
-                raise click.ClickException(message)
-            warn(f"{message}; it is left out")
-    return found
+                requests[topic] = request
+            elif force and has_copied_topic and not topic.follows:
+                warn(f"{_why_not_copied(topic)}; it is left out")
+            else:
+                raise click.ClickException(_why_not_copied(topic))
+    return requests
 
 
-async def _preview(copier: Copier, names: Sequence[str]) -> list[str]:
-    found = await _inspect(copier)
-    selected = {topic.name for topic in _select(copier, names, force=True) if not topic.promoted}
-    return [
-        text
-        for topic in found.topics
-        if topic.name in selected
-        for text in (*rules.losses(topic.name, topic.partitions), *topic.differences)
-    ]
+def _why_not_copied(topic: Topic) -> str:
+    for tracked in (topic.mismatch, *topic.step_problems.values()):
+        if tracked.problem:
+            return tracked.problem.message
+    return f"{topic.name} is not copied yet; use: strandline mirror run"
 
 
-async def _request(copier: Copier, names: Sequence[str], *, force: bool, cancel: bool) -> set[str]:
-    """Store or delete the requests, and return the names of the topics."""
+async def _forced_losses(copier: Copier, names: Sequence[str]) -> list[str]:
+    """Return a sentence for each thing that a forced promotion of these topics would give up."""
+    mirror_status = await _inspect(copier)
+    selected_names = {topic.name for topic in _select(copier, names, force=True) if not topic.promoted}
+    losses: list[str] = []
+    for topic in mirror_status.topics:
+        if topic.name in selected_names:
+            losses.extend(rules.losses(topic.name, topic.partitions))
+            losses.extend(topic.differences)
+    return losses
+
+
+async def _discover(copier: Copier) -> None:
+    """Let the copier find its topics. Raises ClickException if it has a problem with the target."""
     await copier.discover()
     if problem := copier.mirror.problem("target"):
         raise click.ClickException(problem.message)
-    # Like `force`, a cancellation leaves out topics that the target lacks, because no request can be stored for them.
-    selected = _select(copier, names, force=force or cancel)
+
+
+async def _store_requests(copier: Copier, names: Sequence[str], *, force: bool) -> set[str]:
+    """Request the promotion of topics, and return their names, including those that are already promoted."""
+    await _discover(copier)
+    selected = _select(copier, names, force=force)
     pending = {topic: request for topic, request in selected.items() if not topic.promoted}
-    if not cancel:
-        if pending:
-            await copier.promotions.store_requests(pending)
-        return {topic.name for topic in selected}
+    if pending:
+        await copier.promotions.store_requests(pending)
+    return {topic.name for topic in selected}
+
+
+async def _cancel_requests(copier: Copier, names: Sequence[str]) -> set[str]:
+    """Delete the requests of the topics that are not promoted yet, and return their names."""
+    await _discover(copier)
+    # Like `force`, a cancellation leaves out topics that the target lacks, because no request can be stored for them.
+    selected = _select(copier, names, force=True)
+    pending = [topic for topic in selected if not topic.promoted]
     for topic in selected:
         if topic.promoted and not pending:
             raise click.ClickException(f"{topic.name} is already promoted")
@@ -399,7 +460,7 @@ async def _request(copier: Copier, names: Sequence[str], *, force: bool, cancel:
             warn(f"{topic.name} is already promoted")
         elif any(entry.matches(topic.name) for entry in copier.mirror.spec.promote):
             raise click.ClickException(f"{topic.name} is listed in spec.promote; remove it there")
-    await copier.promotions.cancel_requests(list(pending))
+    await copier.promotions.cancel_requests(pending)
     return {topic.name for topic in pending}
 
 
@@ -407,37 +468,57 @@ async def _wait(copier: Copier, names: set[str], timeout_s: int | None) -> list[
     """Run a second copier for these topics until they are promoted, because the first may have been lost."""
     copier.restrict(names)
     started = time.monotonic()
-    shown: set[Reason] = set()
-    warned: set[str] = set()
+    notices = _WaitNotices()
     async with asyncio.TaskGroup() as tasks:
         task = tasks.create_task(copier.run())
         while timeout_s is None or time.monotonic() < started + timeout_s:
             await asyncio.sleep(_POLL_S)
-            found = copier.status()
-            topics = [topic for topic in found.topics if topic.name in names]
-            if (
-                copier.ready
-                and len(topics) == len(names)
-                and all(topic.state is TopicState.PROMOTED for topic in topics)
-            ):
-                with contextlib.suppress(RequestError):  # the next round retries
-                    topics = [topic for topic in (await copier.outcome()).topics if topic.name in names]
+            mirror_status = copier.status()
+            topics = [topic for topic in mirror_status.topics if topic.name in names]
+            promoted_count = sum(topic.state is TopicState.PROMOTED for topic in topics)
+            if copier.ready and promoted_count == len(names):
+                with contextlib.suppress(RequestError):  # The next round retries.
+                    outcome = await copier.outcome()
                     task.cancel()
-                    for text in (text for topic in topics for text in topic.differences):
-                        warn(text)
-                    return topics
-            # A promotion does not wait for this problem, and ends it.
-            for topic in topics:
-                for problem in topic.problems:
-                    if problem.reason is Reason.SETTINGS_DIFFER and topic.name not in warned:
-                        warned.add(topic.name)
-                        warn(problem.message)
-            waiting = [*found.problems, *(blocker for topic in topics for blocker in topic.blockers)]
-            for problem in waiting if time.monotonic() > started + _REPORT_S else ():
-                if problem.reason not in shown:
-                    shown.add(problem.reason)
-                    click.echo(printable(f"waiting: {problem.message}"), err=True)
+                    promoted_topics = [topic for topic in outcome.topics if topic.name in names]
+                    _warn_about_differences(promoted_topics)
+                    return promoted_topics
+            notices.warn_about_settings(topics)
+            if time.monotonic() > started + _REPORT_S:
+                notices.show_blockers(mirror_status, topics)
         task.cancel()
     raise click.ClickException(
         f"not promoted within {timeout_s} s; the request still applies until you repeat the command with --cancel"
     )
+
+
+def _warn_about_differences(topics: Sequence[TopicStatus]) -> None:
+    for topic in topics:
+        for difference in topic.differences:
+            warn(difference)
+
+
+class _WaitNotices:
+    """Prints the problems that appear while a promotion is awaited, without repeating them."""
+
+    def __init__(self) -> None:
+        self._warned_topics: set[str] = set()
+        self._shown_reasons: set[Reason] = set()
+
+    def warn_about_settings(self, topics: Sequence[TopicStatus]) -> None:
+        """Warn once for each topic whose settings differ. A promotion does not wait for this problem, and ends it."""
+        for topic in topics:
+            for problem in topic.problems:
+                if problem.reason is Reason.SETTINGS_DIFFER and topic.name not in self._warned_topics:
+                    self._warned_topics.add(topic.name)
+                    warn(problem.message)
+
+    def show_blockers(self, mirror_status: MirrorStatus, topics: Sequence[TopicStatus]) -> None:
+        """Print what the promotion is waiting for, once for each reason."""
+        blockers = list(mirror_status.problems)
+        for topic in topics:
+            blockers.extend(topic.blockers)
+        for blocker in blockers:
+            if blocker.reason not in self._shown_reasons:
+                self._shown_reasons.add(blocker.reason)
+                click.echo(printable(f"waiting: {blocker.message}"), err=True)

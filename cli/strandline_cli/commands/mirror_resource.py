@@ -75,21 +75,24 @@ class MirrorResource:
         )
         click.echo(f"mirror/{self.name}: promotion requested in spec.promote")
 
-        def show(reason: str) -> None:
+        def show_reason(reason: str) -> None:
             click.echo(f"waiting: {printable(reason)}", err=True)
 
-        async def wait_for_it(store: ClusterStore) -> Object:
+        async def wait_until_promoted(store: ClusterStore) -> Object:
             try:
                 async with asyncio.timeout(timeout_s):
-                    return await resource.wait_for_promotion(store, self.name, generation, selectors, show)
+                    return await resource.wait_for_promotion(
+                        store, self.name, generation, selectors, show_reason
+                    )
             except TimeoutError:
                 raise click.ClickException(
                     f"not promoted within {timeout_s} s; the request applies until you repeat the command with --cancel"
                 ) from None
 
         if wait:
+            promoted_mirror = _with_store(self.namespace, wait_until_promoted)
             # The conditions are omitted, because the operator may not have seen this report yet.
-            click.echo(render(resource.report_of(_with_store(self.namespace, wait_for_it)), partitions=force))
+            click.echo(render(resource.report_of(promoted_mirror), partitions=force))
 
     def cancel(self, names: Sequence[str]) -> None:
         """Remove entries from `spec.promote`."""
@@ -104,10 +107,11 @@ class MirrorResource:
 
 
 def _print(mirror: Object, output: str) -> None:
-    name, status = mirror["metadata"]["name"], mirror.get("status") or {}
+    name = mirror["metadata"]["name"]
+    status = mirror.get("status") or {}
     report = resource.report_of(mirror)
-    # The conditions are stale as well if the operator is down.
-    if report and time.time() - parse_time_ms(report["observedAt"]) / 1000 > STALE_AFTER_S:
+    # The report's age is checked here, because the conditions are stale as well if the operator is down.
+    if report and _age_s(report["observedAt"]) > STALE_AFTER_S:
         warn(f"the copier has not reported since {report['observedAt']}, so the current lag is unknown")
     if print_object(output, status, [f"mirror/{name}"]):
         return
@@ -117,6 +121,10 @@ def _print(mirror: Object, output: str) -> None:
     if report:
         click.echo(f"the copier's last report, of {printable(report.get('observedAt', ''))}:")
         click.echo(render(report, partitions=output == WIDE))
+
+
+def _age_s(timestamp: str) -> float:
+    return time.time() - parse_time_ms(timestamp) / 1000
 
 
 def _with_store(namespace: str | None, work: Callable[[ClusterStore], Awaitable[T]]) -> T:

@@ -19,7 +19,7 @@ from typing import Any
 
 import click
 
-from strandline_cli.commands.words import Kinds
+from strandline_cli.commands.words import Kinds, asks_for_help
 from strandline_cli.output import (
     MACHINE_FORMATS,
     WIDE,
@@ -61,6 +61,7 @@ _DELETION_WARNINGS = {
     TOPIC: "with deletionPolicy Delete, its records are purged after the grace period",
     USER: "its password and its ACLs, including Deny rules, are deleted with it",
 }
+# The key in click's `Context.meta` that says whether the command line has --namespace.
 _IN_NAMESPACE = "strandline.in_namespace"
 _data_dir_option = click.option(
     "--data-dir", type=click.Path(path_type=Path), default=DEFAULT_DATA_DIR, show_default=True
@@ -93,7 +94,9 @@ class _Users:
         if name not in self.usernames:
             return False
         claim_count = list(self.usernames.values()).count(name)
-        return claim_count > 1 or (claim_count == 0 and name not in self.logins)
+        if claim_count == 0:
+            return name not in self.logins
+        return claim_count > 1
 
 
 def _kinds() -> dict[str, str]:
@@ -105,22 +108,30 @@ class _AllKinds(Kinds):
     """Adds the kinds of `KINDS` to those that have their own commands."""
 
     def names(self) -> Mapping[str, str]:
-        kinds = {
-            plural: kind for plural, kind in _kinds().items() if self.name != "delete" or KINDS[kind].declared
-        }
-        return {
-            **self._table,
-            **{plural: f"{kind} objects." for plural, kind in kinds.items() if plural not in self._table},
-        }
+        names = dict(self._table)
+        for plural, kind in _kinds().items():
+            supports_verb = self.name != "delete" or KINDS[kind].declared
+            if supports_verb:
+                names.setdefault(plural, f"{kind} objects.")
+        return names
 
     def load(self, ctx: click.Context, name: str) -> click.Command | None:
-        kind, dedicated = _kinds().get(name), super().load(ctx, name)
-        if kind in (TOPIC, USER) and ctx.meta.get(_IN_NAMESPACE):
-            dedicated = None  # The other commands know only the Cluster's namespace.
-        if kind is None or (dedicated is not None and kind != USER):
+        """Return the kind's dedicated command, such as `topics list`, or else a generic one."""
+        kind = _kinds().get(name)
+        dedicated = super().load(ctx, name)
+        if kind is None:
             return dedicated
-        generic = {"get": _get, "describe": _describe, "delete": _delete}[str(self.name)](kind)
-        return generic if dedicated is None else _UsersCommand(generic, dedicated)
+        # The dedicated commands know only the Cluster's namespace.
+        is_in_other_namespace = kind in (TOPIC, USER) and ctx.meta.get(_IN_NAMESPACE)
+        if dedicated is None or is_in_other_namespace:
+            return self._generic_command(kind)
+        if kind == USER:
+            return _UsersCommand(self._generic_command(kind), dedicated)
+        return dedicated
+
+    def _generic_command(self, kind: str) -> click.Command:
+        builders = {"get": _get_command, "describe": _describe_command, "delete": _delete_command}
+        return builders[str(self.name)](kind)
 
     def unknown_message(self, word: str) -> str:
         plural = get.resolve_name(word) if isinstance(get, Kinds) else None
@@ -133,24 +144,39 @@ class _AllKinds(Kinds):
 
     def _default_params(self, ctx: click.Context, args: Sequence[str]) -> Mapping[str, Any]:
         params = super()._default_params(ctx, args)
-        return {"words": params["names"] or (), **params} if ctx.meta.get(_IN_NAMESPACE) else params
+        if ctx.meta.get(_IN_NAMESPACE):
+            # The generic command calls its arguments `names`, but the callers expect `words`.
+            return {"words": params["names"] or (), **params}
+        return params
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Treat the only name in `describe users` as a topic's if there may be such a topic."""
-        ctx.meta[_IN_NAMESPACE] = any(word.partition("=")[0] in ("-n", "--namespace") for word in args)
-        is_ambiguous = self._default and not ctx.meta[_IN_NAMESPACE]
-        if is_ambiguous and not ctx.resilient_parsing and not set(args) & set(ctx.help_option_names):
-            params = self._default_params(ctx, args)
-            words: Sequence[str] = params["words"] or []
-            if len(words) == 1 and self.resolve_name(words[0]) not in (None, *self._table):
-                data_dir = Path(params["data_dir"] or DEFAULT_DATA_DIR)
-                if (
-                    params["server"]
-                    or params["properties"]
-                    or asyncio.run(_may_have_topic(data_dir, words[0]))
-                ):
-                    args = [self._default, *args]
+        ctx.meta[_IN_NAMESPACE] = _has_any_option(args, ("-n", "--namespace"))
+        if self._names_topic_like_kind(ctx, args):
+            args = [self._default, *args]
         return super().parse_args(ctx, args)
+
+    def _names_topic_like_kind(self, ctx: click.Context, args: Sequence[str]) -> bool:
+        """Return whether the only argument is the name of a generic kind, and may also be that of a topic."""
+        if not self._default or ctx.meta[_IN_NAMESPACE]:
+            return False
+        if ctx.resilient_parsing or asks_for_help(ctx, args):
+            return False
+        params = self._default_params(ctx, args)
+        words: Sequence[str] = params["words"] or []
+        if len(words) != 1:
+            return False
+        plural = self.resolve_name(words[0])
+        if plural is None or plural in self._table:
+            return False
+        if params["server"] or params["properties"]:
+            return True  # The generic commands cannot read a remote cluster.
+        data_dir = Path(params["data_dir"] or DEFAULT_DATA_DIR)
+        return asyncio.run(_may_have_topic(data_dir, words[0]))
+
+
+def _has_any_option(args: Sequence[str], names: Sequence[str]) -> bool:
+    return any(word.partition("=")[0] in names for word in args)
 
 
 class _UsersCommand(click.Command):
@@ -163,24 +189,34 @@ class _UsersCommand(click.Command):
     def make_context(
         self, info_name: str | None, args: list[str], parent: click.Context | None = None, **extra: object
     ) -> click.Context:
-        chosen = self._logins
-        if not any(word.partition("=")[0] in ("--file", "--server", "--properties") for word in args):
-            params = self._objects.make_context(info_name, list(args), parent, resilient_parsing=True).params
-            data_dir = Path(params["data_dir"] or DEFAULT_DATA_DIR)
-            if DataDir(data_dir).store_file.exists():
-                users = asyncio.run(_read_users(data_dir, DEFAULT_NAMESPACE))
-                if self._means_objects(users, params):
-                    chosen = self._objects
+        chosen = self._choose_command(info_name, args, parent)
         return chosen.make_context(info_name, args, parent, **extra)
+
+    def _choose_command(
+        self, info_name: str | None, args: list[str], parent: click.Context | None
+    ) -> click.Command:
+        # User objects exist only in the store of a data directory.
+        if _has_any_option(args, ("--file", "--server", "--properties")):
+            return self._logins
+        params = self._objects.make_context(info_name, list(args), parent, resilient_parsing=True).params
+        data_dir = Path(params["data_dir"] or DEFAULT_DATA_DIR)
+        if not DataDir(data_dir).store_file.exists():
+            return self._logins
+        users = asyncio.run(_read_users(data_dir, DEFAULT_NAMESPACE))
+        return self._objects if self._means_objects(users, params) else self._logins
 
     def _means_objects(self, users: _Users, params: Mapping[str, Sequence[str]]) -> bool:
         names = params["names"] or ()
-        if self.name == "get":  # Programs read the logins from `get users -o json`.
-            return bool(names) or (bool(users.usernames) and params["output"] not in MACHINE_FORMATS)
-        return users.means_object(names[0]) if len(names) == 1 else len(names) > 1
+        if self.name != "get":
+            # The commands for logins take exactly one name.
+            return users.means_object(names[0]) if len(names) == 1 else len(names) > 1
+        if names:
+            return True
+        # Programs read the logins from `get users -o json`.
+        return bool(users.usernames) and params["output"] not in MACHINE_FORMATS
 
 
-def _get(kind: str) -> click.Command:
+def _get_command(kind: str) -> click.Command:
     @click.command("get", help=f"List {kind} objects: all, or those with these names.")
     @click.argument("names", nargs=-1, metavar="[NAME]...")
     @output_option
@@ -198,7 +234,7 @@ def _get(kind: str) -> click.Command:
     return command
 
 
-def _describe(kind: str) -> click.Command:
+def _describe_command(kind: str) -> click.Command:
     @click.command("describe", help=f"Show the spec, status and conditions of {kind} objects.")
     @click.argument("names", nargs=-1, metavar="[NAME]...")
     @output_option
@@ -215,7 +251,7 @@ def _describe(kind: str) -> click.Command:
     return command
 
 
-def _delete(kind: str) -> click.Command:
+def _delete_command(kind: str) -> click.Command:
     @click.command("delete", help=f"Delete {kind} objects.")
     @click.argument("names", nargs=-1, required=True, metavar="NAME...")
     @dry_run_option
@@ -314,13 +350,13 @@ def _select(scope: _Scope, objects: Sequence[Object], names: Sequence[str]) -> l
 async def _delete_object(scope: _Scope, obj: Object) -> None:
     name, uid = obj["metadata"]["name"], obj["metadata"]["uid"]
     if scope.kind == CLUSTER:
-        _keep_cluster(scope.data_dir, obj)
+        _save_cluster_settings(scope.data_dir, obj)
     async with open_store(scope.data_dir) as store:
         with contextlib.suppress(NotFound, Conflict):  # The object was deleted concurrently.
             await store_in(store, scope.namespace).delete_if(scope.kind, name, uid=uid)
 
 
-def _keep_cluster(data_dir: Path, cluster: Object) -> None:
+def _save_cluster_settings(data_dir: Path, cluster: Object) -> None:
     from strandline_cli.store.deleted_cluster import keep_deleted_cluster
 
     try:
@@ -351,7 +387,9 @@ async def _may_have_topic(data_dir: Path, name: str) -> bool:
     if not DataDir(data_dir).store_file.exists():
         return True
     async with open_store(data_dir) as store:
-        objects = [*(await store.list(TOPIC))[0], *(await store.list(PARTITION_SET))[0]]
+        topics, _ = await store.list(TOPIC)
+        partition_sets, _ = await store.list(PARTITION_SET)
+    objects = [*topics, *partition_sets]
     return any(name in (obj["metadata"]["name"], obj["spec"].get("topicName")) for obj in objects)
 
 

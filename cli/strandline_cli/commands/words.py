@@ -36,6 +36,7 @@ _SYNONYMS = (
 _FOLLOW = ("tail", "logs", "subscribe")
 # `topics.strandline.io/orders`, as `kubectl get -o name` prints it.
 _KIND = re.compile(r"(\w+)(?:\.strandline\.io)?(?:/(.+))?")
+# Keys in click's `Context.meta`: the words that named the command, and the whole original command line.
 _SPELLING = "strandline.spelling"
 _ARGUMENTS = "strandline.arguments"
 
@@ -52,8 +53,18 @@ def has_option(name: str) -> bool:
     )
 
 
+def asks_for_help(ctx: click.Context, args: Sequence[str]) -> bool:
+    """Return whether the arguments include a help option."""
+    return any(word in ctx.help_option_names for word in args)
+
+
+def _is_option(word: str) -> bool:
+    return word.startswith("-")
+
+
 def _record_spelling(ctx: click.Context, word: str) -> None:
-    ctx.meta.setdefault(_SPELLING, set()).add(word if word[:1] == "-" else word.lower())
+    spelling = word if _is_option(word) else word.lower()
+    ctx.meta.setdefault(_SPELLING, set()).add(spelling)
 
 
 def files(ctx: click.Context, param: click.Parameter, incomplete: str) -> list[CompletionItem]:
@@ -81,15 +92,20 @@ class Commands(click.Group):
         known = self.names()
         if word in known:
             return word
-        if word[:2] == "--":
+        if word.startswith("--"):
             word = word[2:]
-        elif word[:1] != "-":
+        elif not _is_option(word):
             word = word.lower()
             for candidate in (word, f"{word}s", word.removesuffix("s")):
                 if candidate in known:
                     return candidate
-        synonyms = (candidate for row in _SYNONYMS if word in row or f"{word}s" in row for candidate in row)
-        return next((candidate for candidate in synonyms if candidate in known), None)
+        for row in _SYNONYMS:
+            if word not in row and f"{word}s" not in row:
+                continue
+            for synonym in row:
+                if synonym in known:
+                    return synonym
+        return None
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         """Resolve a word to a command."""
@@ -110,28 +126,49 @@ class Commands(click.Group):
         ctx.meta.setdefault(_ARGUMENTS, tuple(args))
         if args and args[0] in ("help", "version") and args[0] not in self.names():
             args = [*args[1:], f"--{args[0]}"]
-        if args and args[0][:1] == "-" and not set(args) & {*ctx.help_option_names, "--version"}:
-            # In `acls --operation delete`, the last word is a value of the default command.
-            default = self.commands.get(self._default)
-            options = [
-                option for option in (default.params if default else ()) if isinstance(option, click.Option)
-            ]
-            valued = {name for option in options if not option.is_flag for name in option.opts}
-            found = [
-                at
-                for at, word in enumerate(args)
-                if self.resolve_name(word) and not (at and args[at - 1] in valued)
-            ]
-            if found:
-                # A word after an option may be that option's value.
-                at = min(found, key=lambda at: (args[at][:1] != "-", args[at - 1][:1] == "-"))
-                _record_spelling(ctx, args[at])
-                args = [str(self.resolve_name(args[at])), *args[:at], *args[at + 1 :]]
-            elif self._default:
-                args = [self._default, *args]
-        elif not args and self._default and not ctx.resilient_parsing:
-            args = [self._default]
+        if not args:
+            if self._default and not ctx.resilient_parsing:
+                args = [self._default]
+        elif _is_option(args[0]) and not asks_for_help(ctx, args) and "--version" not in args:
+            args = self._with_command_first(ctx, args)
         return super().parse_args(ctx, args)
+
+    def _with_command_first(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Reorder arguments that start with an option. If they name no command, insert the default one."""
+        index = self._find_command_word(args)
+        if index is None:
+            return [self._default, *args] if self._default else args
+        _record_spelling(ctx, args[index])
+        return [str(self.resolve_name(args[index])), *args[:index], *args[index + 1 :]]
+
+    def _find_command_word(self, args: Sequence[str]) -> int | None:
+        """Return the index of the argument that most likely names the command, or None if no argument does."""
+        options_with_values = self._default_options_with_values()
+        candidates = []
+        for index, word in enumerate(args):
+            # In `acls --operation delete`, the last word is a value of the default command.
+            is_value = index > 0 and args[index - 1] in options_with_values
+            if self.resolve_name(word) and not is_value:
+                candidates.append(index)
+
+        def rank(index: int) -> tuple[bool, bool]:
+            """Prefer an option such as `--create`. A word that follows an option ranks lower, because it may be a value."""
+            is_plain_word = not _is_option(args[index])
+            follows_option = _is_option(args[index - 1])
+            return is_plain_word, follows_option
+
+        return min(candidates, key=rank, default=None)
+
+    def _default_options_with_values(self) -> set[str]:
+        """Return the names of the default command's options that take a value."""
+        command = self.commands.get(self._default)
+        if command is None:
+            return set()
+        names: set[str] = set()
+        for param in command.params:
+            if isinstance(param, click.Option) and not param.is_flag:
+                names.update(param.opts)
+        return names
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]
@@ -144,7 +181,10 @@ class Commands(click.Group):
         command = self.get_command(ctx, word)
         if command is None and not ctx.resilient_parsing:
             raise click.UsageError(self.unknown_message(word), ctx)
-        return self.resolve_name(word) or (command.name if command else None), command, rest
+        name = self.resolve_name(word)
+        if name is None and command is not None:
+            name = command.name  # The command is one of `elsewhere`.
+        return name, command, rest
 
     def unknown_message(self, word: str) -> str:
         """Return the error message for an unknown command."""
@@ -154,9 +194,13 @@ class Commands(click.Group):
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
         """Also complete the options of the default command."""
-        found = super().shell_complete(ctx, incomplete)
-        command = self.get_command(ctx, self._default) if self._default and incomplete[:1] == "-" else None
-        return found + command.shell_complete(ctx, incomplete) if command else found
+        items = super().shell_complete(ctx, incomplete)
+        if not self._default or not _is_option(incomplete):
+            return items
+        command = self.get_command(ctx, self._default)
+        if command is None:
+            return items
+        return items + command.shell_complete(ctx, incomplete)
 
 
 class LazyCommands(Commands):
@@ -181,7 +225,7 @@ class LazyCommands(Commands):
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
         """Complete command names or options."""
-        if incomplete[:1] == "-":
+        if _is_option(incomplete):
             return super().shell_complete(ctx, incomplete)
         shown = self.list_commands(ctx)
         return [
@@ -204,25 +248,45 @@ class Kinds(LazyCommands):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Move the kind to the front and split `kind/name`. Raises UsageError for `-f`."""
         if {"-f", "--filename"} & set(args) and not ctx.resilient_parsing:
-            right = "apply -f FILE" if self.name == "create" else f"{self.name} KIND NAME"
-            raise click.UsageError(f"{self.name} takes no files; use: strandline {right}", ctx)
-        # Only options may precede the kind.
-        for at, word in enumerate(args if args and args[0][:1] == "-" else args[:1]):
-            found = _KIND.fullmatch(word)
-            if found and self._is_kind(found[1], alone=len(args) == 1 and not found[2]):
-                named = [found[2]] if found[2] else []
-                return super().parse_args(ctx, [found[1], *args[:at], *named, *args[at + 1 :]])
-        if self._default and not ctx.resilient_parsing and not set(args) & set(ctx.help_option_names):
+            usage = "apply -f FILE" if self.name == "create" else f"{self.name} KIND NAME"
+            raise click.UsageError(f"{self.name} takes no files; use: strandline {usage}", ctx)
+        reordered = self._with_kind_first(args)
+        if reordered is not None:
+            return super().parse_args(ctx, reordered)
+        if self._default and not ctx.resilient_parsing and not asks_for_help(ctx, args):
+            # Without a kind, one name belongs to the default kind, and no name means the cluster.
             names = self._default_params(ctx, args)["words"]
             if len(names) > 1:
                 raise click.UsageError(self.unknown_message(names[0]), ctx)
-            args = [self._default if names else "clusters", *args]
+            kind = self._default if names else "clusters"
+            args = [kind, *args]
         return super().parse_args(ctx, args)
+
+    def _with_kind_first(self, args: list[str]) -> list[str] | None:
+        """Return the arguments with the kind at the front, or None if they name no kind."""
+        # Only options may precede the kind.
+        starts_with_option = bool(args) and _is_option(args[0])
+        candidates = args if starts_with_option else args[:1]
+        for index, word in enumerate(candidates):
+            match = _KIND.fullmatch(word)
+            if match is None:
+                continue
+            kind, object_name = match.groups()
+            object_names = [object_name] if object_name else []
+            if self._is_kind(kind, alone=len(args) == 1 and not object_names):
+                return [kind, *args[:index], *object_names, *args[index + 1 :]]
+        return None
 
     def _is_kind(self, word: str, *, alone: bool) -> bool:
         """Return whether a word is a kind. A single word may be a name instead, because a topic may be called `nodes`."""
-        name = self.resolve_name(word)
-        return name is not None and not (self._default and alone and name[:-1] not in word.lower())
+        plural = self.resolve_name(word)
+        if plural is None:
+            return False
+        if self._default and alone:
+            # Then only the kind's own name selects the kind, and a synonym does not.
+            singular = plural[:-1]
+            return singular in word.lower()
+        return True
 
     def _default_params(self, ctx: click.Context, args: Sequence[str]) -> Mapping[str, Any]:
         """Return the arguments as the default kind's command would parse them."""

@@ -289,7 +289,9 @@ def test_a_request_can_be_cancelled_beside_a_promoted_and_a_new_topic(tmp_path):
 
             async def request(name, *, cancel):
                 with contextlib.closing(both.new_copier()) as command:
-                    return await commands._request(command, [name], force=False, cancel=cancel)
+                    if cancel:
+                        return await commands._cancel_requests(command, [name])
+                    return await commands._store_requests(command, [name], force=False)
 
             for name in (ORDERS, "shop.done"):
                 await both.source.create(name)
@@ -367,6 +369,6 @@ def test_a_forced_promotion_fails_if_no_topic_has_been_copied(tmp_path):
                 contextlib.closing(both.new_copier()) as copier,
                 pytest.raises(click.ClickException, match="not copied yet"),
             ):
-                await commands._request(copier, ["shop."], force=True, cancel=False)
+                await commands._store_requests(copier, ["shop."], force=True)
 
     run(scenario())
