@@ -52,9 +52,10 @@ class _Plan:
 
     accepted: list[Planned]
     rejections: list[str]
+    """A message for each manifest that is not accepted."""
     topic_changes: list[TopicChange]
-    # What to write after the manifests if the user confirms them.
     approvals: list[Approval]
+    """Written after the manifests if the user confirms them, so that a shorter retention skips the grace period."""
 
 
 def _manifest_options(command: Callable[..., None]) -> Callable[..., None]:
@@ -131,18 +132,21 @@ def diff(names: Sequence[str], data_dir: Path, others: Sequence[str], force: boo
     The exit code is 0 if there are no changes, 1 if there are changes, and 2 on an error.
     """
     try:
-        changed = _show_changes(data_dir, asyncio.run(_plan(data_dir, _load_all(names, others), force=force)))
+        content = _load_all(names, others)
+        plan = asyncio.run(_plan(data_dir, content, force=force))
+        has_changes = _show_changes(data_dir, plan)
     except click.ClickException as error:
         error.exit_code = 2  # type: ignore[misc]
         raise
-    sys.exit(1 if changed else 0)
+    sys.exit(1 if has_changes else 0)
 
 
 def _load_all(names: Sequence[str], others: Sequence[str]) -> FolderContent:
     """Load the manifests of files and directories. Raises ClickException if any is invalid or there are none."""
     if others or not names:
-        wanted = " ".join(f"-f {name}" for name in (*names, *others)[:3]) or "-f FILE"
-        raise click.UsageError(f"each file needs its own -f, as in {wanted}; or pass their directory")
+        example_names = (*names, *others)[:3] or ("FILE",)
+        example = " ".join(f"-f {name}" for name in example_names)
+        raise click.UsageError(f"each file needs its own -f, as in {example}; or pass their directory")
     # Arguments may repeat or overlap, as in `-f . -f orders.yaml`.
     content = combined([_load(name) for name in dict.fromkeys(names)])
     if content.problems:
@@ -222,9 +226,14 @@ async def _approve(data_dir: Path, approvals: Sequence[Approval]) -> None:
 
 async def _lacks_listener(store: SqliteStore, user: User) -> bool:
     """Return whether a User has a password, but the running brokers have no listener that could accept it."""
-    leases = read_leases((await store.list(LEASE))[0])
-    names = {name for lease in leases if lease.held for name in lease.listeners}
-    return user.has_password and bool(names) and names <= {"PLAINTEXT", "SSL", INTERNAL_LISTENER}
+    lease_objects, _ = await store.list(LEASE)
+    listener_names: set[str] = set()
+    for lease in read_leases(lease_objects):
+        if lease.held:
+            listener_names.update(lease.listeners)
+    if not user.has_password or not listener_names:
+        return False
+    return listener_names <= {"PLAINTEXT", "SSL", INTERNAL_LISTENER}
 
 
 def _print_warnings(document: Document, change: ObjectChange) -> None:
@@ -232,8 +241,8 @@ def _print_warnings(document: Document, change: ObjectChange) -> None:
         click.echo(safe(f"warning: {label_of(document)}: {warning}"), err=True)
     for sentence in change.retention_notes():
         note(f"{label_of(document)}: {sentence}")
+    if change.outcome is not Applied.CONFIGURED:
+        return
     annotations = change.new["metadata"].get("annotations") or {}
-    if change.outcome is Applied.CONFIGURED and (
-        reminder := manifest_warning(document.key.path, annotations)
-    ):
+    if reminder := manifest_warning(document.key.path, annotations):
         warn(reminder)

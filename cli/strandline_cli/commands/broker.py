@@ -40,11 +40,12 @@ def broker(file: str | None, assignments: tuple[str, ...]) -> None:
 
 
 def _exit_with_supervisor() -> None:
-    expected = os.environ.pop(SUPERVISOR_VARIABLE, None)
-    if expected is None:
+    """If `strandline dev` has started this broker, arrange for the broker to stop when that process exits."""
+    supervisor_pid = os.environ.pop(SUPERVISOR_VARIABLE, None)
+    if supervisor_pid is None:
         return
     from strandline_broker.seams.system import terminate_with_parent
 
-    terminate_with_parent(int(expected))
-    if os.getppid() != int(expected):
+    terminate_with_parent(int(supervisor_pid))
+    if os.getppid() != int(supervisor_pid):
         raise click.ClickException("the supervisor that started this broker has already exited")

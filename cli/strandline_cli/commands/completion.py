@@ -30,6 +30,7 @@ def completion(shell: str | None) -> None:
     name = shell or Path(os.environ.get("SHELL", "")).name
     if name not in _SHELLS:
         raise click.UsageError(f"name the shell: strandline completion {'|'.join(_SHELLS)}")
-    found = get_completion_class(name)
-    assert found is not None
-    click.echo(found(click.get_current_context().find_root().command, {}, "strandline", _VARIABLE).source())
+    completion_class = get_completion_class(name)
+    assert completion_class is not None
+    root_command = click.get_current_context().find_root().command
+    click.echo(completion_class(root_command, {}, "strandline", _VARIABLE).source())

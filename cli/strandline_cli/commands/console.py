@@ -24,7 +24,7 @@ from strandline_cli.store.layout import CLUSTER_NAME, DataDir
 from strandline_cluster.store import StoreError
 
 
-def _status_url(_ctx: click.Context, _param: click.Parameter, value: str | None) -> str | None:
+def _parse_status_url(_ctx: click.Context, _param: click.Parameter, value: str | None) -> str | None:
     if value is None:
         return None
     try:
@@ -45,7 +45,7 @@ def _status_url(_ctx: click.Context, _param: click.Parameter, value: str | None)
 @click.option(
     "--status-url",
     metavar="URL",
-    callback=_status_url,
+    callback=_parse_status_url,
     help="HTTP port of any broker, for sizes, tiers, conditions and records in flight.  [default: from the cluster store]",
 )
 @click.option(
@@ -82,18 +82,21 @@ def console(
         )
     queries = Queries(target)
     if socket_fd is not None:
-        listener, token = socket.socket(fileno=socket_fd), sys.stdin.readline().strip()
+        listener = socket.socket(fileno=socket_fd)
+        token = sys.stdin.readline().strip()
         if not token:
             raise click.UsageError("--socket-fd needs a token on standard input")
     else:
         queries.connect()  # Report a wrong address or password here, instead of in the browser.
-        listener, token = _listen(port), address.new_token()
+        listener = _listen(port)
+        token = address.new_token()
     ctx = click.get_current_context()
-    typed = ctx.get_parameter_source("data_dir") is click.core.ParameterSource.COMMANDLINE
+    names_data_dir = ctx.get_parameter_source("data_dir") is click.core.ParameterSource.COMMANDLINE
+    has_local_store = names_data_dir or not target.server
     options = cluster_options_of(target, ctx.params["properties"], ctx.params["client_settings"])
 
     async def run() -> None:
-        objects = await _open_objects(target, cluster_name, namespace, local=typed or not target.server)
+        objects = await _open_objects(target, cluster_name, namespace, local=has_local_store)
         server = ConsoleServer(token, queries, BrokerStatus(status_url, objects), objects, codec, options)
         await server.start(listener)
         if socket_fd is None:
@@ -135,7 +138,8 @@ async def _open_objects(
 
 
 async def _wait_for_stop(*, watch_stdin: bool) -> None:
-    loop, stop = asyncio.get_running_loop(), asyncio.Event()
+    loop = asyncio.get_running_loop()
+    stop = asyncio.Event()
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         loop.add_signal_handler(number, stop.set)
     if watch_stdin:

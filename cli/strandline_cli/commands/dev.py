@@ -10,6 +10,7 @@ import re
 import sys
 from contextlib import ExitStack
 from pathlib import Path
+from typing import NamedTuple
 
 import click
 
@@ -42,6 +43,11 @@ from strandline_tiered.stores.bucket_url import URL_FORMS
 _WILDCARDS = ("", "0.0.0.0", "::")  # noqa: S104 - only compared, never bound
 _PLAINTEXT = "PLAINTEXT://"
 _LISTENER = re.compile(r"([A-Za-z0-9_-]+)://[^/\s,]+:([0-9]{1,5})")
+
+
+class _Address(NamedTuple):
+    host: str
+    port: int
 
 
 @click.command()
@@ -147,26 +153,28 @@ def dev(
     directory deletes its objects, as GitOps pruning would; their deletionPolicy decides whether the records are deleted
     too. Use `strandline scale` to change the number of brokers while the cluster is running.
     """
-    given = given_bucket(bucket, endpoint_url)
+    requested_bucket = given_bucket(bucket, endpoint_url)
     _check_assignments(config)
     _check_listeners(listeners)
-    plain_address, others = _split_plaintext(listeners)
+    plaintext, other_listeners = _split_plaintext(listeners)
     layout = DataDir(data_dir)
     processes: list[BrokerProcess] = []
     reserved_ports: dict[int, ExitStack] = {}
     try:
         _lock_and_prepare(layout)
         stored = _read_cluster(layout, brokers, manifests)
-        ports = choose_ports(host, port, stored.brokers, plain_address, reserved=reserved_ports)
-        location = choose_bucket(layout, given, stored, force=force_bucket, access=bucket_access(config))
+        ports = choose_ports(host, port, stored.brokers, plaintext, reserved=reserved_ports)
+        location = choose_bucket(
+            layout, requested_bucket, stored, force=force_bucket, access=bucket_access(config)
+        )
         options = DevOptions(
             brokers=_accepted_brokers(brokers, stored),
             host=host,
-            advertise=advertise or (plain_address[0] if plain_address else _default_advertised_host(host)),
+            advertise=advertise or _default_advertised_host(host, plaintext),
             data_dir=layout,
             manifests=manifests,
             flush=flush,
-            listeners=others,
+            listeners=other_listeners,
             racks=racks_of(racks),
             assignments=config,
             plain=plain or not sys.stdout.isatty(),
@@ -175,12 +183,14 @@ def dev(
             bucket=location.bucket,
             endpoint_url=location.endpoint_url,
             cluster=stored.cluster,
-            kafka_host=plain_address[0] if plain_address else None,
+            kafka_host=plaintext.host if plaintext else None,
             port=port,
-            kafka_port=plain_address[1] if plain_address else None,
+            kafka_port=plaintext.port if plaintext else None,
         )
         _print_warnings(options)
-        for process in (processes := [] if stored.suspended else make_processes(options)):
+        if not stored.suspended:
+            processes = make_processes(options)
+        for process in processes:
             process.start()
         from strandline_cli.dev.session import run_session
 
@@ -215,12 +225,12 @@ def _read_cluster(layout: DataDir, brokers: int | None, manifests: Path | None) 
 
 def _accepted_brokers(brokers: int | None, stored: Stored) -> int | None:
     """Return the number of brokers to store; None keeps the cluster's number."""
-    if not stored.scale_down_problem:
-        if stored.scale_down_warning:
-            _note(f"warning: {stored.scale_down_warning}")
-        return brokers
-    _note(f"warning: --brokers {brokers} is ignored, because {stored.scale_down_problem}")
-    return None
+    if stored.scale_down_problem:
+        _note(f"warning: --brokers {brokers} is ignored, because {stored.scale_down_problem}")
+        return None
+    if stored.scale_down_warning:
+        _note(f"warning: {stored.scale_down_warning}")
+    return brokers
 
 
 def _check_assignments(assignments: tuple[str, ...]) -> None:
@@ -253,28 +263,30 @@ def _check_values(assignments: tuple[str, ...]) -> None:
 
 def _check_listeners(listeners: tuple[str, ...]) -> None:
     for listener in listeners:
-        found = _LISTENER.fullmatch(listener)
-        if found is None:
+        match = _LISTENER.fullmatch(listener)
+        if match is None:
             raise click.UsageError(f"--listener {listener}: expected NAME://HOST:PORT")
-        if not 1 <= int(found[2]) <= 65535:
-            raise click.UsageError(f"--listener {listener}: {found[2]} is not a valid port")
-        if found[1].upper() == INTERNAL_LISTENER:
+        name, port = match.groups()
+        if not 1 <= int(port) <= 65535:
+            raise click.UsageError(f"--listener {listener}: {port} is not a valid port")
+        if name.upper() == INTERNAL_LISTENER:
             raise click.UsageError(
                 f"--listener {listener}: {INTERNAL_LISTENER} is reserved for the inter-broker listener"
             )
 
 
-def _split_plaintext(listeners: tuple[str, ...]) -> tuple[tuple[str, int] | None, tuple[str, ...]]:
+def _split_plaintext(listeners: tuple[str, ...]) -> tuple[_Address | None, tuple[str, ...]]:
     """Return the address that `--listener PLAINTEXT://...` gives, if there is one, and the other listeners."""
-    moved = [listener for listener in listeners if listener.upper().startswith(_PLAINTEXT)]
-    if len(moved) > 1:
+    plaintexts = [listener for listener in listeners if listener.upper().startswith(_PLAINTEXT)]
+    if len(plaintexts) > 1:
         raise click.UsageError(
-            f"--listener {moved[1]}: only one PLAINTEXT listener is allowed, and {moved[0]} already defines it"
+            f"--listener {plaintexts[1]}: only one PLAINTEXT listener is allowed, and {plaintexts[0]} already defines it"
         )
-    if not moved:
+    if not plaintexts:
         return None, listeners
-    host, _, port = moved[0][len(_PLAINTEXT) :].rpartition(":")
-    return (host.strip("[]"), int(port)), tuple(listener for listener in listeners if listener != moved[0])
+    host, _, port = plaintexts[0][len(_PLAINTEXT) :].rpartition(":")
+    other_listeners = tuple(listener for listener in listeners if listener != plaintexts[0])
+    return _Address(host.strip("[]"), int(port)), other_listeners
 
 
 def _print_warnings(options: DevOptions) -> None:
@@ -288,17 +300,16 @@ def _print_warnings(options: DevOptions) -> None:
 def warn_if_exposed(options: DevOptions) -> None:
     """Warn about the ports that other machines can reach without authentication."""
     kafka_host = options.host if options.kafka_host is None else options.kafka_host
-    open_ = [
-        f"{what} on {host or 'every address'}"
-        for what, host in (
-            (f"records (PLAINTEXT, port {options.ports[0][0]})", kafka_host),
-            ("status (HTTP)", options.host),
-        )
+    kafka_port, _ = options.ports[0]
+    services = {f"records (PLAINTEXT, port {kafka_port})": kafka_host, "status (HTTP)": options.host}
+    exposed = [
+        f"{service} on {host or 'every address'}"
+        for service, host in services.items()
         if not is_loopback(host)
     ]
-    if open_:
+    if exposed:
         _note(
-            f"warning: other machines need no authentication for {' and '.join(open_)}. To require authentication: "
+            f"warning: other machines need no authentication for {' and '.join(exposed)}. To require authentication: "
             "--host 127.0.0.1 --listener SASL_SSL://HOST:PORT"
         )
 
@@ -313,13 +324,15 @@ def is_loopback(host: str) -> bool:
     import socket
 
     try:
-        found = {str(entry[4][0]) for entry in socket.getaddrinfo(host, None)}
+        addresses = {str(entry[4][0]) for entry in socket.getaddrinfo(host, None)}
     except OSError:
         return False  # `choose_ports` has already reported an unresolvable host.
-    return all(ipaddress.ip_address(address).is_loopback for address in found)
+    return all(ipaddress.ip_address(address).is_loopback for address in addresses)
 
 
-def _default_advertised_host(host: str) -> str:
+def _default_advertised_host(host: str, plaintext: _Address | None) -> str:
+    if plaintext is not None:
+        return plaintext.host
     return "127.0.0.1" if host in _WILDCARDS else host
 
 

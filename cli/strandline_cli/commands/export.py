@@ -71,9 +71,9 @@ def _source_options(command: Command) -> Command:
     def run(*, target: Target, bucket: str | None, **options: Any) -> Any:
         access = {name: options.pop(name) for name in _BUCKET_PARAMETERS}
         if bucket is None:
-            _reject_typed(_BUCKET_PARAMETERS, "needs --bucket")
+            _reject_on_command_line(_BUCKET_PARAMETERS, "needs --bucket")
             return command(choose_source=functools.partial(cluster_source, target), **options)
-        _reject_typed(_BROKER_PARAMETERS, "selects brokers, so it cannot be combined with --bucket")
+        _reject_on_command_line(_BROKER_PARAMETERS, "selects brokers, so it cannot be combined with --bucket")
         if not bucket:
             raise click.UsageError(
                 "--bucket is empty; name a bucket, or remove the option to read from the brokers"
@@ -94,20 +94,25 @@ def _source_options(command: Command) -> Command:
     return cluster_options(run)
 
 
-def _reject_typed(names: Sequence[str], problem: str) -> None:
+def _reject_on_command_line(names: Sequence[str], problem: str) -> None:
+    """Raise UsageError if the command line has one of these parameters. Values from the environment are ignored."""
     ctx = click.get_current_context()
     for parameter in ctx.command.params:
-        is_typed = ctx.get_parameter_source(parameter.name or "") is click.core.ParameterSource.COMMANDLINE
-        if parameter.name in names and is_typed:
+        is_on_command_line = (
+            ctx.get_parameter_source(parameter.name or "") is click.core.ParameterSource.COMMANDLINE
+        )
+        if parameter.name in names and is_on_command_line:
             raise click.UsageError(f"{parameter.opts[-1]} {problem}")
 
 
-class _Export(click.Command):
+class _ExportCommand(click.Command):
+    """Adds FILE to the usage line. The command receives the file among the arguments after the topic, in `others`."""
+
     def collect_usage_pieces(self, ctx: click.Context) -> list[str]:
         return [*super().collect_usage_pieces(ctx), "FILE"]
 
 
-@click.command(cls=_Export)
+@click.command(cls=_ExportCommand)
 @topic_argument
 @click.option(
     "--from",
@@ -224,13 +229,16 @@ def _choose_decoding(
         raise click.UsageError("--schema-registry-properties needs --schema-registry URL")
     if schema is not None and "json" not in (keys, values):
         raise click.UsageError("--schema needs --values json or --keys json")
-    return Decoding(
-        keys,
-        values,
-        read_column_type(schema, "key") if schema is not None and keys == "json" else None,
-        read_column_type(schema, "value") if schema is not None and values == "json" else None,
-        None if schema_registry is None else open_registry(schema_registry, schema_registry_properties),
-    )
+    key_type = None
+    value_type = None
+    registry = None
+    if schema is not None and keys == "json":
+        key_type = read_column_type(schema, "key")
+    if schema is not None and values == "json":
+        value_type = read_column_type(schema, "value")
+    if schema_registry is not None:
+        registry = open_registry(schema_registry, schema_registry_properties)
+    return Decoding(keys, values, key_type, value_type, registry)
 
 
 def _print_bucket_ends(plan: Plan) -> None:
@@ -289,10 +297,10 @@ def _exit_on_signals() -> Iterator[None]:
     def stop(number: int, _frame: FrameType | None) -> None:
         raise SystemExit(128 + number)
 
-    is_main_thread = threading.current_thread() is threading.main_thread()
-    handled = [
-        number for number in _STOP_SIGNALS if is_main_thread and signal.getsignal(number) == signal.SIG_DFL
-    ]
+    handled = []
+    # Only the main thread may set handlers. A signal that is ignored or already handled keeps its handler.
+    if threading.current_thread() is threading.main_thread():
+        handled = [number for number in _STOP_SIGNALS if signal.getsignal(number) == signal.SIG_DFL]
     for number in handled:
         signal.signal(number, stop)
     try:

@@ -33,7 +33,7 @@ def preview_changes(target: Target, changes: Iterable[TopicChange]) -> list[Loss
 
 
 def preview_deletion(target: Target, names: Sequence[str]) -> list[Loss]:
-    """Print the records and group offsets that are deleted with topics, and return the former."""
+    """Print the records and group offsets that are deleted with topics, and return the losses of records."""
     losses = _preview(target, [Hazard(name, Cause.DELETION) for name in names])
     if names:
         _print_offsets(read_group_offsets(target, names), current_cluster_options(target))
@@ -49,19 +49,19 @@ def _reset_commands(group: str, offsets: Mapping[Partition, int], options: Clust
         yield reset_command(group, topic, numbers, offset, options)
 
 
-def _print_offsets(lost: GroupOffsets, options: ClusterOptions) -> None:
-    for group, offsets in sorted(lost.by_group.items()):
+def _print_offsets(group_offsets: GroupOffsets, options: ClusterOptions) -> None:
+    for group, offsets in sorted(group_offsets.by_group.items()):
         listed = ", ".join(
             f"{topic}-{number} at {offset}" for (topic, number), offset in sorted(offsets.items())
         )
         warn(f"group {group} loses its offsets, which an undelete does not restore: {listed}")
-    if lost.by_group:
+    if group_offsets.by_group:
         additions = f", with your {', '.join(options.omitted)}" if options.omitted else ""
         note(f"keep these commands; after an undelete, run them before the consumers start{additions}:")
-        for group, offsets in sorted(lost.by_group.items()):
+        for group, offsets in sorted(group_offsets.by_group.items()):
             for command in _reset_commands(group, offsets, options):
                 click.echo(f"  {command}", err=True)
-    if not lost.is_complete:
+    if not group_offsets.is_complete:
         warn("consumer groups lose their offsets in a deleted topic, and not all of those could be read")
 
 

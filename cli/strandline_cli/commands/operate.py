@@ -59,5 +59,5 @@ def on_all_addresses(url: str, api_server: str) -> str:
 
     The server listens on one IP family. The kubelet's probes use the same family as the API server's Service.
     """
-    every = "[::]" if ":" in api_server else "0.0.0.0"  # noqa: S104 - probes come from outside the pod
-    return url.replace("http://:", f"http://{every}:", 1)
+    wildcard = "[::]" if ":" in api_server else "0.0.0.0"  # noqa: S104 - probes come from outside the pod
+    return url.replace("http://:", f"http://{wildcard}:", 1)

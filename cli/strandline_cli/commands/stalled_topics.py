@@ -1,7 +1,10 @@
-"""Deletes Topic objects without their topics: the topic could not be created, or an older Topic has the same topic name.
+"""Deletes Topic objects without deleting any topic or record.
 
-Brokers do not know these objects, so DeleteTopics cannot delete them. DeleteTopics also ignores `deletionPolicy: Retain`,
-so kubectl's spelling `delete topic` deletes such an object here too.
+A Topic object is *stalled* if its topic could not be created, or if it *conflicts* with an older Topic that has the same
+topic name. Brokers do not know a stalled object, so DeleteTopics cannot delete it.
+
+DeleteTopics also ignores `deletionPolicy: Retain`, but kubectl obeys it. For kubectl's spelling `delete topic`, this module
+therefore deletes the objects with that policy too.
 """
 
 from __future__ import annotations
@@ -28,34 +31,42 @@ async def find(data_dir: Path, names: Sequence[str]) -> dict[str, Object]:
     """
     async with open_store(data_dir) as store:
         objects, _ = await store.list(TOPIC)
-        created = {slice_.topic_name for slice_ in await read_slices(store) if not slice_.deleting}
-    found: dict[str, Object] = {}
+        slices = await read_slices(store)
+    existing_names = {slice_.topic_name for slice_ in slices if not slice_.deleting}
+    without_partitions: dict[str, Object] = {}
     conflicting: dict[str, Object] = {}
     for obj in objects:
         topic = Topic.from_object(obj)
-        if topic.deleting or summary.condition(topic.status, "Stalled").get("status") != "True":
+        is_stalled = summary.condition(topic.status, "Stalled").get("status") == "True"
+        if topic.deleting or not is_stalled:
             continue
         if _is_conflicting(obj):
-            conflicting |= dict.fromkeys({topic.name}.intersection(names), obj)
-        elif topic.topic_name not in created:
-            found |= dict.fromkeys({topic.name, topic.topic_name}.intersection(names) - created, obj)
-    return found | conflicting
+            if topic.name in names:
+                conflicting[topic.name] = obj
+        elif topic.topic_name not in existing_names:
+            # The object's name may also be the name of an existing topic, which then takes precedence.
+            for name in _matching_names(topic, names) - existing_names:
+                without_partitions[name] = obj
+    return without_partitions | conflicting
 
 
 async def find_retaining(data_dir: Path, names: Sequence[str]) -> dict[str, Object]:
     """Return the Topics from manifests that have one of these names and whose deletion keeps the records, by that name."""
     async with open_store(data_dir) as store:
         objects, _ = await store.list(TOPIC)
-    found: dict[str, Object] = {}
+    retaining: dict[str, Object] = {}
     for obj in objects:
         topic = Topic.from_object(obj)
-        if (
-            topic.deletion_policy == "Retain"
-            and not topic.created_by_kafka_admin
-            and not _is_conflicting(obj)
-        ):
-            found |= dict.fromkeys({topic.name, topic.topic_name}.intersection(names), obj)
-    return found
+        if topic.deletion_policy != "Retain" or topic.created_by_kafka_admin or _is_conflicting(obj):
+            continue
+        for name in _matching_names(topic, names):
+            retaining[name] = obj
+    return retaining
+
+
+def _matching_names(topic: Topic, names: Sequence[str]) -> set[str]:
+    """Return those of `names` that are the Topic's object name or its topic name."""
+    return {topic.name, topic.topic_name}.intersection(names)
 
 
 def _is_conflicting(obj: Object) -> bool:

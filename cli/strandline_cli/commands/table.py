@@ -64,7 +64,8 @@ def run(
     """
     manifest = read_manifest(file, "Table")
     try:
-        spec, identity = TableSpec.from_manifest(manifest), TableIdentity.from_manifest(manifest)
+        spec = TableSpec.from_manifest(manifest)
+        identity = TableIdentity.from_manifest(manifest)
     except TableSpecError as error:
         raise click.ClickException(f"{file}: {error}") from None
     require_iceberg()
@@ -73,10 +74,10 @@ def run(
 
     check_properties(_read_catalog_properties(catalog_properties))
     # The addresses of a local cluster come from its store, which cannot be read inside an event loop.
-    first = Endpoint(target.addresses, target.settings)
-    first.validate()
+    initial_endpoint = Endpoint(target.addresses, target.settings)
+    initial_endpoint.validate()
     access = Access(
-        functools.partial(_reload_endpoint, click.get_current_context(), first.servers),
+        functools.partial(_reload_endpoint, click.get_current_context(), initial_endpoint.servers),
         functools.partial(_read_catalog_properties, catalog_properties),
         schema_registry_properties,
     )
@@ -136,7 +137,7 @@ def _stop_on_signals(stop: threading.Event) -> Iterator[None]:
 
     def handle(number: int, _frame: FrameType | None) -> None:
         signal.signal(number, signal.SIG_DFL)
-        # The interrupted thread may hold the event's lock.
+        # The interrupted thread may hold the event's lock, so setting the event here could deadlock.
         threading.Thread(target=stop.set, name="table-stop").start()
 
     numbers = _STOP_SIGNALS if threading.current_thread() is threading.main_thread() else ()

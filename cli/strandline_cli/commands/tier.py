@@ -88,17 +88,20 @@ def list_bucket(
         async with opened_as_of(choice, as_of_ms, cluster_id) as view:
             store = view.store
             topics = await read_overview(store, cluster_id=cluster_id, topic=topic)
-            ids = sorted({one.keys.cluster_id for one in topics})
-            return topics, [await read_stored_cluster(store, one) for one in ids]
+            cluster_ids = sorted({overview.keys.cluster_id for overview in topics})
+            clusters = [await read_stored_cluster(store, stored_id) for stored_id in cluster_ids]
+            return topics, clusters
 
     topics, clusters = asyncio.run(read())
-    names = dict.fromkeys(f"topic/{one.keys.topic}" for one in topics)
+    names = dict.fromkeys(f"topic/{overview.keys.topic}" for overview in topics)
     if print_object(JSON if as_json else output, overview_object(topics), names):
         return
     for line in overview_lines(topics):
         click.echo(line)
     if len(clusters) > 1:
-        click.echo("\nclusters in this bucket:\n" + "\n".join(f"  {describe(one)}" for one in clusters))
+        click.echo(
+            "\nclusters in this bucket:\n" + "\n".join(f"  {describe(cluster)}" for cluster in clusters)
+        )
     if not topics:
         click.echo("the bucket contains no Strandline data", err=True)
 
@@ -183,10 +186,10 @@ def scrub(choice: BucketChoice, cluster_id: UUID | None, topic: str | None, as_j
                 topic=topic,
             )
 
-    count, total = asyncio.run(run())
+    count, total_bytes = asyncio.run(run())
     if not as_json:
         click.echo(
-            f"{plural(count, 'object')}, {size(total)}, that no manifest needs; nothing was deleted, "
+            f"{plural(count, 'object')}, {size(total_bytes)}, that no manifest needs; nothing was deleted, "
             "because the leaders delete them"
         )
 
@@ -268,16 +271,17 @@ def restore(
     in_kubernetes = namespace is not None or cluster_name is not None
     if in_kubernetes and (cluster_name is None or choice.bucket is None):
         raise click.UsageError("Kubernetes needs --cluster-name and --bucket")
-    recovery_target = recovery_target or ("newest" if as_of_ms is None else "point")
+    if recovery_target is None:
+        recovery_target = "newest" if as_of_ms is None else "point"
     options = tier_restore.RestoreOptions(
-        source,
-        Choice(frozenset(topics), frozenset(left_out), include_deleted),
-        brokers,
-        dry_run,
-        deep,
-        RecoveryTarget(recovery_target.capitalize()),
-        allow_gaps,
-        as_of_ms,
+        source=source,
+        choice=Choice(frozenset(topics), frozenset(left_out), include_deleted),
+        brokers=brokers,
+        dry_run=dry_run,
+        deep=deep,
+        target=RecoveryTarget(recovery_target.capitalize()),
+        allows_gaps=allow_gaps,
+        as_of_ms=as_of_ms,
     )
 
     def open_destination() -> AbstractAsyncContextManager[tier_restore.Destination]:
@@ -292,9 +296,11 @@ def restore(
         click.echo("\n".join((headline, *report.lines())))
 
 
-def _print_leftover(found: dict[str, Any]) -> None:
-    waits = f"waits for {found['waitsFor']}" if found["waitsFor"] else "for the next scrub of its leader"
-    click.echo(f"{found['key']} ({found['size']} bytes): {waits}")
+def _print_leftover(leftover: dict[str, Any]) -> None:
+    state = (
+        f"waits for {leftover['waitsFor']}" if leftover["waitsFor"] else "for the next scrub of its leader"
+    )
+    click.echo(f"{leftover['key']} ({leftover['size']} bytes): {state}")
 
 
 def _print_json_line(value: Any) -> None:
@@ -315,15 +321,16 @@ def overview_lines(topics: Sequence[TopicOverview]) -> Iterator[str]:
             yield f"cluster {cluster}"
         yield ""
         yield f"topic {topic.keys.topic} ({topic.keys.topic_id}): {_topic_state(topic)}"
-        rows = [_partition_row(one) for one in topic.partitions if not one.offsets]
+        # An entry with `offsets` is a snapshot of group offsets, not a partition's log.
+        rows = [_partition_row(partition) for partition in topic.partitions if not partition.offsets]
         if rows:
             yield format_table(PARTITION_COLUMNS, rows)
-        offsets = [str(one.partition) for one in topic.partitions if one.offsets]
-        if offsets:
-            yield f"group offsets of partitions {', '.join(offsets)}"
-        for one in topic.partitions:
-            if one.problem:
-                yield f"partition {one.partition}: {one.manifest} cannot be read: {one.problem}"
+        snapshot_numbers = [str(partition.partition) for partition in topic.partitions if partition.offsets]
+        if snapshot_numbers:
+            yield f"group offsets of partitions {', '.join(snapshot_numbers)}"
+        for partition in topic.partitions:
+            if partition.problem:
+                yield f"partition {partition.partition}: {partition.manifest} cannot be read: {partition.problem}"
 
 
 def _topic_state(topic: TopicOverview) -> str:
@@ -340,73 +347,81 @@ def _topic_state(topic: TopicOverview) -> str:
     )
 
 
-def _partition_row(one: PartitionOverview) -> tuple[str, ...]:
-    if not one.manifest:
-        shown = ("-",) * 5
-        return (str(one.partition), *shown, "-", "-", "-", _claims(one))
+def _partition_row(partition: PartitionOverview) -> tuple[str, ...]:
+    if not partition.manifest:
+        # Without a manifest, only the first and the last column are known.
+        unknown_cells = ["-"] * (len(PARTITION_COLUMNS) - 2)
+        return (str(partition.partition), *unknown_cells, _claims(partition))
     return (
-        str(one.partition),
-        str(one.start_offset),
-        str(one.end_offset),
-        str(one.high_watermark),
-        str(one.entries),
-        size(one.size),
-        time_of(one.max_timestamp),
-        time_of(one.written_at_ms),
-        one.manifest.removeprefix("manifests/").removesuffix(".manifest"),
-        _claims(one),
+        str(partition.partition),
+        str(partition.start_offset),
+        str(partition.end_offset),
+        str(partition.high_watermark),
+        str(partition.entries),
+        size(partition.size),
+        time_of(partition.max_timestamp),
+        time_of(partition.written_at_ms),
+        partition.manifest.removeprefix("manifests/").removesuffix(".manifest"),
+        _claims(partition),
     )
 
 
-def _claims(one: PartitionOverview) -> str:
-    return ",".join(map(str, one.claims)) or "-"
+def _claims(partition: PartitionOverview) -> str:
+    return ",".join(map(str, partition.claims)) or "-"
 
 
 def overview_object(topics: Iterable[TopicOverview]) -> dict[str, Any]:
     """Return the listing of a bucket for JSON and YAML output."""
     clusters: dict[str, list[dict[str, Any]]] = {}
     for topic in topics:
-        manifest = topic.manifest
-        clusters.setdefault(str(topic.keys.cluster_id), []).append(
-            {
-                "topic": topic.keys.topic,
-                "topicId": str(topic.keys.topic_id),
-                "problem": topic.problem,
-                "manifest": None
-                if manifest is None
-                else {
-                    "name": str(manifest.name),
-                    "partitions": manifest.partitions,
-                    "replicas": manifest.replicas,
-                    "config": dict(manifest.config),
-                    "deletedAtMs": manifest.deleted_at_ms,
-                    "writtenAtMs": manifest.written_at_ms,
-                },
-                "partitions": [_partition_object(one) for one in topic.partitions],
-            }
-        )
+        clusters.setdefault(str(topic.keys.cluster_id), []).append(_topic_object(topic))
     return {
         "clusters": [
-            {"clusterId": cluster_id, "topics": found} for cluster_id, found in sorted(clusters.items())
+            {"clusterId": cluster_id, "topics": topic_objects}
+            for cluster_id, topic_objects in sorted(clusters.items())
         ]
     }
 
 
-def _partition_object(one: PartitionOverview) -> dict[str, Any]:
+def _topic_object(topic: TopicOverview) -> dict[str, Any]:
     return {
-        "partition": one.partition,
-        "manifest": one.manifest or None,
-        "startOffset": one.start_offset,
-        "endOffset": one.end_offset,
-        "highWatermark": one.high_watermark,
-        "segments": one.entries,
-        "logBytes": one.size,
-        "objectBytes": one.object_bytes,
-        "objects": one.objects,
-        "listedBytes": one.listed_bytes,
-        "maxTimestamp": one.max_timestamp,
-        "writtenAtMs": one.written_at_ms,
-        "claims": list(one.claims),
-        "offsetsSnapshot": one.offsets or None,
-        "problem": one.problem,
+        "topic": topic.keys.topic,
+        "topicId": str(topic.keys.topic_id),
+        "problem": topic.problem,
+        "manifest": _manifest_object(topic),
+        "partitions": [_partition_object(partition) for partition in topic.partitions],
+    }
+
+
+def _manifest_object(topic: TopicOverview) -> dict[str, Any] | None:
+    manifest = topic.manifest
+    if manifest is None:
+        return None
+    return {
+        "name": str(manifest.name),
+        "partitions": manifest.partitions,
+        "replicas": manifest.replicas,
+        "config": dict(manifest.config),
+        "deletedAtMs": manifest.deleted_at_ms,
+        "writtenAtMs": manifest.written_at_ms,
+    }
+
+
+def _partition_object(partition: PartitionOverview) -> dict[str, Any]:
+    return {
+        "partition": partition.partition,
+        "manifest": partition.manifest or None,
+        "startOffset": partition.start_offset,
+        "endOffset": partition.end_offset,
+        "highWatermark": partition.high_watermark,
+        "segments": partition.entries,
+        "logBytes": partition.size,
+        "objectBytes": partition.object_bytes,
+        "objects": partition.objects,
+        "listedBytes": partition.listed_bytes,
+        "maxTimestamp": partition.max_timestamp,
+        "writtenAtMs": partition.written_at_ms,
+        "claims": list(partition.claims),
+        "offsetsSnapshot": partition.offsets or None,
+        "problem": partition.problem,
     }

@@ -24,7 +24,7 @@ from strandline_tiered.restore.cluster_catalog import read_clusters
 from strandline_tiered.stores.object_store import ObjectStore
 
 
-def _parse(_context: click.Context, _option: click.Parameter, text: str | None) -> int | None:
+def _parse_as_of(_context: click.Context, _option: click.Parameter, text: str | None) -> int | None:
     from strandline_cli.client import positions
 
     if text is None:
@@ -32,7 +32,8 @@ def _parse(_context: click.Context, _option: click.Parameter, text: str | None) 
     positions.warn_about_months(text)
     with contextlib.suppress(ValueError, OverflowError):
         position = positions.number_as_time(positions.parse(text, time.time_ns() // 1_000_000))
-        if position.kind is positions.Kind.TIME and format_time(position.number):
+        if position.kind is positions.Kind.TIME:
+            format_time(position.number)  # Raises an error for a time that later messages could not show.
             return position.number
     raise click.BadParameter(f"{text!r} is neither a time such as 2026-12-27T13:55:00Z nor an age such as 2h")
 
@@ -41,17 +42,19 @@ as_of_option = click.option(
     "--as-of",
     "as_of_ms",
     metavar="TIME",
-    callback=_parse,
+    callback=_parse_as_of,
     help="Read a versioned S3 bucket as it was at this time: 2026-12-27T13:55:00Z, 13:55 in local time, or an age like 2h.",
 )
 
 
 class BucketView(NamedTuple):
-    """The `store` to inspect. With `--as-of`, it belongs to `past`, and `cluster_ids` has the selected clusters."""
+    """The bucket as it is now, or as it was at the time of `--as-of`."""
 
     store: ObjectStore
     past: Past | None = None
+    """The history to which `store` belongs, or None without `--as-of`."""
     cluster_ids: tuple[UUID, ...] = ()
+    """The clusters that are selected at that time. Empty without `--as-of`."""
 
 
 @contextlib.asynccontextmanager
@@ -73,10 +76,9 @@ async def opened_as_of(
         if cluster_id is not None:
             cluster_ids = [cluster_id]
         else:
+            clusters = await read_clusters(past.bucket)
             cluster_ids = [
-                cluster.cluster_id
-                for cluster in await read_clusters(past.bucket)
-                if cluster.is_complete and not cluster.is_temporary
+                cluster.cluster_id for cluster in clusters if cluster.is_complete and not cluster.is_temporary
             ]
         if not cluster_ids:
             raise click.ClickException(
@@ -104,7 +106,7 @@ async def history_findings(view: BucketView, topic_name: str | None) -> AsyncIte
         assert view.past is not None
         try:
             source = await view.past.source(cluster_id)
-            # The comparison with the inventories has its own findings.
+            # Gaps are allowed here, because `tier_inventory` reports the missing objects.
             state = await read_source(source, RecoveryTarget.POINT, allows_gaps=True)
         except StalledError as error:
             yield Finding(root_prefix(cluster_id), error.problem)

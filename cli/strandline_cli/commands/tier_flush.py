@@ -1,4 +1,8 @@
-"""`strandline tier flush`: asks a running cluster to upload everything, and waits for the result."""
+"""`strandline tier flush`: asks a running cluster to upload everything, and waits for the result.
+
+A flush is *quiescent* if no client wrote while it ran. A topic has *opted out* if its records are not uploaded to the
+bucket. A restore preserves exactly-once processing only after a quiescent flush that includes all topics.
+"""
 
 from __future__ import annotations
 
@@ -79,19 +83,20 @@ def flush(
 
     if namespace is not None and cluster_name is None:
         raise click.UsageError("Kubernetes needs --cluster-name")
-    request = f"{datetime.now(tz=UTC):%Y-%m-%dT%H:%M:%SZ}-{secrets.token_hex(4)}"
+    request_id = f"{datetime.now(tz=UTC):%Y-%m-%dT%H:%M:%SZ}-{secrets.token_hex(4)}"
 
     async def run() -> FlushStatus:
         opening = _in_dev(data_dir) if cluster_name is None else _in_kubernetes(namespace, cluster_name)
         async with opening as (store, name):
-            if Cluster.from_object(await store.get(CLUSTER, name)).suspended:
+            cluster = Cluster.from_object(await store.get(CLUSTER, name))
+            if cluster.suspended:
                 raise click.ClickException(
                     f"the Cluster {name} is suspended; its condition Suspended says what the bucket holds"
                 )
             return await request_flush(
                 store,
                 name,
-                request,
+                request_id,
                 timeout_s=timeout,
                 blocked_timeout_s=blocked_timeout,
                 on_progress=_ProgressPrinter(),
@@ -129,7 +134,8 @@ async def _in_kubernetes(namespace: str | None, name: str) -> AsyncIterator[tupl
 
     store = await open_kubernetes_store(namespace)
     try:
-        if not (await store.get(CLUSTER, name))["spec"].get("tiering"):
+        cluster = await store.get(CLUSTER, name)
+        if not cluster["spec"].get("tiering"):
             raise click.ClickException(f"the Cluster {name} has no bucket to flush to; set spec.tiering")
         yield store, name
     finally:
@@ -160,8 +166,10 @@ def result_lines(status: FlushStatus) -> Iterator[str]:
         else:
             yield "clients wrote during the flush; for a restore with exactly-once, stop them and flush again"
     if result.opted_out:
-        others = result.opted_out_count - len(result.opted_out)
-        names = ", ".join(result.opted_out) + (f" and {others} more" if others else "")
+        names = ", ".join(result.opted_out)
+        unlisted_count = result.opted_out_count - len(result.opted_out)
+        if unlisted_count:
+            names += f" and {unlisted_count} more"
         yield f"topics that opted out, whose records are not uploaded: {names}"
     if result.skipped_deleted:
         names = ", ".join(result.skipped_deleted)

@@ -1,4 +1,9 @@
-"""The findings of `strandline tier verify` that no listed object leads to: vanished objects and overdue restore points."""
+"""The findings of `strandline tier verify` that no listed object leads to: vanished objects and overdue restore points.
+
+Verification starts from the objects that the bucket lists, so it cannot notice an object that has disappeared together with
+all references to it. This module therefore compares the bucket with the *inventories*, in which brokers name the objects
+that must exist. It also checks the *cluster record*, which holds the ACLs and which a running cluster rewrites regularly.
+"""
 
 from __future__ import annotations
 
@@ -38,9 +43,12 @@ async def cluster_findings(
             yield Finding(item.key, item.meaning)
         for key, error in check.unreadable:
             yield Finding(key, f"damaged inventory, vanished objects may go unnoticed: {error}")
-        if topic is not None or any(item.is_record for item in check.missing):
-            continue
-        if (finding := await _record_finding(store, cluster, now_ms)) is not None:
+        if topic is not None:
+            continue  # The record and the restore point belong to the whole cluster.
+        if any(item.is_record for item in check.missing):
+            continue  # The missing record is reported above.
+        finding = await _record_finding(store, cluster, now_ms)
+        if finding is not None:
             yield finding
 
 
@@ -75,13 +83,14 @@ async def _has_objects(store: ObjectStore, prefix: str, suffix: str = "") -> boo
 
 
 async def _overdue_point(store: ObjectStore, record: ClusterRecord, now_ms: int) -> Finding | None:
-    """Return a finding if a running cluster has failed to replace its point. Its own clock decides that."""
-    if record.written_at_ms < now_ms - _RUNNING_MS or record.deleted_at_ms is not None:
+    """Return a finding if a running cluster has failed to replace its point in time, by the cluster's own clock."""
+    is_running = record.deleted_at_ms is None and record.written_at_ms >= now_ms - _RUNNING_MS
+    if not is_running:
         return None
     try:
         point = await load_newest_point(store, record.cluster_id)
     except FormatError:
-        return None  # the check of the point reports this
+        return None  # The verifier reports an unreadable point when it reads the point itself.
     if point is None:
         return None
     taken_at = format_time(point.taken_at_ms)

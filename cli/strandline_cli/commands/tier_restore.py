@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import itertools
 import shlex
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
@@ -66,16 +65,22 @@ _AGAIN = "run the same command again to resume"
 
 @dataclass(frozen=True, slots=True)
 class RestoreOptions:
-    """The command's options. `brokers` is None to use the Cluster's size. `deep` reads back and verifies every copy."""
+    """The command's options."""
 
     source: UUID
+    """The id of the lost cluster."""
     choice: Choice
+    """The topics to restore."""
     brokers: int | None
+    """The size of the new cluster, or None to use the Cluster's size."""
     dry_run: bool
     deep: bool
+    """Whether to read back and verify every copy."""
     target: RecoveryTarget = RecoveryTarget.NEWEST
     allows_gaps: bool = False
+    """Whether to leave out the records of missing or damaged objects, instead of failing."""
     as_of_ms: int | None = None
+    """The earlier time at which to read a versioned bucket, or None for the present."""
 
     @property
     def as_of(self) -> str:
@@ -85,25 +90,30 @@ class RestoreOptions:
 
 @dataclass(frozen=True, slots=True)
 class Destination:
-    """The data directory `layout`, or the Cluster in a Kubernetes `namespace`. Messages call it `where`."""
+    """The place of the new cluster: a data directory, or a Kubernetes namespace."""
 
     store: ClusterStore
     cluster: str
+    """The name of the Cluster."""
     where: str
+    """The phrase that names the destination in messages."""
     layout: DataDir | None = None
+    """The data directory, or None in Kubernetes."""
     namespace: str = ""
+    """The Kubernetes namespace. Empty for a data directory."""
 
 
 @contextlib.asynccontextmanager
 async def in_directory(data_dir: Path, *, dry_run: bool) -> AsyncIterator[Destination]:
     """Lock a data directory, and create it if the restore will write to it. Raises LayoutError."""
     layout = DataDir(data_dir)
-    has_store = layout.store_file.exists() or not (dry_run or layout.any_broker_volume())
+    # A dry run creates no store. Nor does a restore that `_check_unused` will reject because of a broker's volume.
+    uses_store_file = layout.store_file.exists() or not (dry_run or layout.any_broker_volume())
     async with contextlib.AsyncExitStack() as stack:
-        if has_store:
+        if uses_store_file:
             layout.acquire()
             stack.callback(layout.release)
-        store = SqliteStore(layout.store_file if has_store else ":memory:")
+        store = SqliteStore(layout.store_file if uses_store_file else ":memory:")
         stack.push_async_callback(store.close)
         yield Destination(
             store, await store.cluster_name(CLUSTER_NAME), f"the cluster in {layout.path}", layout
@@ -144,13 +154,10 @@ async def restore(
     except SourceFailed as error:
         raise click.ClickException(f"the temporary directory cannot be used: {error}; {_AGAIN}") from error
     as_of = f" as of {options.as_of}" if options.as_of else ""
-    what = f"cluster {options.source}{as_of} into {destination.where}"
-    return (
-        f"restored {what}, which is cluster {report.copy.target_id}"
-        if report.is_done
-        else f"would restore {what}",
-        report,
-    )
+    subject = f"cluster {options.source}{as_of} into {destination.where}"
+    if report.is_done:
+        return f"restored {subject}, which is cluster {report.copy.target_id}", report
+    return f"would restore {subject}", report
 
 
 async def _restore(
@@ -183,32 +190,44 @@ async def _restore(
     if options.dry_run:
         await copy.check_objects()
     else:
-        if world.state is None:
-            await store.create(
-                CLUSTER_STATE, ClusterState(cluster=name, cluster_id=str(cluster_id)).to_object()
-            )
-        if options.as_of:
-            await annotate_state(store, name, ANNOTATION_RESTORED_AS_OF, options.as_of)
-        await annotate_state(store, name, ANNOTATION_RESTORED_FROM, str(options.source))
+        await _mark_destination(destination, world, cluster_id, options)
         if destination.layout is not None:
             record_bucket(destination.layout, choice.location)
-        printer = asyncio.create_task(_print_progress(copy.progress))
-        try:
-            await procedure.copy_objects()
-        finally:
-            printer.cancel()
-        # The leftovers of this run would include the manifests of a later one.
-        if await next_attempt(bucket, cluster_id) > copy.attempt + 1:
-            raise StalledError(
-                "Replaced", f"a later restore into {destination.where} has begun; let it finish"
-            )
-        # Once the state is configured, a repeated run takes all remaining Topics for those of this restore.
-        await remove_outdated_topics(store, name, procedure.planned_objects().topics)
-        await _configure(procedure, destination, world)
-        await procedure.create_objects()
+        await _execute(procedure, bucket, destination, world, cluster_id)
     report = procedure.report(is_done=not options.dry_run)
     report.notes += _notes(report, destination, world)
     return report
+
+
+async def _mark_destination(
+    destination: Destination, world: World, cluster_id: UUID, options: RestoreOptions
+) -> None:
+    """Store the new cluster's id and the restore's source, which `_check_unused` compares if the command is repeated."""
+    store, name = destination.store, destination.cluster
+    if world.state is None:
+        await store.create(CLUSTER_STATE, ClusterState(cluster=name, cluster_id=str(cluster_id)).to_object())
+    if options.as_of:
+        await annotate_state(store, name, ANNOTATION_RESTORED_AS_OF, options.as_of)
+    await annotate_state(store, name, ANNOTATION_RESTORED_FROM, str(options.source))
+
+
+async def _execute(
+    procedure: Restore, bucket: ObjectStore, destination: Destination, world: World, cluster_id: UUID
+) -> None:
+    """Copy the objects in the bucket, and then create the objects in the cluster store. Raises StalledError."""
+    printer = asyncio.create_task(_print_progress(procedure.copy.progress))
+    try:
+        await procedure.copy_objects()
+    finally:
+        printer.cancel()
+    # Stop if a later run has begun, because this run would count that run's manifests among its own leftovers.
+    unused_attempt = await next_attempt(bucket, cluster_id)
+    if unused_attempt > procedure.copy.attempt + 1:
+        raise StalledError("Replaced", f"a later restore into {destination.where} has begun; let it finish")
+    # This must precede `_configure`. After that, a repeated run treats all remaining Topics as part of this restore.
+    await remove_outdated_topics(destination.store, destination.cluster, procedure.planned_objects().topics)
+    await _configure(procedure, destination, world)
+    await procedure.create_objects()
 
 
 async def _find_source(bucket: ObjectStore, options: RestoreOptions) -> Source:
@@ -220,14 +239,18 @@ async def _find_source(bucket: ObjectStore, options: RestoreOptions) -> Source:
 
 async def _check_unused(destination: Destination, world: World, source: UUID, as_of: str) -> None:
     """Raise StalledError unless the destination is empty or has only the objects of a restore from `source`."""
-    if destination.layout is not None and (volume := destination.layout.any_broker_volume()) is not None:
+    volume = None if destination.layout is None else destination.layout.any_broker_volume()
+    if volume is not None:
         raise StalledError(
             _NOT_EMPTY, f"{volume} has the volume of a broker, which may hold records that the bucket lacks"
         )
-    if names := [
+    unrestored_names = [
         topic.topic_name for topic in world.topics if ANNOTATION_RESTORED_FROM not in topic.meta.annotations
-    ]:
-        raise StalledError(_NOT_EMPTY, f"it has {plural(len(names), 'topic')} ({first_names(names)})")
+    ]
+    if unrestored_names:
+        raise StalledError(
+            _NOT_EMPTY, f"it has {plural(len(unrestored_names), 'topic')} ({first_names(unrestored_names)})"
+        )
     await unstarted_partition_sets(destination.store, destination.cluster)
     if world.state is None:
         return
@@ -241,38 +264,47 @@ async def _check_unused(destination: Destination, world: World, source: UUID, as
         )
     if world.state.restoring:
         raise StalledError(_NOT_EMPTY, "its spec.bootstrap is restoring it")
-    metadata = (await destination.store.get(CLUSTER_STATE, world.state.name))["metadata"]
-    former = (metadata.get("annotations") or {}).get(ANNOTATION_RESTORED_FROM)
-    if former not in (None, str(source)):
-        raise StalledError(_NOT_EMPTY, f"it is being restored from {former}")
-    pinned = world.state.restored_as_of
-    if (former or pinned) and pinned != as_of:
-        option = f"with --as-of {pinned}" if pinned else "without --as-of"
+    state_object = await destination.store.get(CLUSTER_STATE, world.state.name)
+    annotations = state_object["metadata"].get("annotations") or {}
+    earlier_source = annotations.get(ANNOTATION_RESTORED_FROM)
+    if earlier_source not in (None, str(source)):
+        raise StalledError(_NOT_EMPTY, f"it is being restored from {earlier_source}")
+    earlier_as_of = world.state.restored_as_of
+    has_begun = bool(earlier_source or earlier_as_of)
+    if has_begun and earlier_as_of != as_of:
+        option = f"with --as-of {earlier_as_of}" if earlier_as_of else "without --as-of"
         raise StalledError(_NOT_EMPTY, f"its restore began {option}, and resumes only in the same way")
 
 
 async def _continue_earlier_run(procedure: Restore, world: World) -> None:
     """Keep the topics of an earlier run in the plan. Raise StalledError if the plan contradicts that run."""
-    ids = {sets.topic_name: sets.topic_id for sets in world.sets if not sets.deleting}
+    existing_ids = {sets.topic_name: sets.topic_id for sets in world.sets if not sets.deleting}
     for plan in procedure.copy.topics.topics:
-        if (topic_id := ids.get(name := plan.keys.topic, plan.keys.topic_id)) != plan.keys.topic_id:
+        name = plan.keys.topic
+        if name in existing_ids and existing_ids[name] != plan.keys.topic_id:
             raise StalledError(
-                _NOT_EMPTY, f"it has another topic {name} from an earlier restore ({topic_id})"
+                _NOT_EMPTY, f"it has another topic {name} from an earlier restore ({existing_ids[name]})"
             )
-    # A topic that is restored empty has a Topic and no partitions yet.
-    earlier = {topic.topic_name: topic for topic in _topics_to_keep(world)}
-    empty = earlier.keys() - ids.keys()
-    if ids or empty:
-        await procedure.copy.keep(frozenset(empty | {f"{name}-{topic_id}" for name, topic_id in ids.items()}))
-    planned = {*INTERNAL_TOPICS, *(plan.keys.topic for plan in procedure.copy.topics.topics)}
-    if lost := sorted(ids.keys() - planned):
+
+    earlier_topics = {topic.topic_name: topic for topic in _topics_to_keep(world)}
+    # A topic that is restored empty has a Topic and no partitions yet, so only its name identifies it.
+    names_to_keep = earlier_topics.keys() - existing_ids.keys()
+    names_to_keep |= {f"{name}-{topic_id}" for name, topic_id in existing_ids.items()}
+    if names_to_keep:
+        await procedure.copy.keep(frozenset(names_to_keep))
+
+    planned_names = {plan.keys.topic for plan in procedure.copy.topics.topics}.union(INTERNAL_TOPICS)
+    purged_names = sorted(existing_ids.keys() - planned_names)
+    if purged_names:
         # This run would delete the copies of these topics.
         raise StalledError(
             _NOT_EMPTY,
-            f"it has the only copy of topics that the source has since purged ({first_names(lost)})",
+            f"it has the only copy of topics that the source has since purged ({first_names(purged_names)})",
         )
     for topic in map(Topic.from_object, procedure.planned_objects().topics):
-        old = earlier.get(topic.topic_name, topic)
+        old = earlier_topics.get(topic.topic_name)
+        if old is None:
+            continue
         if (old.partitions, old.replicas, old.config) != (topic.partitions, topic.replicas, topic.config):
             problem = "because an earlier restore had other options or the bucket has changed"
             raise StalledError(_NOT_EMPTY, f"Topic {old.name} exists with another spec, {problem}")
@@ -323,10 +355,11 @@ def _notes(report: Report, destination: Destination, world: World) -> Iterator[s
     """Yield what the user must do before the new cluster starts."""
     if destination.layout is None:
         yield f"the Cluster needs spec.replicas of at least {report.brokers}, and this bucket and prefix in spec.tiering"
-    if report.copy.source.contents.authorization and world.cluster is None and destination.layout is None:
-        yield "the old cluster had authorization enabled, so no broker starts until the Cluster has spec.authorization"
-    elif report.copy.source.contents.authorization and world.cluster is None:
-        yield "authorization is enabled, as in the old cluster; apply a Cluster with spec.authorization.superUsers"
+    if report.copy.source.contents.authorization and world.cluster is None:
+        if destination.layout is None:
+            yield "the old cluster had authorization enabled, so no broker starts until the Cluster has spec.authorization"
+        else:
+            yield "authorization is enabled, as in the old cluster; apply a Cluster with spec.authorization.superUsers"
     if any(group.restored for group in report.copy.offsets.share_groups):
         yield (
             "start the new cluster with brokers of this version or a newer one: older brokers do not load the share "
@@ -337,53 +370,78 @@ def _notes(report: Report, destination: Destination, world: World) -> Iterator[s
 async def _explain(
     error: StalledError, destination: Destination, bucket: BucketChoice, options: RestoreOptions
 ) -> str:
-    """Return a problem with the next step in terms of this command.
-
-    The advice must never delete a Topic while its Cluster exists, because the old cluster would purge the topic.
-    """
-    to_point = options.target is RecoveryTarget.POINT
-    newest = (
-        ". --recovery-target newest restores all uploads, which may split transactions" if to_point else ""
-    )
+    """Return a problem with the next step in terms of this command."""
     if error.reason == POINT_UNUSABLE:
-        return f"{error.problem}{newest}"
+        return f"{error.problem}{_newest_target_advice(options)}"
     if error.reason == "Damaged" and error.advice:
-        verify = f"strandline tier verify --deep --cluster {options.source}"
-        verify += f" --as-of {options.as_of}" if options.as_of else ""
-        advice = f"--leave-out TOPIC restores all but a topic; `{verify}` shows all damage{newest}"
-        if isinstance(error, UnusableObjectsError):
-            advice = f"--allow-gaps leaves out only the records of unusable objects, and reports each gap; {advice}"
-        return f"{error.problem}. {advice}"
+        return f"{error.problem}. {_damage_advice(error, options)}"
     if error.reason != _NOT_EMPTY:
         return error.problem
     problem = f"{destination.where} is not empty: {error.problem}"
     if destination.layout is not None:
-        path = destination.layout.path
-        names = (f"{path.name}-restored{f'-{number}' if number > 1 else ''}" for number in itertools.count(1))
-        unused = next(path.with_name(name) for name in names if not path.with_name(name).exists())
+        new_directory = _unused_directory(destination.layout.path)
         command = shlex.join(
-            ("strandline", "tier", "restore", *_arguments(bucket, options), "--data-dir", str(unused))
+            ("strandline", "tier", "restore", *_arguments(bucket, options), "--data-dir", str(new_directory))
         )
         return f"{problem}. Leave it as it is, and restore into a new directory:\n  {command}"
     if options.as_of:
         # The destination may be the running source, so the message must not offer to delete it.
         return f"{problem}. Leave it as it is, and restore into another --namespace"
-    delete = f"kubectl delete --namespace {destination.namespace} --ignore-not-found"
-    steps = [f"{delete} --cascade=foreground clusters.strandline.io {destination.cluster}"]
-    if topics := [topic.name for topic in (await read_world(destination.store, destination.cluster)).topics]:
-        steps.append(f"{delete} topics.strandline.io {' '.join(topics)}")
-    kinds = "partitionsets.strandline.io,clusterstates.strandline.io,leases,persistentvolumeclaims"
-    steps.append(f"{delete} {kinds} --selector {LABEL_CLUSTER}={destination.cluster}")
+    removal = await _removal_command(destination)
     return (
         f"{problem}. Restore into another --namespace, which deletes nothing. Or remove the Cluster with this command, and "
         "restore before you apply it again. It erases the volumes, with all records that are not in the bucket, and leaves "
-        f"the bucket as it is because it deletes the Cluster first:\n  {' && '.join(steps)}"
+        f"the bucket as it is because it deletes the Cluster first:\n  {removal}"
     )
+
+
+def _newest_target_advice(options: RestoreOptions) -> str:
+    """Return a sentence to append if the restore returns to a restore point, or else an empty string."""
+    if options.target is RecoveryTarget.POINT:
+        return ". --recovery-target newest restores all uploads, which may split transactions"
+    return ""
+
+
+def _damage_advice(error: StalledError, options: RestoreOptions) -> str:
+    verify = f"strandline tier verify --deep --cluster {options.source}"
+    if options.as_of:
+        verify += f" --as-of {options.as_of}"
+    advice = f"--leave-out TOPIC restores all but a topic; `{verify}` shows all damage{_newest_target_advice(options)}"
+    if isinstance(error, UnusableObjectsError):
+        return f"--allow-gaps leaves out only the records of unusable objects, and reports each gap; {advice}"
+    return advice
+
+
+def _unused_directory(path: Path) -> Path:
+    """Return the first of `PATH-restored`, `PATH-restored-2` and so on that does not exist."""
+    candidate = path.with_name(f"{path.name}-restored")
+    number = 1
+    while candidate.exists():
+        number += 1
+        candidate = path.with_name(f"{path.name}-restored-{number}")
+    return candidate
+
+
+async def _removal_command(destination: Destination) -> str:
+    """Return the kubectl commands that empty a destination.
+
+    They must never delete a Topic while its Cluster exists, because the old cluster would purge the topic.
+    """
+    delete = f"kubectl delete --namespace {destination.namespace} --ignore-not-found"
+    steps = [f"{delete} --cascade=foreground clusters.strandline.io {destination.cluster}"]
+    world = await read_world(destination.store, destination.cluster)
+    topics = [topic.name for topic in world.topics]
+    if topics:
+        steps.append(f"{delete} topics.strandline.io {' '.join(topics)}")
+    kinds = "partitionsets.strandline.io,clusterstates.strandline.io,leases,persistentvolumeclaims"
+    steps.append(f"{delete} {kinds} --selector {LABEL_CLUSTER}={destination.cluster}")
+    return " && ".join(steps)
 
 
 def _arguments(bucket: BucketChoice, options: RestoreOptions) -> Iterator[str]:
     """Yield the command line of this restore without its destination."""
     location, choice = bucket.location, options.choice
+    # The default target is `newest`, except with --as-of.
     names_target = options.as_of or options.target is RecoveryTarget.POINT
     values = (
         ("--bucket", location.name),
@@ -401,11 +459,16 @@ def _arguments(bucket: BucketChoice, options: RestoreOptions) -> Iterator[str]:
         ("--as-of", options.as_of),
         ("--recovery-target", options.target.lower() if names_target else None),
     )
-    yield from (word for flag, value in values if value for word in (flag, str(value)))
+    for option, value in values:
+        if value:
+            yield option
+            yield str(value)
     flags = (
         ("--include-deleted", choice.include_deleted),
         ("--allow-gaps", options.allows_gaps),
         ("--deep", options.deep),
         ("--dry-run", options.dry_run),
     )
-    yield from (flag for flag, is_set in flags if is_set)
+    for flag, is_set in flags:
+        if is_set:
+            yield flag

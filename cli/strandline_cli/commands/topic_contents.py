@@ -69,28 +69,35 @@ def _consumer_json(consumer: ConsumingGroup) -> Json:
 
 def cells(partition: PartitionContents) -> tuple[object, ...]:
     """Return a partition's values for `COLUMNS`."""
-    in_bucket = _offsets(partition.start, partition.tiers.bucket_end)
-    on_volume = _offsets(partition.tiers.volume_start, partition.end)
+    in_bucket = _offset_range(partition.start, partition.tiers.bucket_end)
+    on_volume = _offset_range(partition.tiers.volume_start, partition.end)
     return partition.start, partition.end, partition.record_count, in_bucket, on_volume
 
 
-def _offsets(start: int | None, end: int | None) -> str | None:
-    return None if start is None or end is None or end <= start else f"{start}-{end - 1}"
+def _offset_range(start: int | None, end: int | None) -> str | None:
+    """Return a range such as `0-41`, or None if it is unknown or empty. `end` is exclusive."""
+    if start is None or end is None or end <= start:
+        return None
+    return f"{start}-{end - 1}"
 
 
 def describe_retention(settings: Mapping[str, str]) -> str:
     """Describe how long a topic with these settings keeps its records."""
     policies = settings.get("cleanup.policy", "delete").split(",")
-    total = _limits(settings, "retention") if "delete" in policies else ""
+    total = _describe_limits(settings, "retention") if "delete" in policies else ""
     if "compact" in policies:
         return f"the latest record of each key, for {total}" if total else "the latest record of each key"
-    local = _limits(settings, "local.retention")
-    return (total or "unlimited") + (f"; uploaded records stay on the volumes for {local}" if local else "")
+    local = _describe_limits(settings, "local.retention")
+    description = total or "unlimited"
+    if local:
+        description += f"; uploaded records stay on the volumes for {local}"
+    return description
 
 
-def _limits(settings: Mapping[str, str], prefix: str) -> str:
+def _describe_limits(settings: Mapping[str, str], prefix: str) -> str:
     """Describe a pair of limits by age and size. A negative value sets no limit of its own."""
-    age_ms, size_bytes = (int(settings.get(f"{prefix}.{unit}", -1)) for unit in ("ms", "bytes"))
+    age_ms = int(settings.get(f"{prefix}.ms", -1))
+    size_bytes = int(settings.get(f"{prefix}.bytes", -1))
     limits = []
     if age_ms >= 0:
         limits.append(duration(age_ms))

@@ -1,11 +1,14 @@
-"""`strandline topics copy`."""
+"""`strandline topics copy`: creates a topic with the records that another topic had at a time, at the same offsets.
+
+This module checks the options and prints the progress and the result. `mirror.topic_copy` makes the copy.
+"""
 
 from __future__ import annotations
 
 import random
 import re
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -95,7 +98,7 @@ def copy(
     until_ms = until.number if until.kind is Kind.TIME else None
     request = CopyRequest(source, name, until_ms, _parse_groups(groups), allow_incomplete)
     source_endpoint = _connect_to_source(source_server, source_properties) if is_remote else None
-    target.metadata()  # explains a failed connection at once
+    target.metadata()  # If the connection fails, this raises an error with an explanation at once.
     target.warn_about_deleted([name])
     endpoint = Endpoint(target.addresses, target.settings)
 
@@ -126,6 +129,7 @@ def _connect_to_source(server: str | None, properties: Path | None) -> Endpoint:
     try:
         Target(servers, Path(), settings, optional=optional).metadata()
     except click.ClickException as error:
+        # The advice names the target's options, so replace them with those of the source.
         message = re.sub(r"(?:--property and )?--(server|properties)\b", r"--source-\1", error.message)
         raise click.ClickException(f"the source cluster: {message}") from None
     return endpoint
@@ -147,17 +151,18 @@ async def copy_topic(request: CopyRequest, copier: TopicCopier) -> None:
     """Make the copy, and print its progress and its result. Raises ClickException."""
     from strandline_cli.mirror.status import format_time
 
-    progress, shown_at = ProgressLine(), time.monotonic()
+    progress = ProgressLine()
+    shown_at = time.monotonic()
 
     def show_progress(status: MirrorStatus) -> None:
         nonlocal shown_at
         if progress.is_due():
             progress.show("starting" if status.lag is None else f"{plural(status.lag, 'offset')} left")
-        elif (
-            not progress.is_enabled
-            and status.lag is not None
-            and time.monotonic() >= shown_at + _PROGRESS_INTERVAL_S
-        ):
+            return
+        if progress.is_enabled or status.lag is None:
+            return
+        # Without a progress line, print an ordinary line at longer intervals.
+        if time.monotonic() >= shown_at + _PROGRESS_INTERVAL_S:
             shown_at = time.monotonic()
             click.echo(f"{plural(status.lag, 'offset')} left", err=True)
 
@@ -179,13 +184,17 @@ async def copy_topic(request: CopyRequest, copier: TopicCopier) -> None:
     finally:
         progress.clear()
         copier.close()
+    _print_result(request, status, plan.settings)
+
+
+def _print_result(request: CopyRequest, status: MirrorStatus, settings: Mapping[str, str]) -> None:
     (topic,) = status.topics
     print_table(("PARTITION", "END"), ((row.partition, row.copied) for row in topic.partitions))
     for sentence in (*topic.given_up, *topic.differences):
         warn(sentence)
     if status.groups < len(request.groups):
         warn(f"only {status.groups} of the groups had offsets in {request.source}; see: strandline groups")
-    for sentence in retention_notes(plan.settings):
+    for sentence in retention_notes(settings):
         note(sentence)
-    settings = "".join(f", with {key}={value}" for key, value in plan.settings.items())
-    click.echo(f"topic/{printable(request.name)} created{settings}")
+    suffix = "".join(f", with {key}={value}" for key, value in settings.items())
+    click.echo(f"topic/{printable(request.name)} created{suffix}")
