@@ -35,13 +35,7 @@ from strandline_cli.client.connection import (
 from strandline_cli.client.counting import find_older, locate
 from strandline_cli.client.denials import needs
 from strandline_cli.client.offsets import name_offsets
-from strandline_cli.client.positions import (
-    Kind,
-    Partition,
-    Position,
-    PositionType,
-    list_offsets,
-)
+from strandline_cli.client.positions import Kind, Partition, Position, PositionType, list_offsets
 from strandline_cli.commands.consume_losses import GapWatch, watch_group_start, watch_start
 from strandline_cli.commands.consume_records import COLUMNS, Formatter, record_filter
 from strandline_cli.commands.words import has_option

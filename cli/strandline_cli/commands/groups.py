@@ -36,15 +36,7 @@ from strandline_cli.commands.group_listing import print_summaries, read_summarie
 from strandline_cli.commands.group_requeue import requeue
 from strandline_cli.commands.group_reset import reset
 from strandline_cli.commands.words import Commands
-from strandline_cli.output import (
-    NAME,
-    WIDE,
-    output_option,
-    plural,
-    print_object,
-    printable,
-    warn,
-)
+from strandline_cli.output import NAME, WIDE, output_option, plural, print_object, printable, warn
 
 if TYPE_CHECKING:
     from confluent_kafka.admin import AdminClient
