@@ -78,8 +78,9 @@ def selection(
 
 
 def _partition_numbers(partitions: int | Iterable[int]) -> list[int]:
+    given = partitions if isinstance(partitions, Iterable) else [partitions]
     try:
-        numbers = list(map(operator.index, partitions if isinstance(partitions, Iterable) else [partitions]))
+        numbers = [operator.index(partition) for partition in given]
     except TypeError:
         raise ValueError(
             f"partitions must be an integer or several integers, but is {partitions!r}"
@@ -93,7 +94,8 @@ def _position(value: str | int | datetime | timedelta, now_ms: int) -> Position:
     if isinstance(value, timedelta):
         if value < timedelta():
             raise ValueError(f"an age must be positive, but is {value}")
-        return Position(Kind.TIME, max(now_ms - value // timedelta(milliseconds=1), 0))
+        age_ms = value // timedelta(milliseconds=1)
+        return Position(Kind.TIME, max(now_ms - age_ms, 0))
     if isinstance(value, datetime):
         return positions.parse(value.isoformat(), now_ms)
     positions.warn_about_months(str(value))
@@ -129,27 +131,29 @@ def source(brokers: Brokers, bucket: Bucket) -> OpenSource:
     name = os.fspath(bucket.bucket)
     if not name:
         raise ValueError("bucket is empty; name a bucket, or omit the argument to read from the brokers")
-    path_style = None if bucket.path_style is None else str(bucket.path_style)
-    choice = BucketChoice(
+    if "://" not in name:
         # Later streams must find a directory even if the working directory has changed.
-        name if "://" in name else str(Path(name).expanduser().absolute()),
-        _or_variable(bucket.endpoint_url, "STRANDLINE_TIERING_ENDPOINT_URL"),
-        _or_variable(bucket.region, "STRANDLINE_TIERING_REGION"),
-        Path(DEFAULT_DATA_DIR),
-        (_or_variable(path_style, "STRANDLINE_TIERING_PATH_STYLE") or "auto").lower(),
-        _or_variable(_optional_path(bucket.ca_file), "STRANDLINE_TIERING_CA_FILE"),
-        _or_variable(
-            _optional_path(bucket.credentials_directory), "STRANDLINE_TIERING_CREDENTIALS_DIRECTORY"
-        ),
+        name = str(Path(name).expanduser().absolute())
+    endpoint_url = _or_variable(bucket.endpoint_url, "STRANDLINE_TIERING_ENDPOINT_URL")
+    region = _or_variable(bucket.region, "STRANDLINE_TIERING_REGION")
+    given_path_style = None if bucket.path_style is None else str(bucket.path_style)
+    path_style = _or_variable(given_path_style, "STRANDLINE_TIERING_PATH_STYLE") or "auto"
+    ca_file = _or_variable(_optional_path(bucket.ca_file), "STRANDLINE_TIERING_CA_FILE")
+    credentials_directory = _or_variable(
+        _optional_path(bucket.credentials_directory), "STRANDLINE_TIERING_CREDENTIALS_DIRECTORY"
     )
-    return bucket_source(choice, None if bucket.cluster is None else UUID(str(bucket.cluster)))
+    choice = BucketChoice(
+        name, endpoint_url, region, Path(DEFAULT_DATA_DIR), path_style.lower(), ca_file, credentials_directory
+    )
+    cluster_id = None if bucket.cluster is None else UUID(str(bucket.cluster))
+    return bucket_source(choice, cluster_id)
 
 
 def _target(brokers: Brokers) -> Target:
     """Take the address from the first of `server`, `data_dir`, the settings, the environment and the default directory."""
     properties = _optional_path(_or_variable(brokers.properties, "STRANDLINE_PROPERTIES"))
-    typed = {name: _setting_text(value) for name, value in (brokers.settings or {}).items()}
-    settings = client_settings.combine(properties, typed).values
+    given_settings = {name: _setting_text(value) for name, value in (brokers.settings or {}).items()}
+    settings = client_settings.combine(properties, given_settings).values
     server = brokers.server
     if not isinstance(server, str | None):
         raise ValueError('server must be a string, such as "HOST:PORT" or "HOST:PORT,HOST:PORT"')
@@ -173,7 +177,10 @@ def _reject_given(arguments: Brokers | Bucket, problem: str) -> None:
 
 
 def _or_variable(value: _Path | None, variable: str) -> str | None:
-    return os.fspath(value) if value is not None else os.environ.get(variable) or None
+    """Return an argument, or else the environment variable. An empty variable counts as missing."""
+    if value is not None:
+        return os.fspath(value)
+    return os.environ.get(variable) or None
 
 
 def _optional_path(value: _Path | None) -> Path | None:

@@ -70,9 +70,8 @@ class Records:
         """Return a new stream in Arrow's PyCapsule interface. Its consumer raises errors in its own type, with our text."""
         import pyarrow as pa
 
-        return pa.RecordBatchReader.from_batches(self.schema, self.batches()).__arrow_c_stream__(
-            requested_schema
-        )
+        reader = pa.RecordBatchReader.from_batches(self.schema, self.batches())
+        return reader.__arrow_c_stream__(requested_schema)
 
     def __repr__(self) -> str:
         from strandline_cli.text import plural

@@ -1,4 +1,4 @@
-"""Reads a topic as Arrow record batches, for `strandline.read` and `strandline export` (design 8.1).
+"""Reads a topic as Arrow record batches, for `strandline.read` and `strandline export`.
 
     protocol_source ─┐
                      ├─▶ rows ──▶ reader ──▶ parquet

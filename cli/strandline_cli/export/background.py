@@ -13,7 +13,8 @@ from typing import Final, Generic, TypeVar
 
 T = TypeVar("T")
 _STOP_TIMEOUT_S: Final = 5.0
-"""The garbage collector may close an iterator in a thread that the iterator's own thread is waiting for."""
+"""Limits the wait for a producer's thread. The garbage collector may close an iterator in any thread, including one that
+the producer is itself waiting for, so an unlimited wait could deadlock."""
 
 
 def iterate(items: AsyncGenerator[T]) -> Generator[T]:
@@ -71,7 +72,9 @@ class _Producer(Generic[T]):
 
     def __init__(self, items: AsyncGenerator[T]) -> None:
         self._outcomes: queue.SimpleQueue[T | BaseException] = queue.SimpleQueue()
+        """The produced items, followed by the exception that has ended the generator."""
         self._demand = asyncio.Semaphore(0)
+        """Released each time the consumer takes an item."""
         self._loop = asyncio.new_event_loop()
         self._task = self._loop.create_task(self._produce(items))
         # A daemon, because a query engine may never finish or release a stream.
@@ -107,6 +110,7 @@ class _Producer(Generic[T]):
     def _run_loop(self) -> None:
         end: BaseException = StopAsyncIteration()
         try:
+            # On exit, the Runner cancels the remaining tasks and closes the loop.
             with asyncio.Runner(loop_factory=lambda: self._loop):
                 self._loop.run_until_complete(self._task)
         except BaseException as error:  # noqa: BLE001 - `take` raises it

@@ -47,12 +47,12 @@ _TURN_BYTES: Final = 256 << 20
 """After this many bytes, a partition makes room for a waiting one."""
 _MAX_MANIFESTS: Final = 10
 """How many manifests in a row may be outdated by the time that their objects are read."""
-_VERIFY: Final = "check the bucket with: strandline tier verify --deep"
+_VERIFY_HINT: Final = "check the bucket with: strandline tier verify --deep"
 
 
 @contextlib.asynccontextmanager
 async def open_bucket_source(open_store: OpenStore, cluster_id: UUID | None) -> AsyncIterator[BucketSource]:
-    """Yield a source for a cluster in a bucket, or for the only cluster that the bucket's records leave."""
+    """Yield a source for a cluster in a bucket, or for the one that `choose_cluster` finds if `cluster_id` is None."""
     async with open_store() as store:
         reader = BucketReader(store, _CACHE_BYTES)
         try:
@@ -95,11 +95,12 @@ class BucketSource:
             has_objects = True
             if isinstance(keys.parse(info.key), SegmentName):
                 raise CommandError(
-                    f"{keys.prefix} has segments but no manifest; try again if its first upload is running, or {_VERIFY}"
+                    f"{keys.prefix} has segments but no manifest; try again if its first upload is running, "
+                    f"or {_VERIFY_HINT}"
                 )
         if not has_objects:
             raise CommandError(
-                f"{keys.prefix} has no objects; try again if the partition is new, or {_VERIFY}"
+                f"{keys.prefix} has no objects; try again if the partition is new, or {_VERIFY_HINT}"
             )
 
     async def offsets_at(self, snapshot: Snapshot, time_ms: int) -> dict[int, int]:
@@ -115,7 +116,7 @@ class BucketSource:
                 )
             except RemoteError as error:
                 raise CommandError(
-                    f"cannot search {snapshot.topic}-{partition} by time: {error}; {_VERIFY}"
+                    f"cannot search {snapshot.topic}-{partition} by time: {error}; {_VERIFY_HINT}"
                 ) from None
             return extent.end if record is None else record.offset
 
@@ -124,8 +125,8 @@ class BucketSource:
     async def is_compacted(self, snapshot: Snapshot) -> bool:
         """See `Source`."""
         for partition in snapshot.partitions:
-            keys = PartitionKeys(UUID(snapshot.cluster_id), snapshot.topic, snapshot.topic_id, partition)
-            if (manifest := await _load_manifest(self._store, keys)) is not None:
+            manifest = await _load_manifest(self._store, _keys_of(snapshot, partition))
+            if manifest is not None:
                 return manifest.compacted
         return False
 
@@ -149,8 +150,7 @@ class BucketSource:
                 yield slice_
 
     def _partition(self, snapshot: Snapshot, partition: int) -> _StoredPartition:
-        keys = PartitionKeys(UUID(snapshot.cluster_id), snapshot.topic, snapshot.topic_id, partition)
-        return _StoredPartition(self._store, self._reader, keys)
+        return _StoredPartition(self._store, self._reader, _keys_of(snapshot, partition))
 
 
 class _StoredPartition:
@@ -175,10 +175,10 @@ class _StoredPartition:
     async def _read_slice(self, log: BucketLog, unread: range) -> Slice:
         data = await log.read(unread.start, _SLICE_BYTES)
         # The object may also hold later records, which another entry has replaced.
-        in_entry = range(unread.start, min(unread.stop, await log.end_of_object(unread.start)))
+        in_entry = await _offsets_in_first_object(log, unread)
+        transactions = await log.aborted_transactions(unread.start)
         aborts = [
-            Abort(aborted.first_offset, aborted.producer_id, aborted.last_offset)
-            for aborted in await log.aborted_transactions(unread.start)
+            Abort(aborted.first_offset, aborted.producer_id, aborted.last_offset) for aborted in transactions
         ]
         return Slice(self._keys.partition, data, covered_offsets(data, in_entry), aborts)
 
@@ -192,9 +192,10 @@ class _StoredPartition:
                 # The store has retried already. Its own error says whether it is unreachable or denies access.
                 raise error.__cause__ or error from None
             except RemoteError:
-                tried, log = log.manifest.name, await self._reload()
-                if log.manifest.name == tried:
-                    raise
+                failed_manifest = log.manifest.name
+                log = await self._reload()
+                if log.manifest.name == failed_manifest:
+                    raise  # The manifest is current, so the object is really missing or damaged.
         raise CommandError(
             f"the objects of {self._keys.prefix} are replaced faster than they are read; try again"
         )
@@ -203,46 +204,59 @@ class _StoredPartition:
         manifest = await _load_manifest(self._store, self._keys)
         if manifest is None:
             raise CommandError(
-                f"{self._keys.prefix} no longer has a manifest; unless the topic was deleted and purged, {_VERIFY}"
+                f"{self._keys.prefix} no longer has a manifest; unless the topic was deleted and purged, {_VERIFY_HINT}"
             )
         self._log = self._reader.log_of(self._keys, manifest)
         return self._log
 
     async def _explain(self, unread: range, error: Exception) -> MissingRecordsError:
+        """Return the error for a failed read, with the offsets that it affects."""
         assert self._log is not None, "a request has failed, so there was a manifest"
-        extent, affected = _extent_of(self._log.manifest), unread
+        extent = _extent_of(self._log.manifest)
+        affected = unread
         if self._log.manifest.find(unread.start) is not None:
             with contextlib.suppress(RemoteError):
-                affected = range(unread.start, min(unread.stop, await self._log.end_of_object(unread.start)))
+                affected = await _offsets_in_first_object(self._log, unread)
         gap = gaps.explain(affected, extent, has_read_failed=True)
-        detail = f"{error}; {_VERIFY}" if gap.cause is Cause.UNAVAILABLE else NEXT_STEPS[gap.cause]
+        detail = f"{error}; {_VERIFY_HINT}" if gap.cause is Cause.UNAVAILABLE else NEXT_STEPS[gap.cause]
         return MissingRecordsError(self._keys.topic, self._keys.partition, gap, detail)
+
+
+def _keys_of(snapshot: Snapshot, partition: int) -> PartitionKeys:
+    return PartitionKeys(UUID(snapshot.cluster_id), snapshot.topic, snapshot.topic_id, partition)
 
 
 def _extent_of(manifest: Manifest) -> Extent:
     return Extent(manifest.log_start, manifest.log_start, max(manifest.log_start, manifest.end_offset))
 
 
+async def _offsets_in_first_object(log: BucketLog, offsets: range) -> range:
+    """Return the leading offsets that are in the same object as the first one. Raises RemoteError."""
+    object_end = await log.end_of_object(offsets.start)
+    return range(offsets.start, min(offsets.stop, object_end))
+
+
 async def _load_manifest(store: ObjectStore, keys: PartitionKeys) -> Manifest | None:
     """Return a partition's newest manifest, or None if it has none. Raises CommandError."""
     for _ in range(_MAX_MANIFESTS):
-        if (name := await newest_manifest(store, keys)) is None:
+        name = await newest_manifest(store, keys)
+        if name is None:
             return None
         try:
             return await read_manifest(store, keys, name)
         except NoSuchObject:
             continue  # Its leader has deleted it after the listing, so a newer one exists.
         except FormatError as error:
-            raise CommandError(f"{keys.key(name)} is unreadable: {error}; {_VERIFY}") from None
+            raise CommandError(f"{keys.key(name)} is unreadable: {error}; {_VERIFY_HINT}") from None
     raise CommandError(f"the manifests of {keys.prefix} are replaced faster than they are read; try again")
 
 
 async def _gather(partitions: Iterable[int], request: Callable[[int], Awaitable[T]]) -> dict[int, T]:
     """Run a request for each partition, a few at a time. The results have the order of `partitions`."""
     results: dict[int, T] = {}
-    remaining = list(partitions)
-    for start in range(0, len(remaining), _PARTITIONS_AT_ONCE):
-        group = remaining[start : start + _PARTITIONS_AT_ONCE]
+    ordered = list(partitions)
+    for start in range(0, len(ordered), _PARTITIONS_AT_ONCE):
+        group = ordered[start : start + _PARTITIONS_AT_ONCE]
         # No request may outlive the store, so all of them end before an error is raised.
         outcomes = await asyncio.gather(*map(request, group), return_exceptions=True)
         for partition, outcome in zip(group, outcomes, strict=True):

@@ -44,7 +44,9 @@ async def choose_cluster(store: ObjectStore) -> UUID:
         return clusters[0].cluster_id
     candidates: Sequence[StoredCluster] = clusters
     try:
-        if (successor := predecessor(clusters, _NO_IDENTITY, any_name=True)) is not None:
+        # The cluster that a restore would continue is the one that has replaced all others.
+        successor = predecessor(clusters, _NO_IDENTITY, any_name=True)
+        if successor is not None:
             return successor.cluster_id
     except AmbiguousPredecessorError as error:
         candidates = error.candidates
@@ -61,9 +63,10 @@ async def choose_topic(store: ObjectStore, cluster_id: UUID, name: str) -> Store
     Only keys that begin with the topic's name are listed, so a bucket policy can restrict a reader to one prefix.
     """
     namesakes = [await _load(store, keys) async for keys in _list_namesakes(store, cluster_id, name)]
+    label = _LABEL.fullmatch(name)
     if namesakes:
         topic = _choose_live(name, namesakes)
-    elif label := _LABEL.fullmatch(name):
+    elif label is not None:
         topic = await _load(store, TopicKeys(cluster_id, label["name"], UUID(label["id"])))
     else:
         raise CommandError(
@@ -79,8 +82,14 @@ async def choose_topic(store: ObjectStore, cluster_id: UUID, name: str) -> Store
 
 
 async def _list_namesakes(store: ObjectStore, cluster_id: UUID, name: str) -> AsyncIterator[TopicKeys]:
-    prefix, after = f"{cluster_prefix(cluster_id)}{name}-", ""
-    while (keys := await _next_topic(store, prefix, after)) is not None:
+    """Yield the topics of this name. There are several if the topic was deleted and created again."""
+    prefix = f"{cluster_prefix(cluster_id)}{name}-"
+    after = ""
+    while True:
+        keys = await _next_topic(store, prefix, after)
+        if keys is None:
+            return
+        # The prefix of `orders` also matches the topic `orders-eu`.
         if keys.topic == name:
             yield keys
         after = f"{keys.prefix}~"  # "~" sorts after all objects of the topic
@@ -88,7 +97,8 @@ async def _list_namesakes(store: ObjectStore, cluster_id: UUID, name: str) -> As
 
 async def _next_topic(store: ObjectStore, prefix: str, after: str) -> TopicKeys | None:
     async for info in store.list(prefix, after=after):
-        if (parsed := parse_key(info.key)) is not None:
+        parsed = parse_key(info.key)
+        if parsed is not None:
             return parsed.topic
     return None
 

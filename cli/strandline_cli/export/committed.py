@@ -14,8 +14,10 @@ def committed_batches(slice_: Slice) -> Iterator[tuple[BatchHeader, memoryview]]
     data = memoryview(slice_.data)
     start, stop = slice_.offsets.start, slice_.offsets.stop
     # A transaction that ended before the slice has no marker here, so it would hide its producer's later batches.
-    upcoming = sorted((abort for abort in slice_.aborts if abort.last_offset >= start), reverse=True)
-    aborted_until: dict[int, int] = {}  # by producer id
+    upcoming = [abort for abort in slice_.aborts if abort.last_offset >= start]
+    upcoming.sort(reverse=True)  # The transaction that begins next is at the end.
+    # The last offset of each producer's current aborted transaction.
+    aborted_until: dict[int, int] = {}
     for position, header in iter_batches(data):
         if header.base_offset >= stop:
             return
@@ -30,13 +32,18 @@ def committed_batches(slice_: Slice) -> Iterator[tuple[BatchHeader, memoryview]]
         if header.is_control:
             if header.producer_id in aborted_until and _is_abort_marker(batch):
                 del aborted_until[header.producer_id]
-        elif not header.is_transactional or header.base_offset > aborted_until.get(header.producer_id, -1):
+            continue
+        is_aborted = header.is_transactional and header.base_offset <= aborted_until.get(
+            header.producer_id, -1
+        )
+        if not is_aborted:
             yield header, batch
 
 
 def _is_abort_marker(batch: memoryview) -> bool:
     for record in iter_records(batch):
-        if (marker := read_end_txn_marker(record)) is not None:
+        marker = read_end_txn_marker(record)
+        if marker is not None:
             is_commit, _ = marker
             return not is_commit
     return False

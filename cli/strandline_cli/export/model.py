@@ -1,4 +1,8 @@
-"""What the two sources of records have in common."""
+"""The interface that the two sources of records, the brokers and the bucket, have in common.
+
+A read first takes a *snapshot*, which fixes the identity of the topic and the offsets of its partitions. It then receives
+*slices*, which are runs of undecoded batches together with the aborted transactions among them.
+"""
 
 from __future__ import annotations
 
@@ -97,21 +101,24 @@ OpenSource = Callable[[], AbstractAsyncContextManager[Source]]
 
 def choose_partitions(topic: str, count: int, chosen: Collection[int] | None) -> list[int]:
     """Return the chosen partitions in order, or all of them. Raises CommandError."""
-    for partition in chosen or ():
+    if chosen is None:
+        return list(range(count))
+    for partition in chosen:
         if partition not in range(count):
             raise CommandError(f"{topic} has no partition {partition}, only 0 to {count - 1}")
-    return sorted(range(count) if chosen is None else set(chosen))
+    return sorted(set(chosen))
 
 
 def covered_offsets(data: Buffer, wanted: range) -> range:
     """Return the wanted offsets up to the end of the last complete batch. Raises DecodeError."""
-    position, next_offset = 0, wanted.start
-    _check_format(data, position)
-    for batch_position, header in iter_batches(data):
-        position, next_offset = batch_position + header.size, header.next_offset
+    next_offset = wanted.start
+    # The format of each batch is checked before `iter_batches` reads its header.
+    _check_format(data, 0)
+    for position, header in iter_batches(data):
+        next_offset = header.next_offset
         if next_offset >= wanted.stop:
             break
-        _check_format(data, position)
+        _check_format(data, position + header.size)
     return range(wanted.start, min(next_offset, wanted.stop))
 
 

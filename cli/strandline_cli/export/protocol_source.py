@@ -78,9 +78,10 @@ class Retries:
         self.reset()
 
     def reset(self) -> None:
-        """Note progress."""
+        """Forget the failures, because an attempt has made progress."""
         self._failures = 0
         self._deadline = math.inf
+        """Set by the first failure after progress."""
         self._early_deadline = math.inf
         """Applies while every attempt fails with an error that is rarely temporary."""
 
@@ -96,7 +97,8 @@ class Retries:
         is_exhausted = self._failures >= _MIN_ATTEMPTS and now >= min(self._deadline, self._early_deadline)
         if is_exhausted or error.code not in TEMPORARY_ERRORS:
             return False
-        await asyncio.sleep(_RETRY_PAUSE_S if self._failures > 1 else 0)
+        is_first_retry = self._failures == 1
+        await asyncio.sleep(0 if is_first_retry else _RETRY_PAUSE_S)
         return True
 
 
@@ -216,7 +218,8 @@ class ProtocolSource:
             try:
                 return await attempt()
             except RequestError as error:
-                if not await retries.pause(error):
+                may_retry = await retries.pause(error)
+                if not may_retry:
                     raise self._failure(topic, error) from None
 
     def _failure(self, topic: str, error: RequestError) -> CommandError:
@@ -247,7 +250,8 @@ class ProtocolSource:
                 if isinstance(result, RequestError):
                     errors[partition] = result
                 else:
-                    offsets, has_advanced = range(result.offsets.stop, offsets.stop), True
+                    offsets = range(result.offsets.stop, offsets.stop)
+                    has_advanced = True
                     yield result
                 if offsets:
                     unread[partition] = offsets
@@ -264,23 +268,25 @@ class ProtocolSource:
     ) -> dict[int, Slice | RequestError]:
         """Fetch once from some leaders. The result omits the partitions that got neither records nor an error."""
         keys_by_leader = reads.by_leader(self._router, ((snapshot.topic, partition) for partition in unread))
+        wanted_by_leader: dict[int, dict[int, range]] = {}
+        for leader, keys in itertools.islice(keys_by_leader.items(), _LEADERS_PER_ROUND):
+            wanted_by_leader[leader] = {
+                partition: unread[partition] for _, partition in keys[:_PARTITIONS_PER_FETCH]
+            }
+        max_bytes = self._round_bytes // len(wanted_by_leader)
         fetches = [
-            {partition: unread[partition] for _, partition in keys[:_PARTITIONS_PER_FETCH]}
-            for keys in itertools.islice(keys_by_leader.values(), _LEADERS_PER_ROUND)
+            self._fetch(snapshot.topic, leader, wanted, max_bytes)
+            for leader, wanted in wanted_by_leader.items()
         ]
-        max_bytes = self._round_bytes // len(fetches)
-        responses = await asyncio.gather(
-            *(
-                self._fetch(snapshot.topic, broker, wanted, max_bytes)
-                for broker, wanted in zip(keys_by_leader, fetches, strict=False)
-            )
-        )
+        responses = await asyncio.gather(*fetches)
         results: dict[int, Slice | RequestError] = {}
         for rows in responses:
             for partition, row in rows.items():
                 if isinstance(row, RequestError):
                     results[partition] = row
-                elif (slice_ := _slice_of(snapshot, partition, unread[partition], row)).offsets:
+                    continue
+                slice_ = _slice_of(snapshot, partition, unread[partition], row)
+                if slice_.offsets:
                     results[partition] = slice_
         return results
 
@@ -295,11 +301,11 @@ class ProtocolSource:
             )
         except RequestError as error:
             return dict.fromkeys(wanted, error)
-        return {
-            partition: error_of(SIDE, row) if row.error_code else row
-            for (_, partition), row in rows.items()
-            if partition in wanted
-        }
+        results: dict[int, Any] = {}
+        for (_, partition), row in rows.items():
+            if partition in wanted:
+                results[partition] = error_of(SIDE, row) if row.error_code else row
+        return results
 
     async def _check_error(
         self, snapshot: Snapshot, partition: int, unread: range, error: RequestError
@@ -313,9 +319,13 @@ class ProtocolSource:
 
         async def read_extent() -> Extent:
             await self._refresh_pinned(snapshot)
-            return (await self._read_extents(topic, [partition]))[partition]
+            extents = await self._read_extents(topic, [partition])
+            return extents[partition]
 
-        if (gap := gaps.first_gap(unread, await self._retry(topic, read_extent))) is not None:
+        # This error may be temporary, so the read fails only if the partition's current extent confirms it.
+        extent = await self._retry(topic, read_extent)
+        gap = gaps.first_gap(unread, extent)
+        if gap is not None:
             raise MissingRecordsError(topic, partition, gap, NEXT_STEPS[gap.cause])
 
     async def _pause_or_fail(
@@ -326,15 +336,17 @@ class ProtocolSource:
         retries: Retries,
     ) -> None:
         """Handle a round without records. An empty response never means that the offsets have no records."""
-        partition = next(iter(errors or unread))
-        error = errors.get(partition) or RequestError(SIDE, "no records", ErrorCode.REQUEST_TIMED_OUT)
-        if not await retries.pause(error):
-            detail = (
-                f"fetching offset {unread[partition].start} gives: {error}; {NEXT_STEPS[Cause.UNAVAILABLE]}"
-            )
-            raise MissingRecordsError(
-                snapshot.topic, partition, Gap(unread[partition], Cause.UNAVAILABLE), detail
-            )
+        if errors:
+            partition, error = next(iter(errors.items()))
+        else:
+            partition = next(iter(unread))
+            error = RequestError(SIDE, "no records", ErrorCode.REQUEST_TIMED_OUT)
+        may_retry = await retries.pause(error)
+        if may_retry:
+            return
+        offsets = unread[partition]
+        detail = f"fetching offset {offsets.start} gives: {error}; {NEXT_STEPS[Cause.UNAVAILABLE]}"
+        raise MissingRecordsError(snapshot.topic, partition, Gap(offsets, Cause.UNAVAILABLE), detail)
 
 
 def _slice_of(snapshot: Snapshot, partition: int, unread: range, row: Any) -> Slice:
@@ -347,16 +359,20 @@ def _slice_of(snapshot: Snapshot, partition: int, unread: range, row: Any) -> Sl
         raise MissingRecordsError(
             snapshot.topic, partition, gap, f"{error}; {NEXT_STEPS[gap.cause]}"
         ) from None
-    if offsets and (loss := _find_loss(snapshot.partitions[partition], offsets, row)) is not None:
-        raise MissingRecordsError(snapshot.topic, partition, loss, NEXT_STEPS[loss.cause])
+    if offsets:
+        loss = _find_loss(snapshot.partitions[partition], offsets, row)
+        if loss is not None:
+            raise MissingRecordsError(snapshot.topic, partition, loss, NEXT_STEPS[loss.cause])
     aborts = [Abort(abort.first_offset, abort.producer_id) for abort in row.aborted_transactions or ()]
     return Slice(partition, data, offsets, aborts)
 
 
 def _find_loss(state: PartitionState, offsets: range, row: Any) -> Gap | None:
     """Return the offsets whose records a successful fetch has passed over or replaced, unless they were compacted."""
+    is_epoch_known = state.leader_epoch >= 0
     for position, header in iter_batches(row.records):
-        if position == 0 and (skipped := range(offsets.start, min(header.base_offset, offsets.stop))):
+        if position == 0 and header.base_offset > offsets.start:
+            skipped = range(offsets.start, min(header.base_offset, offsets.stop))
             extent = Extent(row.log_start_offset, row.log_start_offset, row.high_watermark)
             gap = gaps.explain(skipped, extent, has_read_failed=False)
             if gap.cause is not Cause.COMPACTED:
@@ -364,6 +380,6 @@ def _find_loss(state: PartitionState, offsets: range, row: Any) -> Gap | None:
         if header.base_offset >= offsets.stop:
             break
         # These offsets were committed before the snapshot, so a later leader can have written them only after a loss.
-        if 0 <= state.leader_epoch < header.leader_epoch:
+        if is_epoch_known and header.leader_epoch > state.leader_epoch:
             return Gap(range(max(header.base_offset, offsets.start), offsets.stop), Cause.TRUNCATED)
     return None

@@ -85,12 +85,7 @@ async def _locate(source: Source, snapshot: Snapshot, position: Position) -> dic
     if position.kind is Kind.END:
         return {partition: extent.end for partition, extent in extents.items()}
     if position.kind is Kind.TIME:
-        offsets = await source.offsets_at(snapshot, position.number)
-        for partition, extent in extents.items():
-            # The search skips lost records. If it finds the first record after them, they may be in the range too.
-            if extent.log_start < offsets[partition] <= extent.readable_from:
-                offsets[partition] = extent.log_start
-        return {partition: min(offset, extents[partition].end) for partition, offset in offsets.items()}
+        return await _locate_time(source, snapshot, position.number)
     if position.number < 0:
         return await _locate_last(source, snapshot, -position.number)
     reject_time(
@@ -99,46 +94,73 @@ async def _locate(source: Source, snapshot: Snapshot, position: Position) -> dic
     return {partition: min(position.number, extent.end) for partition, extent in extents.items()}
 
 
+async def _locate_time(source: Source, snapshot: Snapshot, time_ms: int) -> dict[int, int]:
+    located = await source.offsets_at(snapshot, time_ms)
+    for partition, state in snapshot.partitions.items():
+        extent = state.extent
+        # The search skips lost records. If it finds the first record after them, they may be in the range too.
+        if extent.log_start < located[partition] <= extent.readable_from:
+            located[partition] = extent.log_start
+        located[partition] = min(located[partition], extent.end)
+    return located
+
+
 async def _locate_last(source: Source, snapshot: Snapshot, count: int) -> dict[int, int]:
     """Return the offset of each partition's `count`th last committed record, or else its log start.
 
-    The search counts the records of growing windows from the end backwards.
+    Subtracting `count` from the end would be wrong, because markers, aborted records and compaction use up offsets too.
+    So the search counts the records in a window of offsets before the end. If they are too few, it continues with a
+    larger window before that one.
     """
     located: dict[int, int] = {}
+    # Where the next window ends, for each partition that is still being searched.
     window_ends = {partition: state.stable_end for partition, state in snapshot.partitions.items()}
-    missing = dict.fromkeys(window_ends, count)
+    still_needed = dict.fromkeys(window_ends, count)
     window_size = count
     while window_ends:
         windows = {}
         for partition, end in window_ends.items():
             extent = snapshot.partitions[partition].extent
             windows[partition] = range(max(extent.log_start, extent.readable_from, end - window_size), end)
-        counts = dict.fromkeys(windows, 0)
-        async with aclosing(_offsets_in(source, snapshot, windows)) as columns:
-            async for partition, offsets in columns:
-                counts[partition] += len(offsets)
-        surplus = {partition: counts[partition] - missing[partition] for partition in windows}
-        located |= await _skip_records(source, snapshot, windows, surplus)
+        record_counts = await _count_records(source, snapshot, windows)
+
+        # For each window that has enough records, how many of its first records are not needed.
+        surplus = {}
         window_ends = {}
         for partition, window in windows.items():
-            if partition not in located and not window:
+            if record_counts[partition] >= still_needed[partition]:
+                surplus[partition] = record_counts[partition] - still_needed[partition]
+            elif window:
+                still_needed[partition] -= record_counts[partition]
+                window_ends[partition] = window.start
+            else:
+                # No offsets are left, so the partition has fewer than `count` records.
                 located[partition] = snapshot.partitions[partition].extent.log_start
-            elif partition not in located:
-                window_ends[partition], missing[partition] = window.start, -surplus[partition]
+        located |= await _skip_records(source, snapshot, windows, surplus)
         window_size = max(2 * window_size, _MIN_WINDOW)
     return located
+
+
+async def _count_records(source: Source, snapshot: Snapshot, windows: Mapping[int, range]) -> dict[int, int]:
+    """Return the number of committed records in each window."""
+    counts = dict.fromkeys(windows, 0)
+    async with aclosing(_offsets_in(source, snapshot, windows)) as columns:
+        async for partition, offsets in columns:
+            counts[partition] += len(offsets)
+    return counts
 
 
 async def _skip_records(
     source: Source, snapshot: Snapshot, windows: Mapping[int, range], counts: Mapping[int, int]
 ) -> dict[int, int]:
-    """Return the offset that follows the first `counts` records of each window. Negative counts are left out."""
-    located = {partition: windows[partition].start for partition, count in counts.items() if count >= 0}
+    """Return, for each partition in `counts`, the offset that follows that many records of its window."""
+    located = {partition: windows[partition].start for partition in counts}
     to_skip = {partition: count for partition, count in counts.items() if count > 0}
     wanted = {partition: windows[partition] for partition in to_skip}
     async with aclosing(_offsets_in(source, snapshot, wanted)) as columns:
         async for partition, offsets in columns:
-            if skipped := offsets[: to_skip[partition]]:
+            skipped = offsets[: to_skip[partition]]
+            if skipped:
                 located[partition] = skipped[-1].as_py() + 1
                 to_skip[partition] -= len(skipped)
     return located
@@ -160,22 +182,26 @@ async def _offsets_in(
 
 def _warn_about_ends(snapshot: Snapshot, selection: Selection, ends: Mapping[int, int]) -> list[str]:
     """Explain each range that ends earlier than the user has asked."""
+    # Each dictionary has the offset at which the affected partitions really end.
     blocked, not_uploaded, too_short = {}, {}, {}
-    numbers = [
+    given_offsets = [
         position.number for position in (selection.start, selection.end) if position.kind is Kind.OFFSET
     ]
+    highest_given = max(given_offsets, default=0)
     for partition, state in snapshot.partitions.items():
-        key, end = (snapshot.topic, partition), state.extent.end
+        key = (snapshot.topic, partition)
+        end = state.extent.end
         if state.stable_end < ends[partition]:
             blocked[key] = state.stable_end
-        if ends[partition] == end < state.known_end:
+        reads_to_end = ends[partition] == end
+        if reads_to_end and end < state.known_end:
             not_uploaded[key] = end
-        if end < max(numbers, default=0):
+        if end < highest_given:
             too_short[key] = end
     reasons = (
         (blocked, "the rows end before an open transaction in"),
         (not_uploaded, "the brokers had later records, which are not in the bucket, in"),
-        (too_short, f"{max(numbers, default=0)} is after the end offset, which is used instead:"),
+        (too_short, f"{highest_given} is after the end offset, which is used instead:"),
     )
     return [f"{reason} {name_offsets(offsets)}" for offsets, reason in reasons if offsets]
 
@@ -184,13 +210,13 @@ async def _warn_about_older(
     source: Source, snapshot: Snapshot, ranges: Mapping[int, range], end_ms: int
 ) -> list[str]:
     """Report older records shortly after the end. Including them would repeat them in a read that starts at that time."""
-    following = {
+    lookahead = {
         partition: range(offsets.stop, snapshot.partitions[partition].stable_end)[:LOOKAHEAD_OFFSETS]
         for partition, offsets in ranges.items()
     }
     older: dict[tuple[str, int], int] = {}
     try:
-        async with aclosing(_offsets_in(source, snapshot, following, before_ms=end_ms)) as columns:
+        async with aclosing(_offsets_in(source, snapshot, lookahead, before_ms=end_ms)) as columns:
             async for partition, offsets in columns:
                 older.setdefault((snapshot.topic, partition), offsets[0].as_py())
     except CommandError as error:

@@ -102,19 +102,25 @@ class TopicReader:
             closing(background.iterate(self._read_raw(warnings))) as chunks,
         ):
             for raw_rows, offsets_read in chunks:
-                yield Chunk(background.call_outside_loop(partial(self._decode, raw_rows)), offsets_read)
+                # Decoding may query the registry, whose client runs its own event loop.
+                decoded_rows = background.call_outside_loop(partial(self._decode, raw_rows))
+                yield Chunk(decoded_rows, offsets_read)
         for warning in warnings:
             warn(warning)
 
     async def _read_raw(self, warnings: list[str]) -> AsyncGenerator[Chunk]:
         """Yield the rows before decoding, and then append to `warnings`."""
-        snapshot, fillers = self.plan.snapshot, rows.Fillers()
+        snapshot = self.plan.snapshot
+        fillers = rows.Fillers()
         async with self._open_source() as source:
             slices = source.read(snapshot, self.plan.ranges)
             async with aclosing(rows.to_chunks(snapshot.topic, slices, fillers=fillers)) as chunks:
                 async for chunk in chunks:
                     yield chunk
-            if fillers.offset_count and not await source.is_compacted(snapshot):
+            if fillers.offset_count == 0:
+                return
+            is_compacted = await source.is_compacted(snapshot)
+            if not is_compacted:  # Fillers are normal after compaction.
                 warnings.append(fillers.warning())
 
     def _decode(self, raw_rows: pa.RecordBatch) -> pa.RecordBatch:
@@ -147,7 +153,9 @@ def _schema_errors() -> Iterator[None]:
 
 
 def _prefixed(part: Part, errors: pa.Array) -> pa.Array:
-    return errors if errors.null_count == len(errors) else pc.binary_join_element_wise(part, errors, ": ")
+    if errors.null_count == len(errors):
+        return errors
+    return pc.binary_join_element_wise(part, errors, ": ")
 
 
 def _join_errors(first: pa.Array, *others: pa.Array) -> pa.Array:
@@ -155,7 +163,8 @@ def _join_errors(first: pa.Array, *others: pa.Array) -> pa.Array:
     joined = first
     for errors in others:
         if errors.null_count < len(errors):
-            joined = pc.coalesce(pc.binary_join_element_wise(joined, errors, "; "), joined, errors)
+            both = pc.binary_join_element_wise(joined, errors, "; ")  # null unless a row has both errors
+            joined = pc.coalesce(both, joined, errors)
     return joined
 
 

@@ -62,17 +62,18 @@ class Fillers:
 
     def __init__(self) -> None:
         self.offset_count = 0
-        self._first = ""
+        self._first_description = ""
 
     def add(self, topic: str, partition: int, offsets: range) -> None:
         """Count the offsets of one filler."""
         self.offset_count += len(offsets)
-        self._first = self._first or f"offsets {offsets.start} to {offsets.stop - 1} of {topic}-{partition}"
+        if not self._first_description:
+            self._first_description = f"offsets {offsets.start} to {offsets.stop - 1} of {topic}-{partition}"
 
     def warning(self) -> str:
         """Describe the offsets for a user."""
         return (
-            f"{self._first} have no records ({self.offset_count:,} such offsets in all); unless the topic was "
+            f"{self._first_description} have no records ({self.offset_count:,} such offsets in all); unless the topic was "
             "compacted, a restore with allowGaps or a mirror has left them out"
         )
 
@@ -130,6 +131,7 @@ class _ChunkBuilder:
                 data = decompress(header.compression, batch[HEADER_SIZE:])
                 scanner = Scanner(data, 0, len(data), header.record_count, header.base_timestamp)
                 append_time = header.max_timestamp if header.is_log_append_time else NO_TIMESTAMP
+                # The scanner pauses when the index is full, so one batch may span several chunks.
                 while scanner.remaining:
                     scanner.index_records(data, self._index, header.base_offset, start, stop, append_time)
                     if self._index.is_full():
@@ -148,7 +150,8 @@ class _ChunkBuilder:
 
     def _label_rows(self, partition: int) -> None:
         """Record the partition of the rows that were added since the last call."""
-        if count := self._index.offsets.size - self._labelled_rows:
+        count = self._index.offsets.size - self._labelled_rows
+        if count:
             self._partitions.append(pa.repeat(pa.scalar(partition, pa.int32()), count))
             self._labelled_rows += count
 
@@ -161,7 +164,11 @@ class _ChunkBuilder:
 
 
 def _build_rows(index: RecordIndex, partitions: pa.Array) -> pa.RecordBatch:
-    # An array in which the bytes between any two neighbouring bounds are an element. Every field is such an element.
+    """Copy the keys, values and headers that `index` has located into columns.
+
+    `index.bounds` cuts the records' bytes into consecutive elements, so that every key, value, header name and header
+    value is one element. The index lists the element number of each such field, or a negative number for null.
+    """
     bounds = _int64_array(index.bounds.view()).cast(pa.int32())
     buffers = [None, bounds.buffers()[1], pa.py_buffer(b"".join(index.parts))]
     elements = pa.Array.from_buffers(pa.binary(), len(bounds) - 1, buffers)
@@ -176,11 +183,9 @@ def _build_rows(index: RecordIndex, partitions: pa.Array) -> pa.RecordBatch:
         pa.StructArray.from_arrays(header_columns, fields=list(_HEADER)),
     )
     timestamps, errors = _to_timestamps(_int64_array(index.timestamps.view()))
-    offsets, keys, values = (
-        _int64_array(index.offsets.view()),
-        take(index.keys.view()),
-        take(index.values.view()),
-    )
+    offsets = _int64_array(index.offsets.view())
+    keys = take(index.keys.view())
+    values = take(index.values.view())
     return pa.record_batch([partitions, offsets, timestamps, keys, values, headers, errors], schema=SCHEMA)
 
 
