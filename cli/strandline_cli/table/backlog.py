@@ -15,6 +15,8 @@ _OVERHEAD_BYTES: Final = 1 << 10
 
 
 class _Entry(NamedTuple):
+    """A slice, with the positions of its partition before and after it."""
+
     slice: Slice
     before: Position
     after: Position
@@ -56,6 +58,7 @@ class Backlog:
 
 
 def _position_at(slice_: Slice, next_offset: int, before: Position) -> Position:
+    """Return the position at an offset of a slice, with the digest of the batch that has the offset before it."""
     for _, header in iter_batches(slice_.data):
         if header.next_offset >= next_offset:
             return before._replace(next_offset=next_offset, last_batch=BatchDigest.of(header))

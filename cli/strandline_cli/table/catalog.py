@@ -34,6 +34,7 @@ _AUTH_TYPES: Final = ("noop", "basic", "oauth2", "legacyoauth2", "google", "entr
 _SECRET_NAME: Final = re.compile(
     r"secret|token|credential|password|key|header\.|connection-string", re.IGNORECASE
 )
+# The user name and password of a URL, or its query.
 _SECRET_IN_URL: Final = re.compile(r"(?<=://)[^/\s]*(?=@)|(?<=\?)[^\s'\"]*=[^\s'\"]*")
 _MIN_SECRET_CHARACTERS: Final = 4
 _MAX_SECRETS: Final = 1_000
@@ -112,10 +113,12 @@ def check_properties(properties: Mapping[str, str]) -> str:
         raise CommandError(
             "the catalog's properties lack uri, such as uri=https://catalog or uri=sqlite:///catalog.db"
         )
-    kind = properties.get("type", "sql" if uri.startswith("sqlite:") else "rest").lower()
+    is_sqlite = uri.startswith("sqlite:")
+    default_kind = "sql" if is_sqlite else "rest"
+    kind = properties.get("type", default_kind).lower()
     if kind == "rest" and uri.startswith(("http://", "https://")):
         return kind
-    if kind != "sql" or not uri.startswith("sqlite:"):
+    if kind != "sql" or not is_sqlite:
         raise CommandError(
             "the catalog's properties need type=rest with an http(s) uri, or type=sql with a sqlite uri"
         )
@@ -147,9 +150,13 @@ def open_catalog(properties: Mapping[str, str], failures: Failures | None = None
 
 
 def _nested(properties: Mapping[str, str]) -> dict[str, Any]:
+    """Return the properties in pyiceberg's form, in which `auth.type` is `{"auth": {"type": ...}}`."""
     settings: dict[str, Any] = {}
     for name, value in properties.items():
-        *parents, leaf = name.split(".") if name.startswith(_NESTED_PREFIXES) else [name]
+        if not name.startswith(_NESTED_PREFIXES):
+            settings[name] = value
+            continue
+        *parents, leaf = name.split(".")
         mapping = settings
         for parent in parents:
             mapping = mapping.setdefault(parent, {})
@@ -169,6 +176,7 @@ class Failures:
         for name, value in properties.items():
             if not isinstance(value, str) or not _SECRET_NAME.search(name):
                 continue
+            # A message may quote only a part of a value such as `user:password`, and may encode it for a URL.
             for part in (value, *re.split(r"[:\s]", value)):
                 for secret in (part, quote(part, safe=""), quote_plus(part)):
                     self._secrets.pop(secret, None)
@@ -181,6 +189,7 @@ class Failures:
             # Its text quotes the response, which may have credentials that were not seen before.
             return f"the response is not a valid {error.title}"
         text = str(error)
+        # Long secrets come first, because a short one may be a part of them.
         for secret in sorted(self._secrets, key=len, reverse=True):
             if len(secret) >= _MIN_SECRET_CHARACTERS:
                 text = text.replace(secret, _HIDDEN)

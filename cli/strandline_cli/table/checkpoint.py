@@ -56,19 +56,15 @@ class Checkpoint:
     topic_id: str
     positions: Mapping[int, Position]
     rows: int
+    """The number of rows that all commits so far have added."""
     error_rows: int
+    """How many of those rows have an error."""
     committed_ms: int
 
     def to_json(self) -> str:
         """Return the stored form."""
         partitions = {
-            str(partition): [
-                position.next_offset,
-                position.complete_ms,
-                position.tombstone_retention_ms,
-                *(position.last_batch or ()),
-            ]
-            for partition, position in sorted(self.positions.items())
+            str(partition): _stored_entry(position) for partition, position in sorted(self.positions.items())
         }
         fields = {
             "version": _VERSION,
@@ -103,7 +99,16 @@ class Checkpoint:
             raise ValueError("it is damaged") from None
 
 
+def _stored_entry(position: Position) -> list[int | None]:
+    """Return a position as a flat list, which ends with the fields of the digest if there is one."""
+    entry: list[int | None] = [position.next_offset, position.complete_ms, position.tombstone_retention_ms]
+    if position.last_batch is not None:
+        entry.extend(position.last_batch)
+    return entry
+
+
 def _position(next_offset: Any, complete_ms: Any, retention_ms: Any, *digest: Any) -> Position:
+    """Parse the items of a list from `_stored_entry`."""
     last_batch = BatchDigest(*map(int, digest)) if digest else None
     return Position(int(next_offset), last_batch, _optional(complete_ms), _optional(retention_ms))
 

@@ -16,7 +16,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Sequence
 from enum import Enum
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from pyiceberg.catalog.rest import RestCatalog
 from pyiceberg.exceptions import BadRequestError, CommitFailedException, ForbiddenError, UnauthorizedError
@@ -59,9 +59,13 @@ class Base(NamedTuple):
 
 
 class _Attempt(NamedTuple):
+    """One request to the catalog. Each attempt has a new snapshot for the same data files."""
+
     staged: StagedSnapshot
     expired: Sequence[Snapshot]
+    """The old snapshots that the request removes."""
     previous_metadata_files: frozenset[str]
+    """The table's metadata log before the request."""
 
 
 class Commit:
@@ -78,7 +82,9 @@ class Commit:
         """`columns` is the schema of `base`, or an extension of it with new field ids."""
         self._table = table
         self._base = base
-        self._new_columns = None if columns.as_struct() == base.metadata.schema().as_struct() else columns
+        is_extended = columns.as_struct() != base.metadata.schema().as_struct()
+        self._new_columns = columns if is_extended else None
+        """The schema that this commit adds, or None if it keeps the table's schema."""
         self._files = files
         self._checkpoint = checkpoint
         self._attempts: list[_Attempt] = []
@@ -93,10 +99,13 @@ class Commit:
         table = self._table
         table.reload()
         applied = self._applied_attempt()
-        if applied is not None or not self._may_commit(now_ms):
+        if applied is not None:
+            # An earlier attempt has succeeded, but another writer may have changed the table since.
             self._clean_up(applied)
-            is_current = applied is not None and table.checkpoint == self._checkpoint
-            return Outcome.COMMITTED if is_current else Outcome.ABANDONED
+            return Outcome.COMMITTED if table.checkpoint == self._checkpoint else Outcome.ABANDONED
+        if not self._may_commit(now_ms):
+            self._clean_up(None)
+            return Outcome.ABANDONED
         with table.failures.translated(f"commit to {table.name}"):
             attempt = self._stage(now_ms)
             self._attempts.append(attempt)
@@ -115,36 +124,41 @@ class Commit:
         return Outcome.COMMITTED
 
     def _applied_attempt(self) -> _Attempt | None:
-        present = {snapshot.snapshot_id for snapshot in self._table.metadata.snapshots}
-        return next(
-            (attempt for attempt in self._attempts if attempt.staged.snapshot.snapshot_id in present), None
-        )
+        """Return the attempt whose snapshot the table has, if any."""
+        snapshot_ids = {snapshot.snapshot_id for snapshot in self._table.metadata.snapshots}
+        for attempt in self._attempts:
+            if attempt.staged.snapshot.snapshot_id in snapshot_ids:
+                return attempt
+        return None
 
     def _may_commit(self, now_ms: int) -> bool:
-        before, now = self._base.metadata, self._table.metadata
+        """Return whether the files still fit the loaded table, and another attempt is allowed."""
+        base, current = self._base.metadata, self._table.metadata
         if self._table.checkpoint != self._base.checkpoint:
             return False
-        if (now.table_uuid, now.default_spec_id) != (before.table_uuid, before.default_spec_id):
+        if current.table_uuid != base.table_uuid or current.default_spec_id != base.default_spec_id:
             return False
-        has_same_schema = (now.current_schema_id, now.last_column_id) == (
-            before.current_schema_id,
-            before.last_column_id,
+        has_same_schema = (
+            current.current_schema_id == base.current_schema_id
+            and current.last_column_id == base.last_column_id
         )
         if self._new_columns is not None and not has_same_schema:
             return False  # The new field ids in the files may now belong to other columns.
-        return len(self._attempts) < MAX_ATTEMPTS and now_ms - self._checkpoint.committed_ms < MAX_FILE_AGE_MS
+        file_age_ms = now_ms - self._checkpoint.committed_ms
+        return len(self._attempts) < MAX_ATTEMPTS and file_age_ms < MAX_FILE_AGE_MS
 
     def _columns(self) -> Schema:
         """Return the schema of the new snapshot."""
         metadata = self._table.metadata
         if self._new_columns is None:
             return metadata.schema()
-        return Schema(
-            *self._new_columns.fields, schema_id=max(schema.schema_id for schema in metadata.schemas) + 1
-        )
+        next_schema_id = max(schema.schema_id for schema in metadata.schemas) + 1
+        return Schema(*self._new_columns.fields, schema_id=next_schema_id)
 
     def _stage(self, now_ms: int) -> _Attempt:
-        loaded, summary = self._table.loaded, {KEY: self._checkpoint.to_json()}
+        """Write the manifests of a new snapshot, and choose the snapshots to expire."""
+        loaded = self._table.loaded
+        summary = {KEY: self._checkpoint.to_json()}
         return _Attempt(
             snapshots.stage_append(loaded, self._columns(), self._files, summary, now_ms),
             expiry.choose_expired(loaded.metadata, now_ms),
@@ -153,15 +167,26 @@ class Commit:
 
     def _send(self, attempt: _Attempt) -> None:
         """Send one request, without retries. Raises CommitFailedException if the table has changed since it was loaded."""
-        loaded, snapshot = self._table.loaded, attempt.staged.snapshot
-        metadata = loaded.metadata
+        loaded = self._table.loaded
+        snapshot = attempt.staged.snapshot
+        requirements = self._requirements(snapshot)
+        updates = self._updates(attempt)
+        try:
+            response = self._table.catalog.commit_table(loaded, tuple(requirements), tuple(updates))
+        except _REJECTIONS:
+            self._rejected_ids.add(snapshot.snapshot_id)
+            raise
+        loaded.metadata, loaded.metadata_location = response.metadata, response.metadata_location
+
+    def _requirements(self, snapshot: Snapshot) -> list[update.TableRequirement]:
+        """Return the conditions under which the catalog may add the snapshot."""
+        metadata = self._table.metadata
         requirements: list[update.TableRequirement] = [
             update.AssertTableUUID(uuid=metadata.table_uuid),
             update.AssertRefSnapshotId.model_validate(
                 {"ref": MAIN_BRANCH, "snapshot-id": snapshot.parent_snapshot_id}
             ),
         ]
-        updates: list[update.TableUpdate] = []
         if self._new_columns is not None:
             requirements += [
                 update.AssertCurrentSchemaId.model_validate(
@@ -171,14 +196,22 @@ class Commit:
                     {"last-assigned-field-id": metadata.last_column_id}
                 ),
             ]
+        return requirements
+
+    def _updates(self, attempt: _Attempt) -> list[update.TableUpdate]:
+        """Return the changes of the table: the new schema if any, the new snapshot, and the expiry of old ones."""
+        metadata = self._table.metadata
+        snapshot = attempt.staged.snapshot
+        updates: list[update.TableUpdate] = []
+        if self._new_columns is not None:
             updates += [
                 update.AddSchemaUpdate(schema=self._columns()),
                 update.SetCurrentSchemaUpdate(),  # selects the added schema
             ]
-        # The branch keeps the retention settings that a user gave it.
-        branch = (
-            metadata.refs[MAIN_BRANCH].model_dump() if MAIN_BRANCH in metadata.refs else {"type": "branch"}
-        )
+        branch: dict[str, Any] = {"type": "branch"}
+        if MAIN_BRANCH in metadata.refs:
+            # The branch keeps the retention settings that a user gave it.
+            branch = metadata.refs[MAIN_BRANCH].model_dump()
         branch |= {"ref-name": MAIN_BRANCH, "snapshot-id": snapshot.snapshot_id}
         properties = {KEY: self._checkpoint.to_json(), SEQUENCE_KEY: str(snapshot.sequence_number)}
         updates += [
@@ -191,35 +224,39 @@ class Commit:
             update.RemoveSnapshotsUpdate.model_validate({"snapshot-ids": [old.snapshot_id]})
             for old in attempt.expired
         ]
-        try:
-            response = self._table.catalog.commit_table(loaded, tuple(requirements), tuple(updates))
-        except _REJECTIONS:
-            self._rejected_ids.add(snapshot.snapshot_id)
-            raise
-        loaded.metadata, loaded.metadata_location = response.metadata, response.metadata_location
+        return updates
 
     def _clean_up(self, applied: _Attempt | None) -> None:
         """Delete the files of the attempts that can no longer succeed, and those that the applied one has released."""
         table = self._table
         table.cleanup_failure = None
-        # A table gives each sequence number to one snapshot. If another snapshot has it, the attempt has lost for ever.
-        owners = {
-            lineage.sequence_number(snapshot): snapshot.snapshot_id for snapshot in table.metadata.snapshots
-        }
-        # A proxy may repeat an applied request and return the second response. So the table must confirm a rejection.
-        is_unchanged = applied is None and table.checkpoint == self._base.checkpoint
-        lost = []
-        for attempt in self._attempts:
-            snapshot = attempt.staged.snapshot
-            is_superseded = owners.get(lineage.sequence_number(snapshot)) not in (None, snapshot.snapshot_id)
-            is_rejected = is_unchanged and snapshot.snapshot_id in self._rejected_ids
-            if is_superseded or is_rejected:
-                lost.append(attempt)
-                table.delete_files(attempt.staged.metadata_files)
+        failed = self._failed_attempts(applied)
+        for attempt in failed:
+            table.delete_files(attempt.staged.metadata_files)
         if applied is not None:
             self._delete_released_files(applied)
-        elif len(lost) == len(self._attempts):
+        elif len(failed) == len(self._attempts):
+            # All attempts share the data files, so the files stay while any attempt may still be applied.
             table.delete_files(file.file_path for file in self._files)
+
+    def _failed_attempts(self, applied: _Attempt | None) -> list[_Attempt]:
+        """Return the attempts that certainly were not applied, and never will be."""
+        table = self._table
+        id_by_sequence_number = {
+            lineage.sequence_number(snapshot): snapshot.snapshot_id for snapshot in table.metadata.snapshots
+        }
+        is_table_unchanged = applied is None and table.checkpoint == self._base.checkpoint
+        failed = []
+        for attempt in self._attempts:
+            snapshot = attempt.staged.snapshot
+            # A table gives each sequence number to one snapshot. If another snapshot has it, the attempt cannot succeed.
+            owner_id = id_by_sequence_number.get(lineage.sequence_number(snapshot))
+            is_superseded = owner_id is not None and owner_id != snapshot.snapshot_id
+            # A proxy may repeat an applied request and return the second response. So the table must confirm a rejection.
+            is_rejected = is_table_unchanged and snapshot.snapshot_id in self._rejected_ids
+            if is_superseded or is_rejected:
+                failed.append(attempt)
+        return failed
 
     def _delete_released_files(self, applied: _Attempt) -> None:
         table = self._table
@@ -231,10 +268,8 @@ class Commit:
                 table.delete_files(expiry.find_unused_files(table.loaded, expired))
         except ProblemError as error:
             table.cleanup_failure = error.problem.message
-        # A REST catalog deletes its old metadata files itself.
-        if (
-            not isinstance(table.catalog, RestCatalog)
-            and table.metadata.properties.get(DELETES_OLD_METADATA) == "true"
-        ):
+        if isinstance(table.catalog, RestCatalog):
+            return  # A REST catalog deletes its old metadata files itself.
+        if table.metadata.properties.get(DELETES_OLD_METADATA) == "true":
             kept = {entry.metadata_file for entry in table.metadata.metadata_log}
             table.delete_files(applied.previous_metadata_files - kept)

@@ -44,9 +44,8 @@ class Converter:
         keys = decode_plain(raw_rows["key"], self._spec.key_format)
         has_raw_key = self._spec.key_format != BYTES
         columns = self._with_fixed_columns(raw_rows, keys, has_raw_key=has_raw_key)
-        groups = self._decoder.decode(
-            raw_rows["value"], is_first=all(field.name != "value" for field in columns.fields)
-        )
+        has_value_column = any(field.name == "value" for field in columns.fields)
+        groups = self._decoder.decode(raw_rows["value"], is_first=not has_value_column)
         columns, groups = self._with_values(columns, groups, raw_rows)
 
         target = schema_to_pyarrow(columns)
@@ -55,12 +54,12 @@ class Converter:
         values = DecodedColumn.interleave(len(raw_rows), groups)
         arrays = decoded_columns(raw_rows, keys, values, has_raw_key=has_raw_key)
         missing = pa.nulls(len(raw_rows))
-        converted = [
-            values.values
-            if field.name == "value"
-            else schema.conform(arrays.get(field.name, missing), field.type)
-            for field in target
-        ]
+        converted = []
+        for field in target:
+            if field.name == "value":
+                converted.append(values.values)  # `_conform_values` has converted them.
+            else:
+                converted.append(schema.conform(arrays.get(field.name, missing), field.type))
         self.columns = columns
         return pa.record_batch(converted, schema=target)
 
@@ -84,9 +83,15 @@ class Converter:
         self, columns: Schema, groups: Sequence[Group], raw_rows: pa.RecordBatch
     ) -> tuple[Schema, list[Group]]:
         """Extend the schema for each group, in the order of their first records. Return it with the groups that fit."""
-        fitting = [group for group in groups if _first_decoded_row(group) is None]
-        decoded = {row: group for group in groups if (row := _first_decoded_row(group)) is not None}
-        for row, group in sorted(decoded.items()):
+        fitting = []
+        by_first_row = {}
+        for group in groups:
+            first_row = _first_decoded_row(group)
+            if first_row is None:
+                fitting.append(group)  # Errors and tombstones fit every schema.
+            else:
+                by_first_row[first_row] = group
+        for row, group in sorted(by_first_row.items()):
             try:
                 columns = schema.extend(
                     columns, pa.struct({"value": group.result.values.type}), self._last_field_id
@@ -104,10 +109,12 @@ class Converter:
 
 
 def _first_decoded_row(group: Group) -> int | None:
+    """Return the number of the group's first row that has a value, or None if no row has one."""
     values = group.result.values
     if values.null_count == len(values):
         return None
-    return int(group.rows[values.is_valid().index(value=True).as_py()].as_py())
+    position = values.is_valid().index(value=True).as_py()
+    return int(group.rows[position].as_py())
 
 
 def _as_errors(result: DecodedColumn, reason: str) -> DecodedColumn:
@@ -126,6 +133,7 @@ def _conform_values(result: DecodedColumn, target: pa.DataType) -> DecodedColumn
     except pa.ArrowInvalid as error:
         if len(result.values) == 1:
             return DecodedColumn.failed(1, target, reason_of(error))
+    # Arrow does not say which value has overflowed, so the rows are split until that value is alone.
     parts = [
         DecodedColumn(result.values[rows.start : rows.stop], result.errors[rows.start : rows.stop])
         for rows in split(range(len(result.values)))

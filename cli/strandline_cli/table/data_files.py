@@ -41,12 +41,15 @@ class _Buffer(io.RawIOBase):
         return True
 
     def write(self, data: Any) -> int:
-        self.pieces.append(bytes(data))
-        self.size += len(self.pieces[-1])
-        return len(self.pieces[-1])
+        piece = bytes(data)
+        self.pieces.append(piece)
+        self.size += len(piece)
+        return len(piece)
 
 
 class _OpenFile:
+    """A Parquet file that is being written to memory."""
+
     def __init__(self, schema: pa.Schema) -> None:
         self.schema = schema
         self.buffer = _Buffer()
@@ -83,16 +86,25 @@ class DataFiles:
     def write(self, rows: pa.RecordBatch) -> None:
         """Add rows, which have at most `MAX_DAYS_PER_WRITE` days. See `count_writable`."""
         for day, day_rows in _by_day(rows):
-            if day in self._open and not self._open[day].schema.equals(rows.schema):
-                self._upload(day)
-            if day not in self._open and len(self._open) == MAX_OPEN_FILES:
-                self._upload(next(iter(self._open)))
-            file = self._open.pop(day) if day in self._open else _OpenFile(rows.schema)
-            self._open[day] = file
+            file = self._file_for(day, rows.schema)
             file.writer.write_batch(day_rows)
             self._column_chunks += _count_leaves(pa.struct(rows.schema))
         self.rows += len(rows)
         self.error_rows += len(rows) - rows["error"].null_count
+
+    def _file_for(self, day: int | None, schema: pa.Schema) -> _OpenFile:
+        """Return the day's open file, and make it the most recently written one. This may upload another file."""
+        if day in self._open and not self._open[day].schema.equals(schema):
+            self._upload(day)  # A Parquet file has only one schema.
+        if day in self._open:
+            file = self._open.pop(day)
+        else:
+            if len(self._open) == MAX_OPEN_FILES:
+                least_recent_day = next(iter(self._open))
+                self._upload(least_recent_day)
+            file = _OpenFile(schema)
+        self._open[day] = file
+        return file
 
     def finish(self) -> list[DataFile]:
         """Upload the open files, and return all files."""
@@ -101,7 +113,8 @@ class DataFiles:
         return self._uploaded
 
     def _upload(self, day: int | None) -> None:
-        file, table = self._open.pop(day), self._table
+        table = self._table
+        file = self._open.pop(day)
         file.writer.close()
         location = table.loaded.location_provider().new_data_location(f"{uuid.uuid4()}.parquet")
         with (
@@ -126,6 +139,7 @@ class DataFiles:
 
 def count_writable(rows: pa.RecordBatch) -> int:
     """Return how many of the first rows have at most `MAX_DAYS_PER_WRITE` days."""
+    # This numbers the distinct days from 0, in the order of their first rows.
     day_numbers = pc.dictionary_encode(_days(rows), null_encoding="encode").indices
     first_excess: int = day_numbers.index(MAX_DAYS_PER_WRITE).as_py()
     return len(rows) if first_excess < 0 else first_excess
@@ -135,7 +149,8 @@ def _days(rows: pa.RecordBatch) -> pa.Array:
     times_us = rows["timestamp"].cast(pa.int64())
     # Arrow's division rounds towards zero, but a day before 1970 must be rounded down.
     days = pc.divide(times_us, _US_PER_DAY)
-    return pc.subtract(days, pc.less(times_us, pc.multiply(days, _US_PER_DAY)).cast(pa.int64()))
+    was_rounded_up = pc.less(times_us, pc.multiply(days, _US_PER_DAY))
+    return pc.subtract(days, was_rounded_up.cast(pa.int64()))
 
 
 def _by_day(rows: pa.RecordBatch) -> Iterator[tuple[int | None, pa.RecordBatch]]:
@@ -149,4 +164,7 @@ def _by_day(rows: pa.RecordBatch) -> Iterator[tuple[int | None, pa.RecordBatch]]
 
 
 def _count_leaves(data_type: pa.DataType) -> int:
-    return sum(_count_leaves(data_type.field(index).type) for index in range(data_type.num_fields)) or 1
+    """Return the number of Parquet columns that a type needs."""
+    if data_type.num_fields == 0:
+        return 1
+    return sum(_count_leaves(data_type.field(index).type) for index in range(data_type.num_fields))

@@ -35,8 +35,9 @@ def choose_expired(metadata: TableMetadata, now_ms: int) -> list[Snapshot]:
     expired = []
     checkpoint_bytes = count = 0
     for snapshot in sorted(metadata.snapshots, key=lineage.sequence_number, reverse=True):
-        if (checkpoint := lineage.summary_value(snapshot, KEY)) is None:
-            continue
+        checkpoint = lineage.summary_value(snapshot, KEY)
+        if checkpoint is None:
+            continue  # Another engine wrote this snapshot.
         count += 1
         checkpoint_bytes += len(checkpoint)
         if count < _MIN_SNAPSHOTS or snapshot.snapshot_id in referenced:
@@ -44,26 +45,33 @@ def choose_expired(metadata: TableMetadata, now_ms: int) -> list[Snapshot]:
         is_old = now_ms - snapshot.timestamp_ms > MAX_AGE_MS
         if is_old or count >= MAX_SNAPSHOTS or checkpoint_bytes > _MAX_CHECKPOINT_BYTES:
             expired.append(snapshot)
-    return expired[-_MAX_EXPIRED_AT_ONCE:]
+    return expired[-_MAX_EXPIRED_AT_ONCE:]  # The oldest snapshots are at the end.
 
 
 def find_unused_files(table: Table, expired: Sequence[Snapshot]) -> list[str]:
     """Return the manifests and manifest lists that no snapshot needs. `table` no longer has the expired snapshots."""
     if not expired:
         return []
-    unused = {manifest.manifest_path for snapshot in expired for manifest in read_manifests(table, snapshot)}
-    for snapshot in _possible_users(table.metadata, max(map(lineage.sequence_number, expired))):
+    unused: set[str] = set()
+    for snapshot in expired:
+        unused |= _manifest_paths(table, snapshot)
+    newest_expired_number = max(lineage.sequence_number(snapshot) for snapshot in expired)
+    for snapshot in _possible_users(table.metadata, newest_expired_number):
         if not unused:
             break
-        unused -= {manifest.manifest_path for manifest in read_manifests(table, snapshot)}
+        unused -= _manifest_paths(table, snapshot)
     return [*sorted(unused), *(snapshot.manifest_list for snapshot in expired)]
+
+
+def _manifest_paths(table: Table, snapshot: Snapshot) -> set[str]:
+    return {manifest.manifest_path for manifest in read_manifests(table, snapshot)}
 
 
 def _possible_users(metadata: TableMetadata, newest_expired_number: int) -> list[Snapshot]:
     """Return snapshots that together have every manifest of the expired snapshots that is still in use.
 
-    A snapshot gets an old manifest only from its parent. So the oldest of a line of snapshots stands for all of them, if it
-    is newer than the expired ones.
+    A snapshot gets an old manifest only from its parent. So if all ancestors of the current snapshot are newer than the
+    expired ones, the oldest ancestor has every old manifest that the others have, and the others need not be read.
     """
     *descendants, oldest = lineage.ancestors(metadata)
     if lineage.sequence_number(oldest) < newest_expired_number:

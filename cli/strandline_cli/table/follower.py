@@ -59,15 +59,20 @@ class _Failure:
 
 @dataclass
 class _Partition:
+    """What the follower knows about one partition."""
+
     position: Position | None
     """None until the log start of a new table's partition is known."""
     verified_epoch: int | None = None
+    """The leader epoch under which the log was verified, or None if the partition needs a verification."""
     high_watermark: int | None = None
+    """None while it is unknown or in doubt. The lag is then unknown too."""
     stable_end: int | None = None
     """The last stable offset, as of the last fetch."""
     first_stable_end: int | None = None
     """The last stable offset, as of the first fetch."""
     failure: _Failure | None = None
+    """Set from a failed request until the next fetch that makes progress or reaches the end."""
 
     def has_reached(self, offset: int | None) -> bool:
         return self.position is not None and offset is not None and self.position.next_offset >= offset
@@ -97,7 +102,9 @@ class Follower:
         self._cluster_id: str | None = None
         self._metadata_failure: _Failure | None = None
         self._losses: list[losses.Loss] = []
+        """The losses found in this round. They are raised together, so that a user can accept them in one edit."""
         self._settings: dict[str, str] = {}
+        """The topic's settings. They are empty until they were read."""
         self._settings_read_at: float | None = None
         self._settings_due = clock.monotonic()
 
@@ -132,7 +139,8 @@ class Follower:
         for number, state in self._partitions.items():
             if state.high_watermark is None:
                 return None
-            lag += max(state.high_watermark - positions.get(number, Position(0)).next_offset, 0)
+            next_offset = positions[number].next_offset if number in positions else 0
+            lag += max(state.high_watermark - next_offset, 0)
         return lag
 
     def open_transactions(self) -> tuple[OpenTransaction, ...]:
@@ -145,25 +153,30 @@ class Follower:
 
     def problem(self) -> TableProblem | None:
         """Return why the topic or a partition cannot be read. Once `has_started`, the other partitions continue."""
-        failures = {
-            f"{self._topic}-{number}": state.failure for number, state in sorted(self._partitions.items())
-        }
-        for name, failure in {self._topic: self._metadata_failure, **failures}.items():
-            if failure is None:
-                continue
-            if failure.error.code in _DENIALS:
-                step = "check the credentials, and the permissions Read and DescribeConfigs on the topic"
-                return TableProblem(TableReason.ACCESS_DENIED, f"cannot read {name}: {failure.error}; {step}")
-            if self._cluster_id is not None and self._clock.monotonic() - failure.since < GRACE_S:
-                continue
-            if name == self._topic and failure.error.code is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
-                message = f"there is no topic {name}; create it, or correct spec.topic"
-                return TableProblem(TableReason.TOPIC_NOT_FOUND, message)
-            step = "check the address and the client settings, or find the cause with: strandline status"
-            return TableProblem(
-                TableReason.SOURCE_UNAVAILABLE, f"cannot read {name}: {failure.error}; {step}"
-            )
+        failures = {self._topic: self._metadata_failure}
+        for number, state in sorted(self._partitions.items()):
+            failures[f"{self._topic}-{number}"] = state.failure
+        for name, failure in failures.items():
+            if failure is not None and self._must_report(failure):
+                return self._describe(name, failure.error)
         return None
+
+    def _must_report(self, failure: _Failure) -> bool:
+        """Return whether a failure is a problem. The grace period applies only once the topic was found."""
+        if failure.error.code in _DENIALS or self._cluster_id is None:
+            return True
+        return self._clock.monotonic() - failure.since >= GRACE_S
+
+    def _describe(self, name: str, error: RequestError) -> TableProblem:
+        """Return the problem for an error of the topic or the partition `name`."""
+        if error.code in _DENIALS:
+            step = "check the credentials, and the permissions Read and DescribeConfigs on the topic"
+            return TableProblem(TableReason.ACCESS_DENIED, f"cannot read {name}: {error}; {step}")
+        if name == self._topic and error.code is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
+            message = f"there is no topic {name}; create it, or correct spec.topic"
+            return TableProblem(TableReason.TOPIC_NOT_FOUND, message)
+        step = "check the address and the client settings, or find the cause with: strandline status"
+        return TableProblem(TableReason.SOURCE_UNAVAILABLE, f"cannot read {name}: {error}; {step}")
 
     # -- one round ---------------------------------------------------------------------------------------------------
 
@@ -176,16 +189,17 @@ class Follower:
             await self._watch_settings()
             requested_ms = self._clock.now_ms()
             rows = await self._fetch_round() if self.has_started else {}
+            # The rows are valid only if the cluster, the topic and the leaders are still those that were verified.
             await self._refresh()
         except RequestError as error:
-            self._metadata_failure = self._failed(self._metadata_failure, error)
+            self._metadata_failure = self._next_failure(self._metadata_failure, error)
             for state in self._partitions.values():
                 state.verified_epoch = None
             return False
         self._metadata_failure = None
         for number, row in rows.items():
             if number not in self._partitions or self._partitions[number].verified_epoch is None:
-                continue
+                continue  # The new metadata has removed the partition, or has ended its verification.
             try:
                 await self._accept(number, row, requested_ms)
             except RequestError as error:
@@ -193,18 +207,20 @@ class Follower:
         self._raise_losses()
         return any(state.has_backlog and state.failure is None for state in self._partitions.values())
 
-    def _failed(self, previous: _Failure | None, error: RequestError) -> _Failure:
+    def _next_failure(self, previous: _Failure | None, error: RequestError) -> _Failure:
+        """Return the failure with the latest error, and with the time of the first error in a row."""
         return _Failure(error, self._clock.monotonic() if previous is None else previous.since)
 
     def _fail(self, number: int, error: RequestError) -> None:
         state = self._partitions[number]
-        state.failure = self._failed(state.failure, error)
+        state.failure = self._next_failure(state.failure, error)
         state.verified_epoch = state.high_watermark = None
 
     def _raise_losses(self) -> None:
         if self._losses:
-            found, self._losses = self._losses, []
-            raise losses.stall_for(self._topic, found)
+            stall = losses.stall_for(self._topic, self._losses)
+            self._losses = []
+            raise stall
 
     async def _refresh(self) -> None:
         """Read the metadata, and end the verifications that it outdates."""
@@ -212,7 +228,8 @@ class Follower:
         await cluster.refresh([self._topic], bool)
         if self._topic in cluster.topic_errors:
             raise cluster.topic_errors[self._topic]
-        if (topic := cluster.topics.get(self._topic)) is None:
+        topic = cluster.topics.get(self._topic)
+        if topic is None:
             raise RequestError(cluster.side, "the topic does not exist", ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
         if self.topic_id not in (None, topic.id_text):
             for state in self._partitions.values():
@@ -222,24 +239,23 @@ class Follower:
                 f"the table has the records of the topic with the id {self.topic_id}, but {self._topic} has the id "
                 f"{topic.id_text}; {NEW_TABLE}",
             )
+        is_other_cluster = cluster.id != self._cluster_id
         # Within one cluster, only a broker with stale metadata omits a partition.
-        if cluster.id != self._cluster_id:
+        if is_other_cluster:
             self._drop_missing_partitions(topic.leaders)
         # A new table begins with what the topic has. A partition that is added later must be complete.
         first_position = None if self.topic_id is None else Position(0)
         for number in topic.leaders:
             self._partitions.setdefault(number, _Partition(first_position))
         for number, state in self._partitions.items():
-            if (
-                cluster.id != self._cluster_id
-                or cluster.leader((self._topic, number)).epoch != state.verified_epoch
-            ):
+            if is_other_cluster or cluster.leader((self._topic, number)).epoch != state.verified_epoch:
                 state.verified_epoch = None
         self.topic_id, self._cluster_id = topic.id_text, cluster.id
 
     def _drop_missing_partitions(self, present: Collection[int]) -> None:
         """Forget the partitions that a restore has removed. Raises DivergedError if one of them was read."""
-        if diverged := history.missing_partitions(self.positions, present):
+        diverged = history.missing_partitions(self.positions, present)
+        if diverged:
             for number in diverged:
                 self._partitions[number].high_watermark = None
             raise DivergedError(diverged)
@@ -261,15 +277,18 @@ class Follower:
         diverged: list[int] = []
 
         async def verify(key: tuple[str, int]) -> None:
-            number, readable = key[1], ranges[key]
+            _, number = key
+            readable = ranges[key]
             if isinstance(readable, RequestError):
                 self._fail(number, readable)
                 return
             try:
-                if not await self._verify(number, readable):
-                    diverged.append(number)
+                is_continued = await self._verify(number, readable)
             except RequestError as error:
                 self._fail(number, error)
+                return
+            if not is_continued:
+                diverged.append(number)
 
         await calls.for_each(keys, verify)
         if diverged:
@@ -278,19 +297,25 @@ class Follower:
 
     async def _verify(self, number: int, readable: range) -> bool:
         """Verify a partition, or note its loss. Return False if its log has diverged."""
-        state, key = self._partitions[number], (self._topic, number)
+        state = self._partitions[number]
+        key = (self._topic, number)
         if state.position is None:
-            state.position = self.start_positions[number] = Position(await self._log_start(number, readable))
-        if not await history.continues(self._cluster, key, state.position, readable):
+            log_start = await self._log_start(number, readable)
+            state.position = Position(log_start)
+            self.start_positions[number] = state.position
+        is_continued = await history.continues(self._cluster, key, state.position, readable)
+        if not is_continued:
             state.high_watermark = None
             return False
         state.high_watermark = readable.stop
-        if lost := range(state.position.next_offset, readable.start):
+        lost = range(state.position.next_offset, readable.start)
+        if lost:
             if not losses.is_accepted(number, lost, self._spec.accepted_losses):
-                self._losses.append(
-                    losses.before_log_start(number, lost, await self._log_start(number, readable))
+                log_start = await self._log_start(number, readable)
+                self._losses.append(losses.before_log_start(number, lost, log_start))
+                return (
+                    True  # The log has not diverged, but the partition stays unverified and is not fetched.
                 )
-                return True
             state.position = state.position._replace(next_offset=lost.stop)
         state.verified_epoch = self._cluster.leader(key).epoch
         return True
@@ -301,7 +326,9 @@ class Follower:
             return 0
         position = self._fetch_position(number, readable.stop)
         broker = self._cluster.leader(position.key).broker
-        row = (await reads.fetch(self._cluster, broker, [position], 1, 0)).get(position.key)
+        # Only a Fetch response reports the true log start. This fetch asks for one byte, and does not wait.
+        rows = await reads.fetch(self._cluster, broker, [position], 1, 0)
+        row = rows.get(position.key)
         if row is None:
             raise RequestError(self._cluster.side, "the broker throttles this client")
         check(self._cluster.side, row)
@@ -313,10 +340,13 @@ class Follower:
         if history.missing_partitions(checkpoint.positions, present):
             return False
         keys = [(self._topic, number) for number in checkpoint.positions if number in present]
-        for key, readable in (await reads.list_ranges(self._cluster, keys)).items():
+        ranges = await reads.list_ranges(self._cluster, keys)
+        for key, readable in ranges.items():
             if isinstance(readable, RequestError):
                 raise readable
-            if not await history.continues(self._cluster, key, checkpoint.positions[key[1]], readable):
+            _, number = key
+            is_continued = await history.continues(self._cluster, key, checkpoint.positions[number], readable)
+            if not is_continued:
                 return False
         return True
 
@@ -336,17 +366,14 @@ class Follower:
             if state.verified_epoch is not None
         ]
         leaders = list(itertools.islice(reads.by_leader(self._cluster, verified).items(), _LEADERS_PER_ROUND))
-        responses = await asyncio.gather(
-            *(
-                self._fetch(
-                    broker,
-                    [number for _, number in keys[:_PARTITIONS_PER_FETCH]],
-                    _ROUND_BYTES // len(leaders),
-                )
-                for broker, keys in leaders
-            )
-        )
-        return {number: row for response in responses for number, row in response.items()}
+        fetches = []
+        for broker, keys in leaders:
+            numbers = [number for _, number in keys[:_PARTITIONS_PER_FETCH]]
+            fetches.append(self._fetch(broker, numbers, _ROUND_BYTES // len(leaders)))
+        rows: dict[int, Any] = {}
+        for response in await asyncio.gather(*fetches):
+            rows |= response
+        return rows
 
     async def _fetch(self, broker: int, numbers: list[int], max_bytes: int) -> dict[int, Any]:
         positions = self.positions
@@ -359,11 +386,13 @@ class Follower:
             for number in numbers:
                 self._fail(number, error)
             return {}
-        if lagging and not any(row.records or row.error_code for row in rows.values()):
+        is_response_empty = not any(row.records or row.error_code for row in rows.values())
+        if is_response_empty:
+            # These partitions have records that the leader does not return. They stay verified, and are fetched again.
             for number in lagging:
                 state = self._partitions[number]
-                silence = RequestError(self._cluster.side, "the leader returns no records")
-                state.failure = self._failed(state.failure, silence)
+                no_records = RequestError(self._cluster.side, "the leader returns no records")
+                state.failure = self._next_failure(state.failure, no_records)
         return {number: rows[self._topic, number] for number in numbers if (self._topic, number) in rows}
 
     async def _accept(self, number: int, row: Any, requested_ms: int) -> None:
@@ -379,15 +408,16 @@ class Follower:
             state.position = losses.mark_complete(state.position, requested_ms, self._settings)
         slice_ = self._slice_of(number, state.position.next_offset, row)
         if slice_.offsets:
-            if (loss := await self._find_loss(slice_, state.position, row.last_stable_offset)) is not None:
+            loss = await self._find_loss(slice_, state.position, row.last_stable_offset)
+            if loss is not None:
                 self._losses.append(loss)
                 return
             state.position = self.backlog.add(slice_, state.position)
         if not state.has_backlog:
             state.position = losses.mark_complete(state.position, requested_ms, self._settings)
         if slice_.offsets or not state.has_backlog:
-            # The partition moves to the end, because a broker serves the first partitions of a fetch first.
             state.failure = None
+            # The partition moves to the end, because a broker serves the first partitions of a fetch first.
             self._partitions[number] = self._partitions.pop(number)
 
     def _slice_of(self, number: int, offset: int, row: Any) -> Slice:
@@ -408,8 +438,10 @@ class Follower:
         for hole in losses.find_holes(slice_):
             if losses.is_accepted(slice_.partition, hole.offsets, self._spec.accepted_losses):
                 continue
-            settings, now_ms = await self._read_settings(), self._clock.now_ms()
-            if loss := losses.judge_hole(slice_.partition, hole, stable_end, position, now_ms, settings):
+            settings = await self._read_settings()
+            now_ms = self._clock.now_ms()
+            loss = losses.judge_hole(slice_.partition, hole, stable_end, position, now_ms, settings)
+            if loss is not None:
                 return loss
         return None
 
@@ -423,7 +455,8 @@ class Follower:
     async def _read_settings(self) -> Mapping[str, str]:
         now = self._clock.monotonic()
         if self._settings_read_at is None or now - self._settings_read_at > _SETTINGS_AGE_S:
-            settings = (await calls.describe_settings(self._cluster, [self._topic]))[self._topic]
+            settings_by_topic = await calls.describe_settings(self._cluster, [self._topic])
+            settings = settings_by_topic[self._topic]
             if isinstance(settings, RequestError):
                 raise settings
             self._settings = {name: setting.value for name, setting in settings.items()}

@@ -18,18 +18,18 @@ from strandline_cli.mirror.rules import Comparison
 from strandline_cli.table.checkpoint import BatchDigest, Position
 
 
-def compare(ours: BatchDigest, theirs: batch.BatchHeader | None) -> Comparison:
+def compare(digest: BatchDigest, header: batch.BatchHeader | None) -> Comparison:
     """Compare a digest with the log's first batch that reaches the digest's last offset."""
-    if theirs is None or theirs.base_offset > ours.last_offset:
+    if header is None or header.base_offset > digest.last_offset:
         return Comparison.UNKNOWN
-    if not ours.record_count or not theirs.record_count:
+    if not digest.record_count or not header.record_count:
         return Comparison.UNKNOWN  # The cleaner merges empty batches.
-    if (ours.base_offset, ours.last_offset) != (theirs.base_offset, theirs.last_offset):
+    if (digest.base_offset, digest.last_offset) != (header.base_offset, header.last_offset):
         return Comparison.DIFFERENT
-    if ours.crc == theirs.crc:
+    if digest.crc == header.crc:
         # A producer may have sent the same batch to a later leader, after other batches.
-        return Comparison.SAME if ours.leader_epoch == theirs.leader_epoch else Comparison.UNKNOWN
-    is_cleaned = ours.record_count != theirs.record_count or theirs.has_delete_horizon
+        return Comparison.SAME if digest.leader_epoch == header.leader_epoch else Comparison.UNKNOWN
+    is_cleaned = digest.record_count != header.record_count or header.has_delete_horizon
     return Comparison.UNKNOWN if is_cleaned else Comparison.DIFFERENT
 
 
@@ -40,17 +40,20 @@ def missing_partitions(positions: Mapping[int, Position], present: Collection[in
 
 async def continues(cluster: Cluster, key: Key, position: Position, readable: range) -> bool:
     """Return whether the log, which has the `readable` offsets, continues a position. Raises RequestError."""
+    topic, _ = key
     if readable.stop < position.next_offset:
         return False
-    ours = position.last_batch
-    if ours is None:
+    digest = position.last_batch
+    if digest is None:
         return True
-    theirs = None
-    if ours.last_offset in readable:
-        data = await calls.read_batch(cluster, cluster.topics[key[0]], key, ours.last_offset)
-        theirs = None if data is None else batch.read_header(data)
-    evidence = rules.Evidence(ours.last_offset + 1, readable.stop, compare(ours, theirs))
-    if evidence.comparison is Comparison.UNKNOWN and ours.leader_epoch >= 0:
-        evidence = evidence._replace(epoch_end=await calls.read_epoch_end(cluster, key, ours.leader_epoch))
-    stored = MirrorCheckpoint(epoch=ours.leader_epoch, epoch_start=ours.base_offset)
-    return rules.check_history(key[0], stored, evidence) is None
+    header = None
+    if digest.last_offset in readable:
+        data = await calls.read_batch(cluster, cluster.topics[topic], key, digest.last_offset)
+        header = None if data is None else batch.read_header(data)
+    evidence = rules.Evidence(digest.last_offset + 1, readable.stop, compare(digest, header))
+    if evidence.comparison is Comparison.UNKNOWN and digest.leader_epoch >= 0:
+        # The batch proves nothing, so the end of its leader epoch in the current log must decide.
+        epoch_end = await calls.read_epoch_end(cluster, key, digest.leader_epoch)
+        evidence = evidence._replace(epoch_end=epoch_end)
+    stored = MirrorCheckpoint(epoch=digest.leader_epoch, epoch_start=digest.base_offset)
+    return rules.check_history(topic, stored, evidence) is None

@@ -101,7 +101,7 @@ class IcebergTable:
     def _load_or_create(self) -> Table:
         with contextlib.suppress(NoSuchTableError, NoSuchNamespaceError):
             return self.catalog.load_table(self.name)
-        levels = self.name.split(".")[:-1]
+        *levels, _ = self.name.split(".")  # Each level of the namespace must exist before the next one.
         for depth in range(1, len(levels) + 1):
             self._create_namespace(tuple(levels[:depth]))
         columns = schema.first_schema()
@@ -138,17 +138,20 @@ class IcebergTable:
                     f"pod; give the catalog a warehouse in an object store, and then drop the table or {NEW_TABLE}",
                 )
         checkpoint = lineage.find_checkpoint(self.name, table.metadata)
-        if (difference := _layout_difference(table.metadata)) is not None:
+        difference = _layout_difference(table.metadata)
+        if difference is not None:
             raise ProblemError(
                 TableReason.FOREIGN_TABLE, f"{self.name} {difference}; change that, or {NEW_TABLE}"
             )
-        if checkpoint is not None and checkpoint.owner != self._identity:
+        if checkpoint is None:
+            return None
+        if checkpoint.owner != self._identity:
             raise ProblemError(
                 TableReason.OWNED_BY_ANOTHER_TABLE,
                 f"{self.name} belongs to the Table {checkpoint.owner}, but this is {self._identity}; use that "
                 f"namespace and name in metadata, or {NEW_TABLE}",
             )
-        if checkpoint is not None and checkpoint.topic != self._spec.topic:
+        if checkpoint.topic != self._spec.topic:
             raise ProblemError(
                 TableReason.TOPIC_RECREATED,
                 f"{self.name} has the records of {checkpoint.topic}, but spec.topic is {self._spec.topic}; {NEW_TABLE}",
@@ -183,6 +186,7 @@ def _layout_difference(metadata: TableMetadata) -> str | None:
     ]
     if partitioning != [("timestamp", DayTransform())]:
         return "is not partitioned by the day of the column timestamp alone"
-    if (name := schema.find_required(columns.as_struct())) is not None:
+    name = schema.find_required(columns.as_struct())
+    if name is not None:
         return f"has the required field {name}, but all fields must be optional"
     return None

@@ -37,29 +37,38 @@ def sequence_number(snapshot: Snapshot) -> int:
 
 def find_checkpoint(name: str, metadata: TableMetadata) -> Checkpoint | None:
     """Return the checkpoint of the current snapshot, or None for an empty table without one. Raises ProblemError."""
-    stored = metadata.properties.get(KEY)
+    property_text = metadata.properties.get(KEY)
     for snapshot in ancestors(metadata):
-        if (text := summary_value(snapshot, KEY)) is not None:
-            return parse(name, text)
-        if stored is not None and _appends_rows(snapshot):
+        summary_text = summary_value(snapshot, KEY)
+        if summary_text is not None:
+            return parse(name, summary_text)
+        # Another engine wrote this snapshot. If a writer has ever committed, the snapshot must not add or replace rows.
+        if property_text is None:
+            continue
+        if _appends_rows(snapshot):
             raise ProblemError(
                 TableReason.FOREIGN_TABLE,
                 f"another program has appended rows to {name} in snapshot {snapshot.snapshot_id}; roll the table back "
                 f"to the snapshot before it, or {NEW_TABLE}",
             )
-        if stored is not None and _begins_history(snapshot):
+        if _begins_history(snapshot):
             raise _checkpoint_lost(name)
+
+    # No remaining ancestor has a checkpoint, so only the table property can have one.
     current = metadata.current_snapshot()
-    if stored is None:
+    if property_text is None:
         if current is None or summary_value(current, "total-records") == "0":
             return None
         raise ProblemError(
             TableReason.FOREIGN_TABLE, f"{name} has rows that no Table has written; {NEW_TABLE}"
         )
     stored_number = metadata.properties.get(SEQUENCE_KEY, "")
-    if current is None or not stored_number.isdecimal() or sequence_number(current) < int(stored_number):
+    if current is None or not stored_number.isdecimal():
         raise _checkpoint_lost(name)
-    return parse(name, stored)
+    was_rolled_back = sequence_number(current) < int(stored_number)
+    if was_rolled_back:
+        raise _checkpoint_lost(name)
+    return parse(name, property_text)
 
 
 def _checkpoint_lost(name: str) -> ProblemError:

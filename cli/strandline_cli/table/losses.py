@@ -42,7 +42,8 @@ def find_holes(slice_: Slice) -> Iterator[Hole]:
             continue
         if header.base_offset > expected:
             yield Hole(range(expected, header.base_offset), is_filler=False)
-        if header.record_count <= header.last_offset_delta:
+        offset_count = header.last_offset_delta + 1
+        if header.record_count < offset_count:
             is_filler = not header.record_count and header.producer_id == NO_PRODUCER_ID
             yield Hole(range(max(expected, header.base_offset), header.next_offset), is_filler)
         expected = header.next_offset
@@ -58,10 +59,14 @@ def judge_hole(
 ) -> Loss | None:
     """Return the loss that a hole may be, or None if it is harmless compaction. `settings` are the topic's."""
     # A longer retention, or the end of compaction, does not bring back a tombstone that was removed before that change.
-    earlier = {}
+    earlier_settings = {}
     if position.tombstone_retention_ms is not None:
-        earlier = {"cleanup.policy": "compact", "delete.retention.ms": str(position.tombstone_retention_ms)}
-    if any(may_lack_tombstones(position.complete_ms, now_ms, version) for version in (settings, earlier)):
+        earlier_settings = {
+            "cleanup.policy": "compact",
+            "delete.retention.ms": str(position.tombstone_retention_ms),
+        }
+    versions = (settings, earlier_settings)
+    if any(may_lack_tombstones(position.complete_ms, now_ms, version) for version in versions):
         cause = (
             "were compacted while the table was further behind than delete.retention.ms, so the table may lack "
             "tombstones, and deleted keys may stay in it"
@@ -101,16 +106,17 @@ def is_accepted(partition: int, offsets: range, accepted: Iterable[AcceptedLoss]
 
 def stall_for(topic: str, losses: Sequence[Loss]) -> ProblemError:
     """Return the stall for at least one loss, with the entries that accept them."""
-    first, *others = sorted(
-        (loss for loss in losses if loss.reason is losses[0].reason), key=lambda loss: loss.partition
-    )
+    # A stall has one reason. Losses with another reason are found again later.
+    same_reason = [loss for loss in losses if loss.reason is losses[0].reason]
+    same_reason.sort(key=lambda loss: loss.partition)
+    first, *others = same_reason
     entries = ", ".join(
         f"{{partition: {loss.partition}, firstOffset: {loss.offsets.start}, lastOffset: {loss.offsets.stop - 1}}}"
-        for loss in [first, *others][:_MAX_LISTED]
+        for loss in same_reason[:_MAX_LISTED]
     )
-    more = f" (and offsets of {len(others)} more partitions)" if others else ""
+    others_note = f" (and offsets of {len(others)} more partitions)" if others else ""
     return ProblemError(
         first.reason,
-        f"offsets {first.offsets.start} to {first.offsets.stop - 1} of {topic}-{first.partition}{more} {first.cause}; "
-        f"to continue without them, add to spec.acceptedLosses: [{entries}]",
+        f"offsets {first.offsets.start} to {first.offsets.stop - 1} of {topic}-{first.partition}{others_note} "
+        f"{first.cause}; to continue without them, add to spec.acceptedLosses: [{entries}]",
     )

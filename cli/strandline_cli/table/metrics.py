@@ -31,7 +31,8 @@ def column_metrics(footer: pq.FileMetaData, schema: pa.Schema) -> dict[str, Any]
     """Return the metrics as arguments for a DataFile. A bound that is not certain is left out."""
     row_groups = [footer.row_group(index) for index in range(footer.num_row_groups)]
     sizes, value_counts, null_counts, lower_bounds, upper_bounds = {}, {}, {}, {}, {}
-    for index, (field, is_repeated) in enumerate(itertools.islice(_leaves(schema), _MAX_COLUMNS)):
+    leaves = itertools.islice(_leaves(schema), _MAX_COLUMNS)
+    for index, (field, is_repeated) in enumerate(leaves):
         field_id = int(field.metadata[b"PARQUET:field_id"])
         chunks = [row_group.column(index) for row_group in row_groups]
         sizes[field_id] = sum(chunk.total_compressed_size for chunk in chunks)
@@ -40,7 +41,8 @@ def column_metrics(footer: pq.FileMetaData, schema: pa.Schema) -> dict[str, Any]
             continue
         value_counts[field_id] = footer.num_rows
         null_counts[field_id] = sum(entry.null_count for entry in statistics)
-        if bounds := _bounds(field.type, [entry for entry in statistics if entry.num_values]):
+        bounds = _bounds(field.type, [entry for entry in statistics if entry.num_values])
+        if bounds is not None:
             lower_bounds[field_id], upper_bounds[field_id] = bounds
     return {
         "column_sizes": sizes,
@@ -48,11 +50,14 @@ def column_metrics(footer: pq.FileMetaData, schema: pa.Schema) -> dict[str, Any]
         "null_value_counts": null_counts,
         "lower_bounds": lower_bounds,
         "upper_bounds": upper_bounds,
-        "split_offsets": [
-            row_group.column(0).dictionary_page_offset or row_group.column(0).data_page_offset
-            for row_group in row_groups
-        ],
+        "split_offsets": [_start_in_file(row_group) for row_group in row_groups],
     }
+
+
+def _start_in_file(row_group: pq.RowGroupMetaData) -> int:
+    """Return the position of a row group's first page. A dictionary page comes before the data pages."""
+    first_column = row_group.column(0)
+    return int(first_column.dictionary_page_offset or first_column.data_page_offset)
 
 
 def _leaves(fields: Iterable[pa.Field], *, is_repeated: bool = False) -> Iterator[_Leaf]:
@@ -71,7 +76,8 @@ def _bounds(data_type: pa.DataType, statistics: list[pq.Statistics]) -> tuple[by
     is_integer = pa.types.is_integer(data_type) or pa.types.is_temporal(data_type)
     if not is_integer and not pa.types.is_large_string(data_type):
         return None
-    lower, upper = min(entry.min_raw for entry in statistics), max(entry.max_raw for entry in statistics)
+    lower = min(entry.min_raw for entry in statistics)
+    upper = max(entry.max_raw for entry in statistics)
     if is_integer:
         size = _INTEGER_BYTES[statistics[0].physical_type]
         return lower.to_bytes(size, "little", signed=True), upper.to_bytes(size, "little", signed=True)

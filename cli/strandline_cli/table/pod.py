@@ -125,7 +125,8 @@ class _Run:
         """Return when the writer has committed its rows. Raises CommandError if it has crashed."""
         self._stop.set()
         await asyncio.wait([self._call])
-        if (error := self._call.exception()) is not None:
+        error = self._call.exception()
+        if error is not None:
             # The log's last line appears in the status, and a library's message may quote credentials.
             logger.error("the writer failed at:\n%s", "".join(traceback.format_tb(error.__traceback__)))
             raise CommandError(
@@ -169,7 +170,8 @@ class TablePod:
         """Run one writer, or report why none can run. Return the Table once its spec or a Secret has changed."""
         digest = self._connections.digest()
         try:
-            spec, write = TableSpec.from_manifest(table), self._load_writer()
+            spec = TableSpec.from_manifest(table)
+            write = self._load_writer()
         except TableSpecError as error:
             return await self._stall(table, digest, Reason.INVALID_CONFIG, str(error))
         except CommandError:
@@ -203,5 +205,6 @@ class TablePod:
             if self._connections.digest() != digest:
                 logger.info("a Secret has changed; restarting the writer")
                 return current
-            if (report := current_report()) is not None:
+            report = current_report()
+            if report is not None:
                 await self._table.publish(report)

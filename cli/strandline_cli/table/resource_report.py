@@ -1,4 +1,4 @@
-"""Turns a writer's status into the report that a Table stores in `status.writer`. Pure.
+"""Turns a writer's status into the report that a Table stores in `status.writer`. This module does no I/O.
 
 A lag is normal, because rows wait for the next commit. A Table is therefore ready unless its writer has a problem, or has
 had a lag and no commit for much longer than its commit interval.
@@ -30,20 +30,13 @@ class Reporter:
         self._last_commit_ms: int | None = None
         # Since when there has been a lag and no commit.
         self._waiting_since_ms: int | None = None
+        # When each open transaction was first seen.
         self._open_since_ms: dict[OpenTransaction, int] = {}
 
     def observe(self, status: TableStatus, now_ms: int) -> dict[str, Any]:
         """Record the writer's next status, and return the value of `status.writer`."""
-        if not status.lag:
-            self._waiting_since_ms = None
-        elif self._waiting_since_ms is None or status.last_commit_ms != self._last_commit_ms:
-            self._waiting_since_ms = now_ms
-        self._last_commit_ms = status.last_commit_ms
-        self._open_since_ms = {
-            transaction: self._open_since_ms.get(transaction, now_ms)
-            for transaction in status.open_transactions
-        }
-        oldest_first = sorted(self._open_since_ms, key=self._open_since_ms.__getitem__)
+        self._track_waits(status, now_ms)
+        oldest_first = sorted(self._open_since_ms, key=lambda transaction: self._open_since_ms[transaction])
         fields = {
             "lag": status.lag,
             "rows": status.rows,
@@ -56,6 +49,18 @@ class Reporter:
         }
         report = _report(self._generation, list(self._findings(status, oldest_first, now_ms)), now_ms)
         return report | {name: value for name, value in fields.items() if value is not None}
+
+    def _track_waits(self, status: TableStatus, now_ms: int) -> None:
+        has_committed = status.last_commit_ms != self._last_commit_ms
+        if not status.lag:
+            self._waiting_since_ms = None
+        elif self._waiting_since_ms is None or has_committed:
+            self._waiting_since_ms = now_ms
+        self._last_commit_ms = status.last_commit_ms
+        self._open_since_ms = {
+            transaction: self._open_since_ms.get(transaction, now_ms)
+            for transaction in status.open_transactions
+        }
 
     def _findings(
         self, status: TableStatus, oldest_first: list[OpenTransaction], now_ms: int

@@ -55,7 +55,9 @@ def extend(columns: Schema, row_type: pa.StructType, last_field_id: int) -> Sche
     """
     new_ids = itertools.count(max(last_field_id, columns.highest_field_id) + 1)
     united = _unite_struct(columns.as_struct(), row_type, "", new_ids)
-    return columns if united is None or united == columns.as_struct() else Schema(*united.fields)
+    if united is None or united == columns.as_struct():
+        return columns
+    return Schema(*united.fields)
 
 
 def _unite(
@@ -67,51 +69,68 @@ def _unite(
     if pa.types.is_struct(new) and isinstance(existing, types.StructType | None):
         return _unite_struct(existing, new, path, new_ids)
     if pa.types.is_map(new) and isinstance(existing, types.MapType | None):
-        key = _unite(existing.key_type if existing else None, new.key_type, f"{path}.key", new_ids)
-        value = _unite(existing.value_type if existing else None, new.item_type, f"{path}.value", new_ids)
-        if key is None or value is None:
-            return None
-        key_id, value_id = (
-            (existing.key_id, existing.value_id) if existing else (next(new_ids), next(new_ids))
-        )
-        return types.MapType(key_id, key, value_id, value, value_required=False)
+        return _unite_map(existing, new, path, new_ids)
     if pa.types.is_list(new) and isinstance(existing, types.ListType | None):
-        element = _unite(
-            existing.element_type if existing else None, new.value_type, f"{path}.element", new_ids
-        )
-        if element is None:
-            return None
-        return types.ListType(
-            existing.element_id if existing else next(new_ids), element, element_required=False
-        )
+        return _unite_list(existing, new, path, new_ids)
     primitive = _primitive_for(new)
-    if primitive is not None and (wider := primitive if existing is None else _wider(existing, primitive)):
-        return wider
-    kind = (
-        type(existing).__name__.removesuffix("Type").lower()
-        if existing and not existing.is_primitive
-        else existing
-    )
-    raise IncompatibleError(
-        f"{path} is {kind} in the table, but {primitive or str(new).partition('<')[0]} in the record"
-    )
+    if primitive is not None:
+        united = primitive if existing is None else _wider(existing, primitive)
+        if united is not None:
+            return united
+    raise _incompatible(path, existing, new)
+
+
+def _incompatible(path: str, existing: IcebergType | None, new: pa.DataType) -> IncompatibleError:
+    """Return the error for two types. A nested type is named only by its kind, such as `struct`."""
+    in_table = str(existing)
+    if existing and not existing.is_primitive:
+        in_table = type(existing).__name__.removesuffix("Type").lower()
+    in_record = _primitive_for(new) or str(new).partition("<")[0]
+    return IncompatibleError(f"{path} is {in_table} in the table, but {in_record} in the record")
+
+
+def _unite_map(
+    existing: types.MapType | None, new: pa.MapType, path: str, new_ids: Iterator[int]
+) -> types.MapType | None:
+    key = _unite(existing.key_type if existing else None, new.key_type, f"{path}.key", new_ids)
+    value = _unite(existing.value_type if existing else None, new.item_type, f"{path}.value", new_ids)
+    if key is None or value is None:
+        return None
+    key_id = existing.key_id if existing else next(new_ids)
+    value_id = existing.value_id if existing else next(new_ids)
+    return types.MapType(key_id, key, value_id, value, value_required=False)
+
+
+def _unite_list(
+    existing: types.ListType | None, new: pa.ListType, path: str, new_ids: Iterator[int]
+) -> types.ListType | None:
+    element = _unite(existing.element_type if existing else None, new.value_type, f"{path}.element", new_ids)
+    if element is None:
+        return None
+    element_id = existing.element_id if existing else next(new_ids)
+    return types.ListType(element_id, element, element_required=False)
 
 
 def _unite_struct(
     existing: types.StructType | None, new: pa.StructType, path: str, new_ids: Iterator[int]
 ) -> types.StructType | None:
+    existing_fields = () if existing is None else existing.fields
     # Most engines ignore the case of names.
-    fields = {field.name.lower(): field for field in (existing.fields if existing is not None else ())}
+    fields = {field.name.lower(): field for field in existing_fields}
     for new_field in new:
         name = new_field.name
-        field_path, old = f"{path}.{name}".lstrip("."), fields.get(name.lower())
+        field_path = f"{path}.{name}".lstrip(".")
+        old = fields.get(name.lower())
         if old is not None and old.name != name:
             raise IncompatibleError(f"{field_path} differs only in case from the field {old.name}")
+        # The placeholder's own type is null, which Iceberg lacks. A struct that exists already needs no placeholder.
         new_type = pa.bool_() if name == _PLACEHOLDER and existing is None else new_field.type
         united = _unite(old.field_type if old else None, new_type, field_path, new_ids)
-        if united is not None and old is not None:
+        if united is None:
+            continue  # The field is added once its type is known.
+        if old is not None:
             fields[name.lower()] = old.model_copy(update={"field_type": united})
-        elif united is not None:
+        else:
             fields[name.lower()] = NestedField(next(new_ids), name, united, required=False)
     return types.StructType(*fields.values()) if fields else None
 
@@ -147,7 +166,10 @@ def find_required(field_type: IcebergType) -> str | None:
     elif isinstance(field_type, types.MapType):
         children = (field_type.value_field,)
     for child in children:
-        if (name := child.name if child.required else find_required(child.field_type)) is not None:
+        if child.required:
+            return child.name
+        name = find_required(child.field_type)
+        if name is not None:
             return name
     return None
 

@@ -71,7 +71,12 @@ class Session:
         problem: TableProblem | None,
     ) -> None:
         """`problem` ended the previous session. It is reported until this one has shown that it can commit."""
-        self._spec, self._identity, self._clock, self._stop, self._report, self._is_once = job
+        self._spec = job.spec
+        self._identity = job.identity
+        self._clock = job.clock
+        self._stop = job.stop
+        self._report = job.report
+        self._is_once = job.is_once
         self._table = table
         self._source = source
         self._follower = source.follower
@@ -121,20 +126,13 @@ class Session:
         has_caught_up = False
         while not self._stop.is_set():
             has_more = self._poll()
-            if self._is_once and (problem := self._follower.problem()) is not None:
-                self._write_and_commit()
-                raise ProblemError(*problem)
+            if self._is_once:
+                self._fail_on_source_problem()
             # The first commit does not wait for the interval, so that a writer that is often restarted still advances.
             is_first_end = not has_caught_up and self._follower.has_reached_first_end
-            is_recovering = self._problem is not None and self._follower.backlog.is_full
-            if is_first_end or is_recovering or self._clock.monotonic() >= self._commit_due:
-                self._write_and_commit()
-                if is_recovering or self._follower.has_reached_first_end:
-                    self._problem = None
-                self._report_due = self._clock.monotonic()
-            elif self._follower.backlog.is_full:
-                self._write_backlog()
-            has_caught_up = has_caught_up or is_first_end
+            self._write_what_is_due(must_commit=is_first_end)
+            if is_first_end:
+                has_caught_up = True
             if self._follower.has_started:
                 self._do_periodic_work()
             if self._is_once and has_caught_up:
@@ -144,6 +142,25 @@ class Session:
             if not has_more:
                 self._stop.wait(IDLE_PAUSE_S)
         self._write_and_commit()
+
+    def _fail_on_source_problem(self) -> None:
+        """If the topic cannot be read, commit what was fetched and raise ProblemError."""
+        problem = self._follower.problem()
+        if problem is not None:
+            self._write_and_commit()
+            raise ProblemError(*problem)
+
+    def _write_what_is_due(self, *, must_commit: bool) -> None:
+        """Commit if it is time to, or else write a full backlog to the data files."""
+        # An early commit shows whether the previous session's problem is solved.
+        is_recovering = self._problem is not None and self._follower.backlog.is_full
+        if must_commit or is_recovering or self._clock.monotonic() >= self._commit_due:
+            self._write_and_commit()
+            if is_recovering or self._follower.has_reached_first_end:
+                self._problem = None
+            self._report_due = self._clock.monotonic()
+        elif self._follower.backlog.is_full:
+            self._write_backlog()
 
     def _is_status_known(self) -> bool:
         status = self.status()
@@ -167,7 +184,7 @@ class Session:
             if self._table.checkpoint != self._base.checkpoint:
                 raise SupersededError
             if self._offsets_warning is not None:
-                self._offsets_due = self._clock.monotonic()
+                self._offsets_due = self._clock.monotonic()  # Retries the failed offset commit.
         if self._clock.monotonic() >= self._offsets_due and self._follower.has_reached_first_end:
             self._commit_offsets()
 
@@ -197,15 +214,17 @@ class Session:
         try:
             rows = self._converter.convert(raw_rows)
         except ProblemError as error:
-            if isinstance(error, IncompatibleRowError) and error.row:
+            if isinstance(error, IncompatibleRowError) and error.row > 0:
+                # The rows before the incompatible one are committed, so that the writer stalls exactly at that record.
                 self._write_chunk(raw_rows[: error.row], backlog)
             self._commit()
             raise
         while len(rows):
             count = data_files.count_writable(rows)
             self._files.write(rows[:count])
-            partition, offset = rows["partition"][count - 1].as_py(), rows["offset"][count - 1].as_py()
-            self._written |= backlog.positions_after(partition, offset)
+            last_partition = rows["partition"][count - 1].as_py()
+            last_offset = rows["offset"][count - 1].as_py()
+            self._written |= backlog.positions_after(last_partition, last_offset)
             rows = rows[count:]
             if self._files.is_full:
                 self._commit()
@@ -217,7 +236,8 @@ class Session:
     def _commit(self) -> None:
         """Commit the written rows, unless the checkpoint would not change."""
         self._commit_due = self._clock.monotonic() + self._interval_s
-        positions, base = self._follower.start_positions | self._written, self._base.checkpoint
+        positions = self._follower.start_positions | self._written
+        base = self._base.checkpoint
         has_advanced = offsets_of(positions) != offsets_of(self._committed_positions())
         # Without a checkpoint, the next writer would begin at a later log start, and would not notice the loss.
         needs_first_checkpoint = base is None and self._follower.has_reached_first_end
@@ -252,10 +272,14 @@ class Session:
             try:
                 outcome = commit.attempt(self._clock.now_ms())
             except ProblemError as error:
-                is_repeated, failure = failure is not None, error
-                if error.problem.reason.is_stall or (is_repeated and (self._is_once or self._stop.is_set())):
+                if error.problem.reason.is_stall:
                     raise
-                if is_repeated:
+                is_first_failure = failure is None
+                failure = error
+                # A single failure is always retried, and is not reported.
+                if not is_first_failure:
+                    if self._is_once or self._stop.is_set():
+                        raise
                     self._problem = error.problem
                     self._publish()
                 self._stop.wait(pause_s)
@@ -265,5 +289,7 @@ class Session:
                 return
             if outcome is Outcome.ABANDONED:
                 failure = commit.last_refusal or failure
-                is_unchanged = self._table.checkpoint == self._base.checkpoint
-                raise failure if failure is not None and is_unchanged else SupersededError
+                is_table_unchanged = self._table.checkpoint == self._base.checkpoint
+                if failure is not None and is_table_unchanged:
+                    raise failure
+                raise SupersededError

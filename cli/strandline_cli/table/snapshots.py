@@ -27,6 +27,7 @@ from pyiceberg.schema import Schema
 from pyiceberg.table import Table
 from pyiceberg.table.snapshots import Operation, Snapshot, Summary, update_snapshot_summaries
 
+_FORMAT_VERSION: Final = 2
 _MERGE_COUNT: Final = 16
 _TIER_LIMITS: Final = (16, 256, 4_096)
 """The manifests of each tier have fewer files than this."""
@@ -52,37 +53,29 @@ def stage_append(
     table: Table, columns: Schema, files: Sequence[DataFile], summary: Mapping[str, str], now_ms: int
 ) -> StagedSnapshot:
     """Write a child of the table's current snapshot that adds the files, which may be none."""
-    parent, snapshot_id = table.current_snapshot(), secrets.randbits(62) + 1
+    parent = table.current_snapshot()
+    snapshot_id = secrets.randbits(62) + 1
     parent_id = None if parent is None else parent.snapshot_id
     written: list[ManifestFile] = []
     if files:
-        with _new_manifest(table, columns, snapshot_id) as writer:
-            for file in files:
-                writer.add(ManifestEntry.from_args(status=ManifestEntryStatus.ADDED, data_file=file))
-        written.append(writer.to_manifest_file())
-    inherited = [] if parent is None else read_manifests(table, parent)
-    inherited = [
-        manifest for manifest in inherited if manifest.has_added_files() or manifest.has_existing_files()
-    ]
-    if merged := _choose_merge(inherited, table.metadata.default_spec_id):
-        with _new_manifest(table, columns, snapshot_id) as writer:
-            for manifest in merged:
-                for entry in manifest.fetch_manifest_entry(table.io):
-                    writer.existing(entry)
-        written.append(writer.to_manifest_file())
+        written.append(_write_added(table, columns, snapshot_id, files))
+    inherited = _inherited_manifests(table, parent)
+    merged = _choose_merge(inherited, table.metadata.default_spec_id)
+    if merged:
+        written.append(_write_merged(table, columns, snapshot_id, merged))
         inherited = [manifest for manifest in inherited if manifest not in merged]
 
-    number = table.metadata.next_sequence_number()
+    sequence_number = table.metadata.next_sequence_number()
     location = table.location_provider().new_metadata_location(f"snap-{snapshot_id}-0-{uuid.uuid4()}.avro")
     with write_manifest_list(
-        2, table.io.new_output(location), snapshot_id, parent_id, number, _COMPRESSION
+        _FORMAT_VERSION, table.io.new_output(location), snapshot_id, parent_id, sequence_number, _COMPRESSION
     ) as output:
         output.add_manifests(written + inherited)
     snapshot = Snapshot.model_validate(
         {
             "snapshot-id": snapshot_id,
             "parent-snapshot-id": parent_id,
-            "sequence-number": number,
+            "sequence-number": sequence_number,
             # Iceberg's Java library rejects a snapshot that is older than the metadata, as from a slower clock.
             "timestamp-ms": max(now_ms, table.metadata.last_updated_ms),
             "manifest-list": location,
@@ -93,9 +86,38 @@ def stage_append(
     return StagedSnapshot(snapshot, [location, *(manifest.manifest_path for manifest in written)])
 
 
+def _inherited_manifests(table: Table, parent: Snapshot | None) -> list[ManifestFile]:
+    """Return the parent's manifests, except those that only list deleted files."""
+    if parent is None:
+        return []
+    manifests = read_manifests(table, parent)
+    return [manifest for manifest in manifests if manifest.has_added_files() or manifest.has_existing_files()]
+
+
+def _write_added(table: Table, columns: Schema, snapshot_id: int, files: Sequence[DataFile]) -> ManifestFile:
+    """Write the manifest of the new data files."""
+    with _new_manifest(table, columns, snapshot_id) as writer:
+        for file in files:
+            writer.add(ManifestEntry.from_args(status=ManifestEntryStatus.ADDED, data_file=file))
+    return writer.to_manifest_file()
+
+
+def _write_merged(
+    table: Table, columns: Schema, snapshot_id: int, manifests: Sequence[ManifestFile]
+) -> ManifestFile:
+    """Write one manifest with the entries of several."""
+    with _new_manifest(table, columns, snapshot_id) as writer:
+        for manifest in manifests:
+            for entry in manifest.fetch_manifest_entry(table.io):
+                writer.existing(entry)
+    return writer.to_manifest_file()
+
+
 def _new_manifest(table: Table, columns: Schema, snapshot_id: int) -> ManifestWriter:
     location = table.location_provider().new_metadata_location(f"{uuid.uuid4()}-m0.avro")
-    return write_manifest(2, table.spec(), columns, table.io.new_output(location), snapshot_id, _COMPRESSION)
+    return write_manifest(
+        _FORMAT_VERSION, table.spec(), columns, table.io.new_output(location), snapshot_id, _COMPRESSION
+    )
 
 
 def _choose_merge(manifests: Sequence[ManifestFile], spec_id: int) -> list[ManifestFile]:
@@ -106,9 +128,14 @@ def _choose_merge(manifests: Sequence[ManifestFile], spec_id: int) -> list[Manif
         if not is_ordinary or manifest.manifest_length > _MAX_MERGED_MANIFEST_BYTES:
             continue
         file_count = (manifest.added_files_count or 0) + (manifest.existing_files_count or 0)
-        if limits := [limit for limit in _TIER_LIMITS if file_count < limit]:
-            tiers[limits[0]].append(manifest)
-    return next((tier[:_MERGE_COUNT] for tier in tiers.values() if len(tier) >= _MERGE_COUNT), [])
+        for limit in _TIER_LIMITS:
+            if file_count < limit:
+                tiers[limit].append(manifest)
+                break
+    for tier in tiers.values():
+        if len(tier) >= _MERGE_COUNT:
+            return tier[:_MERGE_COUNT]
+    return []
 
 
 def _summarize(files: Sequence[DataFile], extra: Mapping[str, str], parent: Snapshot | None) -> Summary:

@@ -88,17 +88,18 @@ class Source:
         except RequestError as error:
             step = f"the last snapshot that agrees with the topic is not yet known ({error})"
         else:
-            step = f"no snapshot that the table still has agrees with the topic, so {NEW_TABLE}"
-            if snapshot is not None:
+            if snapshot is None:
+                step = f"no snapshot that the table still has agrees with the topic, so {NEW_TABLE}"
+            else:
                 step = (
                     f"save them, and then roll the table back to snapshot {snapshot.snapshot_id} to continue"
                 )
         first, *others = divergence.partitions
-        more = f" (and {len(others)} more partitions)" if others else ""
+        others_note = f" (and {len(others)} more partitions)" if others else ""
         return ProblemError(
             TableReason.DIVERGED,
-            f"{spec.topic}-{first}{more} has lost or replaced records that {spec.table} has, as after a restore or an "
-            f"unclean election. The table's later rows may be their only copy; {step}",
+            f"{spec.topic}-{first}{others_note} has lost or replaced records that {spec.table} has, as after a "
+            f"restore or an unclean election. The table's later rows may be their only copy; {step}",
         )
 
     def _last_agreeing_snapshot(self, metadata: TableMetadata) -> Snapshot | None:
@@ -106,7 +107,9 @@ class Source:
             checkpoint = lineage.parse(self._spec.table, lineage.summary_value(snapshot, KEY) or "")
             return self._runner.run(self.follower.agrees_with(checkpoint))
 
-        # The newest snapshot is the first. If a snapshot agrees, all older ones do.
-        own = [snapshot for snapshot in lineage.ancestors(metadata) if lineage.summary_value(snapshot, KEY)]
-        index = bisect.bisect_left(own, x=True, key=agrees)
-        return own[index] if index < len(own) else None
+        # The newest snapshot is the first. If a snapshot agrees, all older ones do, so a binary search finds it.
+        own_snapshots = [
+            snapshot for snapshot in lineage.ancestors(metadata) if lineage.summary_value(snapshot, KEY)
+        ]
+        index = bisect.bisect_left(own_snapshots, x=True, key=agrees)
+        return own_snapshots[index] if index < len(own_snapshots) else None

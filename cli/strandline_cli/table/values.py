@@ -24,6 +24,7 @@ from strandline_cli.schemas.columnar.plain import decode_plain
 from strandline_cli.schemas.columnar.shapes import Shape
 from strandline_cli.schemas.model import JSON, PROTOBUF, LimitError, Schema, SchemaError
 from strandline_cli.schemas.options import open_registry
+from strandline_cli.schemas.registry import Registry
 from strandline_cli.table.errors import ProblemError
 from strandline_cluster.model import column_types
 from strandline_cluster.model.table import TableReason, TableSpec
@@ -85,8 +86,8 @@ class ValueDecoder:
             if self._declared is None:
                 all_rows = pa.arange(0, len(column))
                 return [Group(all_rows, decode_plain(column, self._values.format))]
-            rows, data = pc.indices_nonzero(column.is_valid()), column.drop_null()
-            return [Group(rows, self._decode_json(data, self._declared))]
+            rows = pc.indices_nonzero(column.is_valid())
+            return [Group(rows, self._decode_json(column.drop_null(), self._declared))]
         except (SchemaError, click.ClickException) as error:
             raise ProblemError(
                 TableReason.REGISTRY_UNAVAILABLE, f"cannot decode the values: {error}"
@@ -121,14 +122,23 @@ class ValueDecoder:
         registry = open_registry(self._values.registry_url, self._registry_properties)
         self._catalog = Catalog(registry, self._subject)
         by_schema, rejected = self._catalog.group(column)
-        if self._catalog.versions:
-            return by_schema, rejected
+        if not self._catalog.versions:
+            self._check_registry(registry, column, rejected, has_known_ids=bool(by_schema), is_first=is_first)
+        return by_schema, rejected
+
+    def _check_registry(
+        self, registry: Registry, column: pa.Array, rejected: Rejected, *, has_known_ids: bool, is_first: bool
+    ) -> None:
+        """Raise SchemaError if a registry that lacks the subject is probably the wrong one, or denies access.
+
+        The rejected records would otherwise be committed as errors, although they may be valid.
+        """
         for reason in rejected.reasons.unique().to_pylist():
             if reason.startswith(_DENIAL):
                 raise SchemaError(reason)
         unknown_id_count = _count_ids(column.take(rejected.rows))
-        if by_schema or not unknown_id_count:
-            return by_schema, rejected
+        if has_known_ids or unknown_id_count == 0:
+            return
         if is_first and unknown_id_count > len(rejected.rows) / 2:
             raise SchemaError(
                 f"{registry.url} has neither {self._subject} nor the records' schemas; check the URL"
@@ -139,7 +149,6 @@ class ValueDecoder:
                 f"{registry.url} has no schemas, although the table has decoded values; check the URL and any proxy, or "
                 "restore the registry's schemas with their ids"
             )
-        return by_schema, rejected
 
     def _decode_schema(self, schema: Schema, data: pa.Array) -> list[Group]:
         """Decode the records of one schema. The groups' rows are positions in `data`."""
@@ -153,15 +162,20 @@ class ValueDecoder:
     def _decode_other_messages(self, schema: Schema, data: pa.Array, first: Group) -> list[Group]:
         """Decode the records that failed as the schema's first message. Each other message has its own type."""
         failed = data.filter(first.result.errors.is_valid())
-        groups, last = [], first
-        for name in self._worker.message_names(schema, failed) if len(failed) else []:
-            has_failed = last.result.errors.is_valid()
+        if len(failed) == 0:
+            return [first]
+        groups = []
+        # The rows that have failed as the latest message are tried as the next one. At the end, they stay errors.
+        latest = first
+        for name in self._worker.message_names(schema, failed):
+            has_failed = latest.result.errors.is_valid()
             if not has_failed.true_count:
                 break
-            groups.append(_select(last, pc.invert(has_failed)))
-            positions, shape = last.rows.filter(has_failed), self._worker.shapes(schema, [name])[0]
-            last = Group(positions, self._decode_as(schema, data.take(positions), shape))
-        return [*groups, last]
+            groups.append(_select(latest, pc.invert(has_failed)))
+            positions = latest.rows.filter(has_failed)
+            shape = self._worker.shapes(schema, [name])[0]
+            latest = Group(positions, self._decode_as(schema, data.take(positions), shape))
+        return [*groups, latest]
 
     def _first_shape(self, schema: Schema) -> Shape:
         if schema.id not in self._first_shapes:
@@ -172,9 +186,10 @@ class ValueDecoder:
 
     def _find_first_shape(self, schema: Schema) -> Shape:
         if schema.type != JSON:
-            if found := self._worker.shapes(schema, []):
-                return found[0]
-            raise UnusableSchemaError("it declares no message")
+            declared_shapes = self._worker.shapes(schema, [])
+            if not declared_shapes:
+                raise UnusableSchemaError("it declares no message")
+            return declared_shapes[0]
         if self._declared is not None:
             return self._declared
         # No sample is used, so that a column's type does not depend on the records that happen to come first.

@@ -46,6 +46,8 @@ def write_table(
 
 
 class _Writer:
+    """One call of `write_table`. It keeps the status and the backoff from one session to the next."""
+
     def __init__(
         self,
         spec: TableSpec,
@@ -81,7 +83,8 @@ class _Writer:
 
     def _run_session(self) -> None:
         """Run a session with new connections, and report how it ends."""
-        job, session = self._job, None
+        job = self._job
+        session: Session | None = None
         try:
             with (
                 closing(IcebergTable(job.spec, job.identity, self._access)) as table,
@@ -91,12 +94,11 @@ class _Writer:
                 session = Session(job, table, source, decoder, self._status.problem)
                 session.run()
         except ProblemError as error:
-            # Without a session, the table's counts are the last known ones, and nothing is known about the topic.
-            status = (
-                session.status()
-                if session
-                else dataclasses.replace(self._status, lag=None, open_transactions=())
-            )
+            if session is not None:
+                status = session.status()
+            else:
+                # The table's counts are the last known ones, and nothing is known about the topic.
+                status = dataclasses.replace(self._status, lag=None, open_transactions=())
             self._publish(dataclasses.replace(status, problem=error.problem))
             raise
         self._publish(session.status())
@@ -106,20 +108,26 @@ class _Writer:
         clock = self._job.clock
         deadline = clock.monotonic() + self._pause_s
         self._pause_s = min(2 * self._pause_s, MAX_PAUSE_S)
-        while (remaining_s := deadline - clock.monotonic()) > 0:
-            if self._job.stop.wait(min(remaining_s, REPORT_INTERVAL_S)):
+        while True:
+            remaining_s = deadline - clock.monotonic()
+            if remaining_s <= 0:
+                return
+            is_stopped = self._job.stop.wait(min(remaining_s, REPORT_INTERVAL_S))
+            if is_stopped:
                 return
             self._report(self._status)
 
     def _publish(self, status: TableStatus) -> None:
+        """Report a status, and log what has changed since the previous one."""
         previous, self._status = self._status, status
         if status.problem is None:
             self._pause_s = FIRST_PAUSE_S
-        if status.problem is None and previous.problem is not None:
-            logger.info("writing %s again", self._job.spec.table)
-        logged_reason = None if previous.problem is None else previous.problem.reason
-        if status.problem is not None and status.problem.reason != logged_reason and not self._job.is_once:
-            logger.warning("%s: %s", *status.problem)
+            if previous.problem is not None:
+                logger.info("writing %s again", self._job.spec.table)
+        else:
+            is_new_reason = previous.problem is None or previous.problem.reason != status.problem.reason
+            if is_new_reason and not self._job.is_once:
+                logger.warning("%s: %s", *status.problem)
         if status.warning is not None and status.warning != previous.warning:
             logger.warning("%s", status.warning)
         self._report(status)
