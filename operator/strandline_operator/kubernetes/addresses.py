@@ -42,10 +42,14 @@ def disallowed_rack_key(blueprint: Blueprint) -> str:
     installation therefore lists the allowed labels. An entry that ends with `*` is a prefix.
     """
     key = _rack_key(blueprint)
-    allowed = any(
-        key.startswith(one[:-1]) if one.endswith("*") else key == one for one in blueprint.settings.rack_keys
-    )
-    return "" if allowed else key
+    is_allowed = any(_matches(key, pattern) for pattern in blueprint.settings.rack_keys)
+    return "" if is_allowed else key
+
+
+def _matches(key: str, pattern: str) -> bool:
+    if pattern.endswith("*"):
+        return key.startswith(pattern.removesuffix("*"))
+    return key == pattern
 
 
 def _rack_key(blueprint: Blueprint) -> str:
@@ -78,10 +82,10 @@ def placement(
     """
     if needs_node(blueprint) and node is None:
         return None
-    found: dict[str, Any] = {}
+    annotation: dict[str, Any] = {}
     if _has_rack(blueprint):
         assert node is not None
-        found["rack"] = (node["metadata"].get("labels") or {}).get(_rack_key(blueprint), "")
+        annotation["rack"] = (node["metadata"].get("labels") or {}).get(_rack_key(blueprint), "")
     advertised = {}
     for listener in blueprint.listeners:
         if listener.external:
@@ -90,8 +94,8 @@ def placement(
             if address:
                 advertised[listener.name] = address
     if advertised:
-        found["advertised"] = advertised
-    return json.dumps(found, sort_keys=True, separators=(",", ":"))
+        annotation["advertised"] = advertised
+    return json.dumps(annotation, sort_keys=True, separators=(",", ":"))
 
 
 def _address(
@@ -102,11 +106,14 @@ def _address(
     host = listener.advertised_host_of(broker_id)
     port: int | None
     if listener.type == LOAD_BALANCER:
-        host, port = host or balancer_host(service), listener.port
+        host = host or balancer_host(service)
+        port = listener.port
     elif listener.type == TLS_ROUTE:
         port = listener.client_port
     else:
-        host, port = host or (node_address(node) if node is not None else None), _node_port(service)
+        if not host and node is not None:
+            host = node_address(node)
+        port = _node_port(service)
         if listener.advertised_port is not None:
             port = listener.advertised_port + broker_id
     return {"host": host, "port": port} if host and port else None
@@ -114,7 +121,8 @@ def _address(
 
 def balancer_host(service: Object) -> str | None:
     """Return a load balancer's address, or None if it has none yet."""
-    for entry in ((service.get("status") or {}).get("loadBalancer") or {}).get("ingress") or ():
+    balancer = (service.get("status") or {}).get("loadBalancer") or {}
+    for entry in balancer.get("ingress") or ():
         host = entry.get("hostname") or entry.get("ip")
         if host:
             return str(host)
@@ -129,9 +137,12 @@ def _node_port(service: Object) -> int | None:
 def node_address(node: Object) -> str | None:
     """Return the node address that external clients use. The first address of a type is the node's primary one."""
     entries = (node.get("status") or {}).get("addresses") or ()
-    return next(
-        (entry["address"] for kind in _ADDRESS_TYPES for entry in entries if entry["type"] == kind), None
-    )
+    for address_type in _ADDRESS_TYPES:
+        for entry in entries:
+            if entry["type"] == address_type:
+                address: str = entry["address"]
+                return address
+    return None
 
 
 def host_and_port(host: str, port: int) -> str:
@@ -151,19 +162,21 @@ def listener_statuses(
     `expiries` has the expiry of each issued certificate, by the name of its Secret.
     """
     advertised = [_advertised(pod) for pod in sorted(pods, key=lambda pod: str(pod["metadata"]["name"]))]
-    found = []
+    statuses = []
     for listener in blueprint.listeners:
         status: dict[str, Any] = {"name": listener.name, "type": listener.type}
         addresses = _addresses(blueprint, listener, services, advertised)
         if addresses:
             status["bootstrap"] = ",".join(addresses)
         if listener.tls_secret:
-            for host in dict.fromkeys(_certificate_hosts(blueprint, listener, services, advertised)):
-                status.setdefault("ipAddresses" if _is_ip_address(host) else "dnsNames", []).append(host)
+            hosts = _certificate_hosts(blueprint, listener, services, advertised)
+            for host in dict.fromkeys(hosts):
+                field = "ipAddresses" if _is_ip_address(host) else "dnsNames"
+                status.setdefault(field, []).append(host)
             if listener.tls_secret in expiries:
                 status["certificateExpiry"] = f"{expiries[listener.tls_secret]:%FT%TZ}"
-        found.append(status)
-    return tuple(found)
+        statuses.append(status)
+    return tuple(statuses)
 
 
 def hosts_to_certify(blueprint: Blueprint, services: Mapping[str, Object]) -> dict[str, list[str]]:
@@ -184,8 +197,10 @@ def _pod_wildcard(blueprint: Blueprint) -> str:
 
 def cluster_bootstrap(blueprint: Blueprint) -> str:
     """Return the in-cluster bootstrap address. It belongs to a single listener, because protocols may differ."""
-    inside = [listener for listener in blueprint.listeners if listener.type == CLUSTER_IP]
-    return _internal_address(blueprint, (inside or list(blueprint.listeners))[0])
+    for listener in blueprint.listeners:
+        if listener.type == CLUSTER_IP:
+            return _internal_address(blueprint, listener)
+    return _internal_address(blueprint, blueprint.listeners[0])
 
 
 def command_line_bootstrap(blueprint: Blueprint) -> str:
@@ -195,6 +210,7 @@ def command_line_bootstrap(blueprint: Blueprint) -> str:
     """
 
     def obstacles(listener: ClientListener) -> tuple[bool, bool, bool]:
+        """Return the sort key, with the worst obstacle first."""
         advertised_elsewhere = listener.external or listener.advertised_host is not None
         return (
             advertised_elsewhere,
@@ -211,22 +227,27 @@ def _addresses(
     services: Mapping[str, Object],
     advertised: Iterable[Mapping[str, Any]],
 ) -> list[str]:
+    """Return a listener's bootstrap addresses. `advertised` has the result of `_advertised` for each pod."""
     if listener.type == CLUSTER_IP:
         return [_internal_address(blueprint, listener)]
     if listener.type != NODE_PORT:
         host = _bootstrap_host(blueprint, listener, services)
         return [host_and_port(host, listener.client_port)] if host else []
-    places = (place.get(listener.name) for place in advertised)
-    found = dict.fromkeys(host_and_port(place["host"], place["port"]) for place in places if place)
-    return list(found)[:_MAX_ADDRESSES]
+    addresses = []
+    for addresses_of_pod in advertised:
+        address = addresses_of_pod.get(listener.name)
+        if address:
+            addresses.append(host_and_port(address["host"], address["port"]))
+    return list(dict.fromkeys(addresses))[:_MAX_ADDRESSES]
 
 
 def _bootstrap_host(
     blueprint: Blueprint, listener: ClientListener, services: Mapping[str, Object]
 ) -> str | None:
-    return listener.bootstrap_host or balancer_host(
-        services.get(bootstrap_service_name(blueprint, listener), {})
-    )
+    if listener.bootstrap_host:
+        return listener.bootstrap_host
+    service = services.get(bootstrap_service_name(blueprint, listener), {})
+    return balancer_host(service)
 
 
 def _certificate_hosts(
@@ -236,19 +257,35 @@ def _certificate_hosts(
     advertised: Iterable[Mapping[str, Any]],
 ) -> list[str]:
     """Return the hosts that clients of a listener connect to, as far as they are known."""
-    brokers = [listener.advertised_host_of(broker_id) for broker_id in blueprint.broker_ids]
+    hosts: list[str | None]
     if listener.type == CLUSTER_IP:
-        short = blueprint.bootstrap_service
-        in_namespace = f"{short}.{blueprint.namespace}"
-        hosts: list[str | None] = [short, in_namespace, f"{in_namespace}.svc", blueprint.service_host(short)]
-        defaults = [_pod_wildcard(blueprint)]
+        name = blueprint.bootstrap_service
+        in_namespace = f"{name}.{blueprint.namespace}"
+        hosts = [name, in_namespace, f"{in_namespace}.svc", blueprint.service_host(name)]
     else:
         hosts = [_bootstrap_host(blueprint, listener, services)]
-        # The Services have their addresses before the pods exist, and the pods wait for the certificate.
-        names = (broker_service_name(blueprint, listener, broker_id) for broker_id in blueprint.broker_ids)
-        defaults = [balancer_host(services.get(name, {})) or "" for name in names]
-        defaults += [place[listener.name]["host"] for place in advertised if listener.name in place]
-    return [host for host in (*hosts, *(brokers if listener.advertised_host else defaults)) if host]
+    hosts += _broker_hosts(blueprint, listener, services, advertised)
+    return [host for host in hosts if host]
+
+
+def _broker_hosts(
+    blueprint: Blueprint,
+    listener: ClientListener,
+    services: Mapping[str, Object],
+    advertised: Iterable[Mapping[str, Any]],
+) -> list[str | None]:
+    """Return the hosts that brokers advertise on a listener. None stands for a host that is not known yet."""
+    if listener.advertised_host:
+        return [listener.advertised_host_of(broker_id) for broker_id in blueprint.broker_ids]
+    if listener.type == CLUSTER_IP:
+        return [_pod_wildcard(blueprint)]
+    hosts: list[str | None] = []
+    # The Services have their addresses before the pods exist, and the pods wait for the certificate.
+    for broker_id in blueprint.broker_ids:
+        service = services.get(broker_service_name(blueprint, listener, broker_id), {})
+        hosts.append(balancer_host(service))
+    hosts += [of_pod[listener.name]["host"] for of_pod in advertised if listener.name in of_pod]
+    return hosts
 
 
 def _is_ip_address(host: str) -> bool:
@@ -267,10 +304,10 @@ def _advertised(pod: Object) -> Mapping[str, Any]:
     """Return the external addresses in the pod's placement annotation, by listener name."""
     text = (pod["metadata"].get("annotations") or {}).get(ANNOTATION_PLACEMENT, "{}")
     try:
-        found: Mapping[str, Any] = json.loads(text).get("advertised", {})
+        addresses: Mapping[str, Any] = json.loads(text).get("advertised", {})
     except (ValueError, AttributeError):
         return {}  # The annotation was overwritten. The operator will restore it.
-    return found
+    return addresses
 
 
 def bootstrap_service_name(blueprint: Blueprint, listener: ClientListener) -> str:

@@ -37,11 +37,13 @@ class UnusableCertificateError(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class Authority:
-    """`chain` leads from the certificate of `key` to a root. `trusted` has that root, and another during a rotation."""
+    """A CA that can sign certificates."""
 
     key: PrivateKey
     chain: Sequence[x509.Certificate]
+    """The certificate of `key`, followed by its issuers. The last one is a root."""
     trusted: Sequence[x509.Certificate]
+    """The roots that clients trust: that of `chain`, and another one during a rotation."""
 
     @classmethod
     def load(cls, files: Files, now: datetime) -> Authority:
@@ -51,7 +53,8 @@ class Authority:
             raise UnusableCertificateError(f"{CHAIN_FILE} lacks CA:TRUE or the key usage keyCertSign")
         trusted = _load_certificates(files, ROOTS_FILE) if files.get(ROOTS_FILE) else certificates
         chain = _chain_to_root(certificates[0], [*certificates, *trusted])
-        if chain[-1] not in trusted or chain[-1].issuer != chain[-1].subject:
+        root = chain[-1]
+        if root not in trusted or not _is_root(root):
             raise UnusableCertificateError(f"{ROOTS_FILE} lacks the root certificate of {CHAIN_FILE}")
         for certificate in chain:
             start, end = certificate.not_valid_before_utc, certificate.not_valid_after_utc
@@ -113,7 +116,8 @@ def create_authority(now: datetime, lifetime: timedelta = CA_LIFETIME) -> Files:
 
 def load_key_pair(files: Files) -> tuple[PrivateKey, list[x509.Certificate]]:
     """Return a key and the chain that begins with its certificate. Raises UnusableCertificateError."""
-    chain, key = _load_certificates(files, CHAIN_FILE), _load_key(files.get(KEY_FILE, b""))
+    chain = _load_certificates(files, CHAIN_FILE)
+    key = _load_key(files.get(KEY_FILE, b""))
     if chain[0].public_key() != key.public_key():
         raise UnusableCertificateError(f"{KEY_FILE} is not the key of the first certificate in {CHAIN_FILE}")
     return key, chain
@@ -130,8 +134,7 @@ def trust_anchor(files: Files) -> x509.Certificate | None:
     for certificate in reversed(chain):
         if certificate in trusted:
             return certificate
-    is_root = chain[-1].issuer == chain[-1].subject
-    return chain[-1] if is_root else None
+    return chain[-1] if _is_root(chain[-1]) else None
 
 
 def alternative_name(host: str) -> x509.GeneralName:
@@ -184,7 +187,7 @@ def _chain_to_root(start: x509.Certificate, candidates: Iterable[x509.Certificat
     """Return a certificate and its issuers, as far as they are known. A renewed issuer is preferred."""
     newest_first = sorted(candidates, key=lambda certificate: certificate.not_valid_after_utc, reverse=True)
     chain = [start]
-    while chain[-1].issuer != chain[-1].subject:
+    while not _is_root(chain[-1]):
         issuers = [
             issuer for issuer in newest_first if issuer not in chain and _has_signed(issuer, chain[-1])
         ]
@@ -192,6 +195,10 @@ def _chain_to_root(start: x509.Certificate, candidates: Iterable[x509.Certificat
             break
         chain.append(issuers[0])
     return chain
+
+
+def _is_root(certificate: x509.Certificate) -> bool:
+    return certificate.issuer == certificate.subject
 
 
 def _has_signed(issuer: x509.Certificate, certificate: x509.Certificate) -> bool:
@@ -205,7 +212,8 @@ def _has_signed(issuer: x509.Certificate, certificate: x509.Certificate) -> bool
 def _load_certificates(files: Files, name: str) -> list[x509.Certificate]:
     try:
         certificates = x509.load_pem_x509_certificates(files.get(name, b""))
-        for certificate in certificates:  # These parts are parsed at their first use.
+        # The library parses these parts at their first use. Use them now, so that a malformed part fails here.
+        for certificate in certificates:
             _ = certificate.extensions, certificate.subject, certificate.issuer, certificate.public_key()
     except (ValueError, UnsupportedAlgorithm, x509.InvalidVersion, x509.DuplicateExtension):
         raise UnusableCertificateError(f"{name} is missing, or is not a valid PEM certificate") from None

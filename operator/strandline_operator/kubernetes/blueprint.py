@@ -124,6 +124,8 @@ _LISTENER_FIELDS_NOT_IN_PODS: Final = frozenset(
         "parentRefs",
     }
 )
+_POD_INDEX_LABEL: Final = "apps.kubernetes.io/pod-index"
+# The values of `Origin.cause`.
 _BY_OPERATOR = "operator"
 _BY_CLUSTER = "cluster"
 
@@ -134,34 +136,36 @@ class SettingsError(ValueError):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OperatorSettings:
-    """Settings of the installation. `image` is the image of both the operator and the brokers.
-
-    `namespace` is the only namespace to watch, or empty for all. `own_namespace` has the operator's pods and Lease.
-    `cluster_domain` is the DNS domain of Services. `volume_permissions` adds a root init container that changes the
-    owner of each volume, for storage that ignores fsGroup (hostPath). `platform_assigns_ids` leaves the user, the group
-    and fsGroup of pods unset. `rack_keys` are the node labels that Clusters may use as racks. `clusters_at_once` limits
-    how many Clusters restart brokers concurrently after the operator or its settings change. `tls_routes` means that the
-    operator has permissions for TLSRoutes. The `allow` fields make up `pod_permissions`. `certificate_lifetime_s` applies
-    to the listener certificates that the operator issues. `table_image` runs the writers of Tables; if it is empty,
-    they use `image` with `-iceberg` after its tag.
-    """
+    """Settings of the installation."""
 
     image: str = "ghcr.io/strandline/strandline:0.3.0"
+    """The image of both the operator and the brokers."""
     table_image: str = ""
+    """The image of the writers of Tables. If it is empty, they use `image` with `-iceberg` after its tag."""
     image_pull_policy: str = "IfNotPresent"
     image_pull_secrets: tuple[str, ...] = ()
     namespace: str = ""
+    """The only namespace to watch, or empty for all."""
     own_namespace: str = "default"
+    """The namespace of the operator's pods and Lease."""
     identity: str = "strandline-operator"
     cluster_domain: str = "cluster.local"
+    """The DNS domain of Services."""
     resources: dict[str, Any] = field(default_factory=lambda: dict(_DEFAULT_RESOURCES))
     volume_permissions: bool = False
+    """Adds a root init container that changes the owner of each volume, for storage that ignores fsGroup (hostPath)."""
     platform_assigns_ids: bool = False
+    """Leaves the user, the group and fsGroup of pods unset."""
     network_policy: bool = True
     tls_routes: bool = False
+    """Whether the operator has permissions for TLSRoutes."""
     rack_keys: tuple[str, ...] = ("topology.kubernetes.io/*", "kubernetes.io/hostname")
+    """The node labels that Clusters may use as racks."""
     clusters_at_once: int = 1
+    """How many Clusters may restart brokers concurrently after the operator or its settings change."""
     certificate_lifetime_s: int = 365 * 86_400
+    """The lifetime of the listener certificates that the operator issues."""
+    # The remaining fields make up `pod_permissions`.
     allow_host_path: bool = False
     allow_privileged: bool = False
     allow_root: bool = False
@@ -204,6 +208,7 @@ class OperatorSettings:
 
 
 def _converted(name: str, text: str) -> Any:
+    """Return the value of a field of `OperatorSettings`, given its environment variable. Raises SettingsError."""
     key = f"{ENVIRONMENT_PREFIX}{name.upper()}"
     if name in (
         "volume_permissions",
@@ -238,42 +243,48 @@ def _converted(name: str, text: str) -> Any:
 
 @dataclass(frozen=True, slots=True)
 class ClientListener:
-    """One entry of `spec.listeners`. `tls_secret` is set if connections are encrypted.
-
-    `client_ca_secret` has the CA of client certificates. `issuer` is an external OAuth issuer, or None for Kubernetes;
-    `audience` and `issuer_ca_bundle` apply to an external issuer. `node_port` and `advertised_port` are broker 0's
-    ports, but all brokers of a TLSRoute listener advertise the same port. `bootstrap_annotations` and
-    `broker_annotations` are those of the two kinds of Services. `parent_refs` are the Gateways of a TLSRoute listener.
-    """
+    """One entry of `spec.listeners`."""
 
     name: str
     port: int
     type: str = CLUSTER_IP
     advertised_host: str | None = None
+    """The host that brokers advertise, in which `%d` stands for the broker id."""
     tls_secret: str | None = None
+    """The Secret with the listener's certificate, or None if connections are not encrypted."""
     authentication: str = NO_AUTHENTICATION
     additional_mechanisms: tuple[str, ...] = ()
     client_ca_secret: str | None = None
+    """The Secret with the CA of client certificates."""
     issuer: str | None = None
+    """An external OAuth issuer, or None if Kubernetes issues the tokens."""
     node_port: int | None = None
+    """The node port of broker 0. Each other broker adds its id."""
     advertised_port: int | None = None
+    """The port that broker 0 advertises. Each other broker adds its id, except on a TLSRoute listener."""
     audience: str | None = None
+    """The audience of an external issuer's tokens."""
     issuer_ca_bundle: Mapping[str, str] | None = field(default=None, hash=False)
+    """The ConfigMap or Secret with the CA of an external issuer."""
     traffic_policy: str | None = None
+    """The `externalTrafficPolicy` of the listener's Services."""
     bootstrap_host: str | None = None
     bootstrap_annotations: Mapping[str, str] = field(default_factory=dict, hash=False)
+    """The annotations of the bootstrap Service."""
     broker_annotations: Mapping[str, str] = field(default_factory=dict, hash=False)
+    """The annotations of each broker's Service."""
     balancer_class: str | None = None
     source_ranges: tuple[str, ...] = ()
     parent_refs: tuple[Mapping[str, Any], ...] = field(default=(), hash=False)
+    """The Gateways of a TLSRoute listener."""
     operator_issues: bool = False
     """Whether the operator issues the certificate in `tls_secret`."""
 
     @property
     def slug(self) -> str:
         """The name in a form that is valid in Kubernetes object and port names, which cannot end with a dash."""
-        last = f"{zlib.crc32(self.name.encode()):x}" if self.name.endswith("_") else ""
-        return self.name.lower().replace("_", "-") + last
+        suffix = f"{zlib.crc32(self.name.encode()):x}" if self.name.endswith("_") else ""
+        return self.name.lower().replace("_", "-") + suffix
 
     @property
     def external(self) -> bool:
@@ -283,13 +294,15 @@ class ClientListener:
     @property
     def client_port(self) -> int:
         """The port that clients connect to, unless they use node ports."""
-        return (self.advertised_port or _DEFAULT_GATEWAY_PORT) if self.type == TLS_ROUTE else self.port
+        if self.type == TLS_ROUTE:
+            return self.advertised_port or _DEFAULT_GATEWAY_PORT
+        return self.port
 
     @property
     def security_protocol(self) -> str:
         """Kafka's security protocol name, such as SASL_SSL."""
-        encrypted = "SSL" if self.tls_secret else "PLAINTEXT"
-        return f"SASL_{encrypted}" if self.authentication in (SCRAM, OAUTH) else encrypted
+        transport = "SSL" if self.tls_secret else "PLAINTEXT"
+        return f"SASL_{transport}" if self.authentication in (SCRAM, OAUTH) else transport
 
     @property
     def secrets(self) -> tuple[str, ...]:
@@ -303,33 +316,35 @@ class ClientListener:
 
 def client_listeners(spec: Mapping[str, Any]) -> tuple[ClientListener, ...]:
     """Return a Cluster's listeners in order. The default is one plaintext listener on port 9092."""
-    return tuple(
-        ClientListener(
-            name=entry["name"],
-            port=entry["port"],
-            type=entry.get("type", CLUSTER_IP),
-            advertised_host=entry.get("advertisedHost"),
-            tls_secret=(entry.get("tls") or {}).get("secretName"),
-            operator_issues=(entry.get("tls") or {}).get("issuer") == "Operator",
-            authentication=(entry.get("authentication") or {}).get("type", NO_AUTHENTICATION),
-            additional_mechanisms=tuple(
-                sorted((entry.get("authentication") or {}).get("additionalMechanisms") or ())
-            ),
-            client_ca_secret=((entry.get("authentication") or {}).get("clientCa") or {}).get("secretName"),
-            issuer=(entry.get("authentication") or {}).get("issuer"),
-            traffic_policy=entry.get("externalTrafficPolicy"),
-            node_port=entry.get("nodePort"),
-            advertised_port=entry.get("advertisedPort"),
-            audience=(entry.get("authentication") or {}).get("audience"),
-            issuer_ca_bundle=(entry.get("authentication") or {}).get("caBundle"),
-            bootstrap_host=entry.get("bootstrapHost"),
-            bootstrap_annotations=_service_annotations(entry, "bootstrapServiceAnnotations"),
-            broker_annotations=_service_annotations(entry, "brokerServiceAnnotations"),
-            balancer_class=entry.get("loadBalancerClass"),
-            source_ranges=tuple(entry.get("loadBalancerSourceRanges") or ()),
-            parent_refs=tuple(entry.get("parentRefs") or ()),
-        )
-        for entry in spec.get("listeners") or (_DEFAULT_LISTENER,)
+    entries = spec.get("listeners") or (_DEFAULT_LISTENER,)
+    return tuple(_client_listener(entry) for entry in entries)
+
+
+def _client_listener(entry: Mapping[str, Any]) -> ClientListener:
+    tls = entry.get("tls") or {}
+    authentication = entry.get("authentication") or {}
+    return ClientListener(
+        name=entry["name"],
+        port=entry["port"],
+        type=entry.get("type", CLUSTER_IP),
+        advertised_host=entry.get("advertisedHost"),
+        tls_secret=tls.get("secretName"),
+        operator_issues=tls.get("issuer") == "Operator",
+        authentication=authentication.get("type", NO_AUTHENTICATION),
+        additional_mechanisms=tuple(sorted(authentication.get("additionalMechanisms") or ())),
+        client_ca_secret=(authentication.get("clientCa") or {}).get("secretName"),
+        issuer=authentication.get("issuer"),
+        traffic_policy=entry.get("externalTrafficPolicy"),
+        node_port=entry.get("nodePort"),
+        advertised_port=entry.get("advertisedPort"),
+        audience=authentication.get("audience"),
+        issuer_ca_bundle=authentication.get("caBundle"),
+        bootstrap_host=entry.get("bootstrapHost"),
+        bootstrap_annotations=_service_annotations(entry, "bootstrapServiceAnnotations"),
+        broker_annotations=_service_annotations(entry, "brokerServiceAnnotations"),
+        balancer_class=entry.get("loadBalancerClass"),
+        source_ranges=tuple(entry.get("loadBalancerSourceRanges") or ()),
+        parent_refs=tuple(entry.get("parentRefs") or ()),
     )
 
 
@@ -366,33 +381,34 @@ class SharedConfigUse:
 
 @dataclass(frozen=True, slots=True)
 class Blueprint:
-    """Everything that is needed to build one Cluster's objects.
-
-    `replicas` is the StatefulSet's size. `pods` is the highest broker id with a pod plus one, because a terminating
-    broker still needs its permissions and Services. Suspended brokers count too.
-
-    `template_size` is the immutable volume size of an existing
-    StatefulSet. `running_image` is the brokers' current image, or empty for a new Cluster. `origin` is the serialized
-    `Origin`. `traffic_policies` has the `externalTrafficPolicy` of each existing LoadBalancer Service by name.
-    `writes_back` means that brokers need the permissions to write their state back to an older store.
-
-    Brokers keep their permissions until they have restarted with a new spec. `accounts_in_use` are the bound
-    ServiceAccounts that brokers still run as, and `credentials_in_use` means that some broker still checks passwords.
-    """
+    """Everything that is needed to build one Cluster's objects."""
 
     cluster: Cluster
     namespace: str
     settings: OperatorSettings
     replicas: int
+    """The size of the StatefulSet."""
     template_size: str | None = None
+    """The volume size in the claim template of an existing StatefulSet, which is immutable."""
     running_image: str = ""
+    """The brokers' current image, or empty for a new Cluster."""
     retained: RetainedSpec | None = None
+    """The pod template and the configuration to keep, or None to generate them."""
     origin: str = ""
+    """The serialized `Origin`."""
     pods: int = 0
+    """The highest id of a broker that has a pod or is suspended, plus one.
+
+    It can exceed `replicas`, because a terminating broker still needs its permissions and Services.
+    """
     traffic_policies: Mapping[str, str] = field(default_factory=dict)
+    """The `externalTrafficPolicy` of each existing LoadBalancer Service, by name."""
     writes_back: bool = False
+    """Whether brokers need the permissions to write their state back to an older store."""
     accounts_in_use: frozenset[str] = frozenset()
+    """The bound ServiceAccounts that brokers still run as. They stay bound until the brokers have restarted."""
     credentials_in_use: bool = False
+    """Whether some broker still checks passwords. It keeps its access to the credentials until it has restarted."""
     shared_config_uses: frozenset[SharedConfigUse] = frozenset()
     """A spec that matches one of these keeps the shared ConfigMap, so that no broker restarts for a new name."""
 
@@ -414,9 +430,9 @@ class Blueprint:
     @property
     def image(self) -> str:
         """The brokers' image: `spec.image`, or else their running image, or else the operator's image."""
-        named: str = self.cluster.spec.get("image") or ""
+        requested: str = self.cluster.spec.get("image") or ""
         running = "" if self.follows_operator else self.running_image
-        return named or running or self.settings.image
+        return requested or running or self.settings.image
 
     @property
     def same_version(self) -> bool:
@@ -546,19 +562,20 @@ def bounded_name(name: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Origin:
-    """The inputs of a pod template: the Cluster's spec, the installation's values and the operator's version.
-
-    `cause` records whether the Cluster or the operator made the last change. `image` is the last image with which all
-    brokers were ready; a Cluster returns to it when `spec.image` is removed. `spec` is a digest of the fields that
-    affect pods. Older versions recorded only the Cluster's `generation`, which increases with every change.
-    """
+    """The inputs of a pod template: the Cluster's spec, the installation's values and the operator's version."""
 
     generation: int
+    """The Cluster's generation, which increases with every change. Older versions recorded it instead of `spec`."""
     settings: str
+    """A digest of the installation's values."""
     operator: str
+    """A digest of the operator's image."""
     cause: str = _BY_CLUSTER
+    """Whether the Cluster or the operator made the last change."""
     image: str = ""
+    """The last image with which all brokers were ready. A Cluster returns to it when `spec.image` is removed."""
     spec: str = ""
+    """A digest of the Cluster's fields that affect pods, or empty if an older version wrote the annotation."""
 
     def __str__(self) -> str:
         text = f"{self.generation} {self.settings} {self.operator} {self.cause} {self.image or '-'}"
@@ -570,8 +587,9 @@ class Origin:
         parts = text.split()
         if len(parts) not in (5, 6) or not parts[0].isdigit():
             return None
-        image = "" if parts[4] == "-" else parts[4]
-        return cls(int(parts[0]), parts[1], parts[2], parts[3], image, "".join(parts[5:]))
+        generation, settings, operator, cause, image = parts[:5]
+        spec = parts[5] if len(parts) == 6 else ""
+        return cls(int(generation), settings, operator, cause, "" if image == "-" else image, spec)
 
     def same_cluster(self, other: Origin) -> bool:
         """Return whether both origins have the same pod-related Cluster spec."""
@@ -600,61 +618,119 @@ def blueprint_of(
     `state` must be read after `observed`, or a broker whose removal was cancelled in between could be removed. Existing
     pods count towards the size, so that the number of brokers survives a deletion of the StatefulSet.
     """
-    first = Blueprint(
-        cluster, namespace, settings, cluster.replicas, writes_back=recovery_of(state).is_frozen
+    blueprint = Blueprint(
+        cluster,
+        namespace,
+        settings,
+        cluster.replicas,
+        writes_back=recovery_of(state).is_frozen,
+        traffic_policies=_traffic_policies(observed),
     )
-    first = replace(first, traffic_policies=_traffic_policies(observed))
-    existing = observed.get(("StatefulSet", first.set_name))
-    brokers = {
-        int(pod["metadata"]["labels"]["apps.kubernetes.io/pod-index"]): pod
-        for pod in pods
-        if "apps.kubernetes.io/pod-index" in (pod["metadata"].get("labels") or {})
-    }
-    first = _with_permissions_in_use(first, observed, brokers.values())
-    first = replace(first, shared_config_uses=_shared_config_uses(first, observed, brokers.values()))
-    present = max(brokers, default=-1) + 1
-    set_replicas = existing["spec"].get("replicas", 0) if existing is not None else 0
-    size = max(set_replicas, present)
+    stateful_set = observed.get(("StatefulSet", blueprint.set_name))
+    brokers = _pods_by_broker_id(pods)
+    blueprint = _with_permissions_in_use(blueprint, observed, brokers.values())
+    shared_config_uses = _shared_config_uses(blueprint, observed, brokers.values())
+    blueprint = replace(blueprint, shared_config_uses=shared_config_uses)
+    blueprint = _with_size(blueprint, stateful_set, brokers, state, leases)
+    if stateful_set is None:
+        return _with_new_template(blueprint, brokers)
+    return _with_existing_template(blueprint, stateful_set, observed, brokers, state)
+
+
+def _pods_by_broker_id(pods: Iterable[Object]) -> dict[int, Object]:
+    brokers = {}
+    for pod in pods:
+        labels = pod["metadata"].get("labels") or {}
+        if _POD_INDEX_LABEL in labels:
+            brokers[int(labels[_POD_INDEX_LABEL])] = pod
+    return brokers
+
+
+def _with_size(
+    blueprint: Blueprint,
+    stateful_set: Object | None,
+    brokers: Mapping[int, Object],
+    state: ClusterState | None,
+    leases: Mapping[int, BrokerLease],
+) -> Blueprint:
+    """Return the blueprint with its `replicas` and `pods`."""
+    cluster = blueprint.cluster
+    pod_count = max(brokers, default=-1) + 1
+    set_replicas = stateful_set["spec"].get("replicas", 0) if stateful_set is not None else 0
+    current_size = max(set_replicas, pod_count)
     # A Cluster that is created suspended starts no broker before the controller has recorded the suspension.
-    replicas = 0 if cluster.suspended and not size else broker_count(state, cluster.replicas, size, leases)
-    kept = present if replicas else max(present, member_count(state, cluster.replicas, size))
-    origin = Origin(
-        cluster.meta.generation,
-        _settings_digest(settings),
-        checksum(settings.image),
-        spec=checksum(_pod_fields(cluster.spec)),
+    stays_empty = cluster.suspended and not current_size
+    replicas = 0 if stays_empty else broker_count(state, cluster.replicas, current_size, leases)
+    if not replicas:
+        # Suspended brokers have no pods, but they keep their permissions and Services.
+        pod_count = max(pod_count, member_count(state, cluster.replicas, current_size))
+    return replace(blueprint, replicas=replicas, pods=pod_count)
+
+
+def _current_origin(blueprint: Blueprint) -> Origin:
+    """Return the origin of a pod template that is generated now."""
+    return Origin(
+        blueprint.cluster.meta.generation,
+        _settings_digest(blueprint.settings),
+        checksum(blueprint.settings.image),
+        spec=checksum(_pod_fields(blueprint.cluster.spec)),
     )
-    if existing is None:
-        running = next(
-            (image for _, pod in sorted(brokers.items()) if (image := _image(pod.get("spec") or {}))), ""
-        )
-        origin = replace(origin, image=running or settings.image)
-        return replace(first, replicas=replicas, running_image=running, origin=str(origin), pods=kept)
-    spec = existing["spec"]
-    template = (spec.get("template") or {}).get("spec") or {}
-    before = _origin_of(existing, cluster, origin)
-    staying = set(range(replicas)).difference(state.leaving if state is not None else ())
-    template_image = _image(template)
-    image = (
-        template_image if _is_settled(brokers, staying, template_image) or not before.image else before.image
-    )
+
+
+def _with_new_template(blueprint: Blueprint, brokers: Mapping[int, Object]) -> Blueprint:
+    """Complete the blueprint of a Cluster without a StatefulSet. Pods that have outlived one keep their image."""
+    running_image = ""
+    for broker_id in sorted(brokers):
+        running_image = _image(brokers[broker_id].get("spec") or {})
+        if running_image:
+            break
+    origin = replace(_current_origin(blueprint), image=running_image or blueprint.settings.image)
+    return replace(blueprint, running_image=running_image, origin=str(origin))
+
+
+def _with_existing_template(
+    blueprint: Blueprint,
+    stateful_set: Object,
+    observed: Mapping[tuple[str, str], Object],
+    brokers: Mapping[int, Object],
+    state: ClusterState | None,
+) -> Blueprint:
+    """Complete the blueprint of a Cluster with a StatefulSet, and decide whether its pod template is retained."""
+    set_spec = stateful_set["spec"]
+    pod_spec = (set_spec.get("template") or {}).get("spec") or {}
+    current = _current_origin(blueprint)
+    recorded = _origin_of(stateful_set, blueprint.cluster, current)
+
+    staying = set(range(blueprint.replicas))
+    if state is not None:
+        staying = staying.difference(state.leaving)
+    # The template's image replaces the recorded image only after all brokers have become ready with it.
+    image = _image(pod_spec)
+    if not _is_settled(brokers, staying, image) and recorded.image:
+        image = recorded.image
+
+    settings_changed = recorded.settings != current.settings
+    operator_changed = recorded.operator != current.operator
     retained = None
-    if before.same_cluster(origin):
-        changed = before.settings != origin.settings
-        if before.operator != origin.operator and not changed and not first.follows_operator:
-            retained = _retained_spec(existing, observed.get(("ConfigMap", mounted_config(spec["template"]))))
-        elif changed or before.operator != origin.operator:
-            before = replace(before, settings=origin.settings, operator=origin.operator, cause=_BY_OPERATOR)
-        origin = replace(before, spec=origin.spec)
+    if not recorded.same_cluster(current):
+        origin = current
+    elif settings_changed or (operator_changed and blueprint.follows_operator):
+        origin = replace(recorded, settings=current.settings, operator=current.operator, cause=_BY_OPERATOR)
+    else:
+        origin = recorded
+        if operator_changed:
+            # An upgrade of the operator alone must not restart brokers.
+            config_map = observed.get(("ConfigMap", mounted_config(set_spec["template"])))
+            retained = _retained_spec(stateful_set, config_map)
+
+    rack_keys = (*blueprint.settings.rack_keys, *_rack_keys_in_use(pod_spec))
     return replace(
-        first,
-        settings=replace(settings, rack_keys=(*settings.rack_keys, *_rack_keys_in_use(template))),
-        replicas=replicas,
-        template_size=_template_size(spec),
+        blueprint,
+        settings=replace(blueprint.settings, rack_keys=rack_keys),
+        template_size=_template_size(set_spec),
         running_image=image,
         retained=retained,
-        origin=str(replace(origin, image=image)),
-        pods=kept,
+        origin=str(replace(origin, spec=current.spec, image=image)),
     )
 
 
@@ -663,13 +739,16 @@ def _with_permissions_in_use(
 ) -> Blueprint:
     """Return the blueprint with the permissions that existing pods, and pods from the existing template, rely on."""
     specs = [pod.get("spec") or {} for pod in pods]
-    if stateful_set := observed.get(("StatefulSet", blueprint.set_name)):
-        specs.append((stateful_set["spec"].get("template") or {}).get("spec") or {})
+    stateful_set = observed.get(("StatefulSet", blueprint.set_name))
+    if stateful_set:
+        template = stateful_set["spec"].get("template") or {}
+        specs.append(template.get("spec") or {})
+    role_binding = observed.get(("RoleBinding", blueprint.set_name), {})
     # Only an account that is already bound counts, because any pod can have a broker's labels.
     bound_accounts = frozenset(
         subject["name"]
-        for subject in observed.get(("RoleBinding", blueprint.set_name), {}).get("subjects") or ()
-        if (subject["kind"], subject.get("namespace")) == ("ServiceAccount", blueprint.namespace)
+        for subject in role_binding.get("subjects") or ()
+        if subject["kind"] == "ServiceAccount" and subject.get("namespace") == blueprint.namespace
     )
     volumes = (volume for spec in specs for volume in spec.get("volumes") or ())
     mounted_secrets = {(volume.get("secret") or {}).get("secretName") for volume in volumes}
@@ -684,29 +763,32 @@ def _shared_config_uses(
     blueprint: Blueprint, observed: Mapping[tuple[str, str], Object], pods: Iterable[Object]
 ) -> frozenset[SharedConfigUse]:
     """Return the uses of the shared ConfigMap by the template, and by the pods that a revert would make current again."""
-    stored = checksum(stored_settings(observed.get(("ConfigMap", blueprint.config_map), {})))
-    users = [pod for pod in pods if config_checksum(pod) == stored]
-    if stateful_set := observed.get(("StatefulSet", blueprint.set_name)):
-        users.append(stateful_set["spec"].get("template") or {})
+    stored_checksum = checksum(stored_settings(observed.get(("ConfigMap", blueprint.config_map), {})))
+    pods_and_template = [pod for pod in pods if config_checksum(pod) == stored_checksum]
+    stateful_set = observed.get(("StatefulSet", blueprint.set_name))
+    if stateful_set:
+        pods_and_template.append(stateful_set["spec"].get("template") or {})
     return frozenset(
-        SharedConfigUse(_image(user["spec"]), config_checksum(user))
-        for user in users
-        if mounted_config(user) == blueprint.config_map
+        SharedConfigUse(_image(pod_or_template["spec"]), config_checksum(pod_or_template))
+        for pod_or_template in pods_and_template
+        if mounted_config(pod_or_template) == blueprint.config_map
     )
 
 
 def _pod_fields(spec: Mapping[str, Any]) -> dict[str, Any]:
     """Return the part of a Cluster's spec that affects the pod template or the broker configuration."""
-    found = {key: value for key, value in spec.items() if key not in NOT_IN_PODS}
-    if found.get("listeners"):
-        found["listeners"] = [
-            {key: value for key, value in entry.items() if key not in _LISTENER_FIELDS_NOT_IN_PODS}
-            for entry in found["listeners"]
-        ]
-        for entry in found["listeners"]:
-            if entry.get("tls"):
-                entry["tls"] = {key: value for key, value in entry["tls"].items() if key != "issuer"}
-    return found
+    pod_fields = {key: value for key, value in spec.items() if key not in NOT_IN_PODS}
+    if pod_fields.get("listeners"):
+        pod_fields["listeners"] = [_pod_fields_of_listener(entry) for entry in pod_fields["listeners"]]
+    return pod_fields
+
+
+def _pod_fields_of_listener(entry: Mapping[str, Any]) -> dict[str, Any]:
+    pod_fields = {key: value for key, value in entry.items() if key not in _LISTENER_FIELDS_NOT_IN_PODS}
+    if pod_fields.get("tls"):
+        # Pods mount the same Secret, whichever issuer fills it.
+        pod_fields["tls"] = {key: value for key, value in pod_fields["tls"].items() if key != "issuer"}
+    return pod_fields
 
 
 def _traffic_policies(observed: Mapping[tuple[str, str], Object]) -> dict[str, str]:
@@ -722,28 +804,37 @@ def _rack_keys_in_use(pod_spec: Mapping[str, Any]) -> list[str]:
 
     The operator's constraints end with the host's. Those after it come from `spec.pod` and must not grant a label.
     """
-    keys = [one["topologyKey"] for one in pod_spec.get("topologySpreadConstraints") or ()]
+    keys = [constraint["topologyKey"] for constraint in pod_spec.get("topologySpreadConstraints") or ()]
     return keys[: keys.index(HOST_KEY) + 1] if HOST_KEY in keys else keys
 
 
 def _template_size(spec: Mapping[str, Any]) -> str | None:
     """Return the size in the volume claim template. The template is immutable, so each claim is resized directly."""
     templates = spec.get("volumeClaimTemplates") or ()
-    return next((one["spec"]["resources"]["requests"]["storage"] for one in templates), None)
+    return next((template["spec"]["resources"]["requests"]["storage"] for template in templates), None)
 
 
 def _is_settled(brokers: Mapping[int, Object], staying: Iterable[int], image: str) -> bool:
     """Return whether all remaining brokers are ready with `image`. Pods that are not scheduled yet are ignored."""
-    pods = [brokers.get(broker_id) for broker_id in staying]
-    started = [pod for pod in pods if pod is not None and (pod.get("status") or {}).get("containerStatuses")]
-    return None not in pods and bool(started) and all(_is_ready_with(pod, image) for pod in started)
+    started = []
+    for broker_id in staying:
+        pod = brokers.get(broker_id)
+        if pod is None:
+            return False
+        if (pod.get("status") or {}).get("containerStatuses"):
+            started.append(pod)
+    return bool(started) and all(_is_ready_with(pod, image) for pod in started)
 
 
-def _origin_of(stateful_set: Object, cluster: Cluster, now: Origin) -> Origin:
+def _origin_of(stateful_set: Object, cluster: Cluster, current: Origin) -> Origin:
     """Return the StatefulSet's origin, or infer it if an older operator wrote no annotation."""
     text = (stateful_set["metadata"].get("annotations") or {}).get(ANNOTATION_ORIGIN, "")
     observed_generation: int = cluster.status.get("observedGeneration") or 0
-    return Origin.parse(text) or Origin(observed_generation, now.settings, "-")
+    recorded = Origin.parse(text)
+    if recorded is not None:
+        return recorded
+    # "-" equals no digest, so the template counts as that of another operator version.
+    return Origin(observed_generation, current.settings, operator="-")
 
 
 def _retained_spec(stateful_set: Object, config_map: Object | None) -> RetainedSpec | None:
@@ -759,13 +850,16 @@ def _retained_spec(stateful_set: Object, config_map: Object | None) -> RetainedS
 
 
 def _image(spec: Mapping[str, Any]) -> str:
-    containers = spec.get("containers") or ()
-    return next((str(one.get("image", "")) for one in containers if one.get("name") == CONTAINER), "")
+    """Return the image of the broker's container in a pod spec, or an empty string."""
+    for container in spec.get("containers") or ():
+        if container.get("name") == CONTAINER:
+            return str(container.get("image", ""))
+    return ""
 
 
 def _is_ready_with(pod: Object, image: str) -> bool:
     statuses = (pod.get("status") or {}).get("containerStatuses") or ()
-    ready = any(one.get("name") == CONTAINER and one.get("ready") for one in statuses)
+    ready = any(status.get("name") == CONTAINER and status.get("ready") for status in statuses)
     return ready and _image(pod.get("spec") or {}) == image
 
 

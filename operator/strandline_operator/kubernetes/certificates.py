@@ -67,11 +67,12 @@ def plan_certificates(
         return result
     if authority is None:
         files = create_authority(now)
-        result.secrets.append(_secret(blueprint, blueprint.ca_secret, _AUTHORITY, files, None))
+        result.secrets.append(_secret(blueprint, blueprint.ca_secret, _AUTHORITY, files, stored=None))
         authority = Authority.load(files, now)
     former_roots = _former_roots(blueprint, authority, stored, now)
-    authority = replace(authority, trusted=[*authority.trusted, *dict.fromkeys(former_roots.values())])
-    for name, needed in hosts.items():
+    distinct_roots = dict.fromkeys(former_roots.values())
+    authority = replace(authority, trusted=[*authority.trusted, *distinct_roots])
+    for name, needed_hosts in hosts.items():
         secret = stored.get(("Secret", name))
         if secret is not None and not _has_role(blueprint, secret, _LISTENER):
             message = (
@@ -80,14 +81,24 @@ def plan_certificates(
             )
             result.problems.append(Problem(Reason.CERTIFICATE_NOT_ISSUED, message))
             continue
+        current_files = _files_of(secret)
         if name in former_roots:
-            files = {**_files_of(secret), ROOTS_FILE: authority.trusted_pem}
+            # Clients may not trust the new CA yet, so the listener keeps its certificate.
+            files = {**current_files, ROOTS_FILE: authority.trusted_pem}
             result.problems.append(_unplanned_ca_problem(blueprint, name))
         else:
-            files = _listener_files(blueprint, authority, _files_of(secret), needed, now)
+            files = _listener_files(blueprint, authority, current_files, needed_hosts, now)
             result.renewals.append(_renewal_time(_chain_of(files)[0], authority))
-        if files != _files_of(secret):
+        if files != current_files:
             result.secrets.append(_secret(blueprint, name, _LISTENER, files, secret))
+    _plan_config_map(result, blueprint, authority, stored)
+    return result
+
+
+def _plan_config_map(
+    result: CertificatePlan, blueprint: Blueprint, authority: Authority, stored: Mapping[Key, Object]
+) -> None:
+    """Add the ConfigMap that publishes the CA to `result`, unless it is up to date or has another owner."""
     roots = {ROOTS_FILE: authority.trusted_pem.decode()}
     config_map = blueprint.object("v1", "ConfigMap", blueprint.ca_config_map, data=roots)
     for step in plan([config_map], stored, blueprint.cluster.uid):
@@ -96,7 +107,6 @@ def plan_certificates(
         elif isinstance(step, Blocked) and not step.leaving:
             message = f"ConfigMap {step.name} belongs to another owner, so the CA is not published; rename it"
             result.problems.append(Problem(Reason.RESOURCE_CONFLICT, message))
-    return result
 
 
 def expiry_of(secret: Object | None) -> datetime | None:
@@ -107,20 +117,15 @@ def expiry_of(secret: Object | None) -> datetime | None:
 
 def _load_authority(blueprint: Blueprint, stored: Mapping[Key, Object], now: datetime) -> Authority | None:
     """Return the CA, or None if the first one must be created. Raises UnusableCertificateError with the remedy."""
-    name, is_supplied = blueprint.ca_secret, "certificateAuthority" in blueprint.cluster.spec
+    name = blueprint.ca_secret
+    is_supplied = "certificateAuthority" in blueprint.cluster.spec
     secret = stored.get(("Secret", name))
     if secret is None and is_supplied:
         raise UnusableCertificateError(
             f"there is no Secret {name} (spec.certificateAuthority); create it with the CA's tls.crt and tls.key"
         )
     if secret is None:
-        dependents = [
-            "/".join(key).lower()
-            for key, obj in stored.items()
-            if _has_role(blueprint, obj, _LISTENER)
-            or (key[0] == "ConfigMap" and is_owned(obj, blueprint.cluster.uid))
-            or (key[0] == "ConfigMap" and is_restored(obj, blueprint.labels()))
-        ]
+        dependents = _dependents_of_ca(blueprint, stored)
         if not dependents:
             return None
         raise UnusableCertificateError(
@@ -141,13 +146,27 @@ def _load_authority(blueprint: Blueprint, stored: Mapping[Key, Object], now: dat
         ) from None
 
 
+def _dependents_of_ca(blueprint: Blueprint, stored: Mapping[Key, Object]) -> list[str]:
+    """Return the objects that show that a CA has existed, as `kind/name` for kubectl."""
+    dependents = []
+    for (kind, name), obj in stored.items():
+        publishes_ca = kind == "ConfigMap" and (
+            is_owned(obj, blueprint.cluster.uid) or is_restored(obj, blueprint.labels())
+        )
+        if publishes_ca or _has_role(blueprint, obj, _LISTENER):
+            dependents.append(f"{kind}/{name}".lower())
+    return dependents
+
+
 def _former_roots(
     blueprint: Blueprint, authority: Authority, stored: Mapping[Key, Object], now: datetime
 ) -> dict[str, x509.Certificate]:
     """Return, by listener Secret, the root of each unexpired certificate that the CA's `ca.crt` does not cover."""
     roots = {}
     for (_, name), obj in stored.items():
-        chain = _chain_of(_files_of(obj)) if _has_role(blueprint, obj, _LISTENER) else []
+        if not _has_role(blueprint, obj, _LISTENER):
+            continue
+        chain = _chain_of(_files_of(obj))
         if chain and now < chain[0].not_valid_after_utc and not authority.trusts(chain[-1]):
             roots[name] = chain[-1]
     return roots
@@ -167,14 +186,17 @@ def _listener_files(
 ) -> Files:
     """Return what a listener's Secret should contain, given its current `files`."""
     names = list(dict.fromkeys(map(alternative_name, hosts)))
-    if chain := _chain_of(files):
-        covered = alternative_names(chain[0])
-        is_due = not chain[0].not_valid_before_utc <= now < _renewal_time(chain[0], authority)
-        if not is_due and chain[1:] == authority.chain and set(names) <= set(covered):
+    chain = _chain_of(files)
+    if chain:
+        certificate, issuers = chain[0], chain[1:]
+        covered = alternative_names(certificate)
+        is_due = now < certificate.not_valid_before_utc or now >= _renewal_time(certificate, authority)
+        if not is_due and issuers == authority.chain and set(names) <= set(covered):
             return {**files, ROOTS_FILE: authority.trusted_pem}
         # Brokers advertise their former names until they get the new spec, so only a regular renewal drops names.
         if not is_due or is_paused(blueprint.cluster.meta):
-            names += [name for name in covered if name not in names][:_MAX_FORMER_NAMES]
+            former_names = [name for name in covered if name not in names]
+            names += former_names[:_MAX_FORMER_NAMES]
     return authority.issue(names, now, timedelta(seconds=blueprint.settings.certificate_lifetime_s))
 
 
@@ -185,19 +207,26 @@ def _renewal_time(certificate: x509.Certificate, authority: Authority) -> dateti
 
 
 def _chain_of(files: Files) -> list[x509.Certificate]:
+    """Return a certificate and its issuers, or an empty list if the files have no usable key pair."""
     try:
-        return load_key_pair(files)[1]
+        _key, chain = load_key_pair(files)
     except UnusableCertificateError:
         return []
+    return chain
 
 
 def _files_of(secret: Object | None) -> Files:
-    return {name: base64.b64decode(text) for name, text in ((secret or {}).get("data") or {}).items()}
+    if secret is None:
+        return {}
+    data = secret.get("data") or {}
+    return {name: base64.b64decode(text) for name, text in data.items()}
 
 
 def _has_role(blueprint: Blueprint, obj: Object, role: str) -> bool:
-    labels, annotations = (obj["metadata"].get(part) or {} for part in ("labels", "annotations"))
-    return (labels.get(LABEL_CLUSTER), annotations.get(ANNOTATION_ISSUED)) == (blueprint.name, role)
+    """Return whether the operator created an object for this Cluster, with `role` as its `ANNOTATION_ISSUED`."""
+    labels = obj["metadata"].get("labels") or {}
+    annotations = obj["metadata"].get("annotations") or {}
+    return bool(labels.get(LABEL_CLUSTER) == blueprint.name and annotations.get(ANNOTATION_ISSUED) == role)
 
 
 def _secret(blueprint: Blueprint, name: str, role: str, files: Files, stored: Object | None) -> Object:

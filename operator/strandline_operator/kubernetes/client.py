@@ -85,10 +85,10 @@ class KubernetesClient:
     async def served_resources(self, api_version: str) -> set[str]:
         """Return the plural names that the API server serves in a group and version. This needs no permission."""
         try:
-            found = await self._api.request("GET", f"/apis/{api_version}")
+            discovery = await self._api.request("GET", f"/apis/{api_version}")
         except NotServed:
             return set()
-        return {resource["name"] for resource in found["resources"]}
+        return {resource["name"] for resource in discovery["resources"]}
 
     async def served_schemas(self, api_version: str) -> dict[str, Object]:
         """Return the OpenAPI schemas of a group and version, by kind. This needs no permission."""
@@ -103,24 +103,22 @@ class KubernetesClient:
     async def get(self, kind: str, namespace: str, name: str) -> Object | None:
         """Return the object, or None if it does not exist."""
         try:
-            found: Object = await self._api.request("GET", _path(kind, namespace, name))
+            obj: Object = await self._api.request("GET", _path(kind, namespace, name))
         except ApiRejection as rejection:
             if rejection.code == 404:
                 return None
             raise
-        return found
+        return obj
 
     async def metadata(self, kind: str, namespace: str, name: str) -> Object | None:
         """Return only the object's metadata, or None if it does not exist."""
         try:
-            found: Object = await self._api.request(
-                "GET", _path(kind, namespace, name), accept=_METADATA_ONLY
-            )
+            obj: Object = await self._api.request("GET", _path(kind, namespace, name), accept=_METADATA_ONLY)
         except ApiRejection as rejection:
             if rejection.code == 404:
                 return None
             raise
-        return found
+        return obj
 
     async def list(
         self,
@@ -131,7 +129,7 @@ class KubernetesClient:
         fields: Mapping[str, str] | None = None,
     ) -> tuple[list[Object], str]:
         """Return the objects with these labels and fields, and the version to watch from."""
-        found: list[Object] = []
+        objects: list[Object] = []
         query = {
             "limit": str(_PAGE),
             **_selector("labelSelector", labels),
@@ -142,12 +140,12 @@ class KubernetesClient:
                 "GET", _path(kind, namespace), query=query, timeout_s=_PAGE_TIMEOUT_S
             )
             # Items of a list carry neither kind nor version.
-            stamp = {"apiVersion": RESOURCES[kind].api_version, "kind": kind}
-            found += ({**stamp, **item} for item in page["items"])
+            type_fields = {"apiVersion": RESOURCES[kind].api_version, "kind": kind}
+            objects += ({**type_fields, **item} for item in page["items"])
             version: str = page["metadata"]["resourceVersion"]
             continuation = page["metadata"].get("continue")
             if not continuation:
-                return found, version
+                return objects, version
             query["continue"] = continuation
 
     async def watch(
@@ -232,9 +230,15 @@ class KubernetesClient:
 
         Returns False if the object no longer exists or, with `version`, if it has changed.
         """
-        preconditions = {"uid": uid, **({"resourceVersion": version} if version else {})}
-        body = {"kind": "DeleteOptions", "apiVersion": "v1", "preconditions": preconditions}
-        body["propagationPolicy"] = "Background"
+        preconditions = {"uid": uid}
+        if version:
+            preconditions["resourceVersion"] = version
+        body = {
+            "kind": "DeleteOptions",
+            "apiVersion": "v1",
+            "preconditions": preconditions,
+            "propagationPolicy": "Background",
+        }
         try:
             await self._api.request("DELETE", _path(kind, namespace, name), body=orjson.dumps(body))
         except ApiRejection as rejection:
@@ -274,11 +278,19 @@ class KubernetesClient:
 
 
 def _path(kind: str, namespace: str | None, name: str | None = None) -> str:
+    """Return the URL path of an object, or of its collection if there is no `name`."""
     resource = RESOURCES[kind]
-    root = "/api/v1" if resource.api_version == "v1" else f"/apis/{resource.api_version}"
-    where = f"/namespaces/{namespace}" if namespace and resource.namespaced else ""
-    return f"{root}{where}/{resource.plural}" + (f"/{name}" if name else "")
+    path = "/api/v1" if resource.api_version == "v1" else f"/apis/{resource.api_version}"
+    if namespace and resource.namespaced:
+        path += f"/namespaces/{namespace}"
+    path += f"/{resource.plural}"
+    if name:
+        path += f"/{name}"
+    return path
 
 
 def _selector(parameter: str, wanted: Mapping[str, str] | None) -> dict[str, str]:
-    return {parameter: ",".join(f"{key}={value}" for key, value in wanted.items())} if wanted else {}
+    """Return the query parameter that selects these labels or fields, or no parameter if there are none."""
+    if not wanted:
+        return {}
+    return {parameter: ",".join(f"{key}={value}" for key, value in wanted.items())}

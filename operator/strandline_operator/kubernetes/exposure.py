@@ -1,15 +1,22 @@
 """Derives a Cluster's Services, TLSRoutes and NetworkPolicy from every revision that runs. Pure.
 
-These objects take effect at once, but brokers change one restart at a time, and a restart can wait for a certificate
-without a time limit. Three rules keep a single change of the spec from opening a port or closing the last working one:
+A *revision* is a pod template with its broker configuration (see `revisions`). Network objects take effect at once, but
+brokers change one restart at a time, and a restart can wait for a certificate without a time limit. Suppose that one edit
+adds authentication to a listener and gives it a load balancer. If the operator applied that Service at once, any client
+could reach the brokers that have not restarted yet.
+
+In this module, *wanted* is what the spec describes, *existing* is what the API server stores, and *former* is what a
+running revision still has although the spec has dropped it. A port is *open* if it requires no credentials.
+
+Three rules keep a single change of the spec from opening a port or closing the last working one:
 
 1. **A port stays** while a revision listens on it. The spec can still take clients away from it.
 2. **A port gains clients** only when every revision that they would reach authenticates it as the spec does. Until then the
    NetworkPolicy and the source ranges admit the clients that both the stored object and the spec admit, and routes and
    Service annotations stay as they are. A new Service, or one of another type, selects no pod. It still gets its address,
    which the certificate may need.
-3. **Authentication goes** only after the narrower objects exist, because the API server may reject them, or keep a deleted
-   Service for a while (`Exposure.too_wide`).
+3. **Authentication is removed** only after the objects that admit fewer clients are stored, because the API server may
+   reject them, or keep a deleted Service for a while (`Exposure.too_wide`).
 
 The stored objects are the only record of the clients that a port has had, so the rules survive a restart of the operator.
 
@@ -81,17 +88,21 @@ def expose(
         kind, name = key_of(obj)
         existing = observed.get((kind, name))
         if kind == _POLICY:
-            objects.append(_policy(blueprint, obj, existing, revisions))
-            waiting_ports.update(_restricted_ports(blueprint, obj, objects[-1]))
-        elif kind == TLS_ROUTE and not _may_switch(
-            services[name], observed.get(("Service", name)), revisions
-        ):
-            kept.add((kind, name))
+            policy = _policy(blueprint, obj, existing, revisions)
+            objects.append(policy)
+            waiting_ports.update(_restricted_ports(blueprint, obj, policy))
+        elif kind == TLS_ROUTE:
+            # A route changes together with the Service of the same name.
+            if _may_switch(services[name], observed.get(("Service", name)), revisions):
+                objects.append(obj)
+            else:
+                kept.add((kind, name))
         elif kind == "Service" and _is_internal(blueprint, name):
             objects.append(_internal_service(blueprint, obj, revisions))
         elif kind == "Service":
-            objects.append(_external_service(blueprint, obj, routes.get(name), existing, revisions))
-            if LABEL_AWAITING_RESTART in objects[-1]["spec"]["selector"]:
+            service = _external_service(blueprint, obj, routes.get(name), existing, revisions)
+            objects.append(service)
+            if LABEL_AWAITING_RESTART in service["spec"]["selector"]:
                 waiting_ports.add(_target_ports(obj)[0])
         else:
             objects.append(obj)
@@ -113,7 +124,9 @@ def plan_exposure(blueprint: Blueprint, exposure: Exposure, observed: Mapping[Ke
     def order(step: Step) -> int:
         if isinstance(step, Remove):
             return 0
-        return 1 if isinstance(step, Apply) and step.object["kind"] == _POLICY else 2
+        if isinstance(step, Apply) and step.object["kind"] == _POLICY:
+            return 1
+        return 2
 
     return sorted(steps, key=order)
 
@@ -141,33 +154,40 @@ def open_to(service: Object) -> str:
 
 def _policy(blueprint: Blueprint, wanted: Object, existing: Object | None, revisions: Revisions) -> Object:
     """Return the NetworkPolicy, with a rule for the ports of every revision."""
-    peers_by_use = {
-        Use.LISTENER: _admitted(wanted, blueprint.listeners[0].port),
-        Use.HTTP: _admitted(wanted, blueprint.http_port),
-        Use.INTER_BROKER: _admitted(wanted, blueprint.internal_port),
-    }
-    everywhere = (revisions.wanted, *revisions.running)
+    uses_by_port: dict[int, set[Use]] = {}
+    for revision in (revisions.wanted, *revisions.running):
+        for number, port in revision.ports.items():
+            uses_by_port.setdefault(number, set()).add(port.use)
+
     peers_by_port: dict[int, Peers] = {}
-    for number in sorted({number for revision in everywhere for number in revision.ports}):
-        uses = {revision.ports[number].use for revision in everywhere if number in revision.ports}
+    for number in sorted(uses_by_port):
+        uses = uses_by_port[number]
         if uses == {Use.SIDECAR} or revisions.may_gain_clients(number):
             peers_by_port[number] = _admitted(wanted, number)
         elif Use.INTER_BROKER in uses:
-            peers_by_port[number] = peers_by_use[Use.INTER_BROKER]  # Replication must not stop.
+            peers_by_port[number] = _admitted(wanted, blueprint.internal_port)  # Replication must not stop.
         else:
             # A port with several uses is closed to Kafka clients, because only a listener authenticates them.
-            peers = peers_by_use[Use.LISTENER if uses == {Use.LISTENER} else Use.HTTP]
-            peers_by_port[number] = common_peers(_admitted(existing, number), peers, blueprint.namespace)
+            # It gets the peers of the HTTP port instead. All listeners have the same peers.
+            model_port = blueprint.listeners[0].port if uses == {Use.LISTENER} else blueprint.http_port
+            peers_by_port[number] = common_peers(
+                _admitted(existing, number), _admitted(wanted, model_port), blueprint.namespace
+            )
     if all(peers == _admitted(wanted, number) for number, peers in peers_by_port.items()):
         return wanted
-    rules = []
+    return _with_spec(wanted, ingress=_ingress_rules(peers_by_port))
+
+
+def _ingress_rules(peers_by_port: Mapping[int, Peers]) -> list[Object]:
+    """Return one rule per port. A port without peers gets no rule, because an empty `from` would admit every source."""
+    rules: list[Object] = []
     for number, peers in peers_by_port.items():
         ports = [{"port": number, "protocol": "TCP"}]
         if peers is None:
             rules.append({"ports": ports})
         elif peers:
             rules.append({"from": peers, "ports": ports})
-    return {**wanted, "spec": {**wanted["spec"], "ingress": rules}}
+    return rules
 
 
 def _admitted(policy: Object | None, number: int) -> Peers:
@@ -177,7 +197,7 @@ def _admitted(policy: Object | None, number: int) -> Peers:
     peers: list[Object] = []
     for rule in policy.get("spec", {}).get("ingress") or ():
         if rule.get("ports") and all(entry.get("port") != number for entry in rule["ports"]):
-            continue
+            continue  # The rule is for other ports. A rule without ports is for all of them.
         if not rule.get("from"):
             return None
         peers += rule["from"]
@@ -185,21 +205,25 @@ def _admitted(policy: Object | None, number: int) -> Peers:
 
 
 def _restricted_ports(blueprint: Blueprint, wanted: Object, derived: Object) -> list[int]:
+    """Return the listeners' ports for which the policy `derived` does not yet admit the sources that the spec admits."""
     ports = (listener.port for listener in blueprint.listeners)
     return [port for port in ports if _admitted(derived, port) != _admitted(wanted, port)]
 
 
 def _internal_service(blueprint: Blueprint, wanted: Object, revisions: Revisions) -> Object:
     """Return a Service with the ports of every revision. It admits no client that cannot reach the pods anyway."""
-    uses = {Use.LISTENER, Use.INTER_BROKER} if wanted["spec"].get("clusterIP") == "None" else {Use.LISTENER}
-    running = {
-        number
-        for revision in revisions.running
-        for number, port in revision.ports.items()
-        if port.use in uses
-    }
-    former = sorted(running.difference(_target_ports(wanted)))
-    return _with_spec(wanted, ports=[*wanted["spec"]["ports"], *map(_former_port, former)])
+    is_headless = wanted["spec"].get("clusterIP") == "None"
+    uses = {Use.LISTENER, Use.INTER_BROKER} if is_headless else {Use.LISTENER}
+    former = sorted(_ports_in_use(revisions, uses).difference(_target_ports(wanted)))
+    return _with_former_ports(wanted, former)
+
+
+def _ports_in_use(revisions: Revisions, uses: Collection[Use]) -> set[int]:
+    """Return the ports that a running revision has for one of these uses."""
+    numbers: set[int] = set()
+    for revision in revisions.running:
+        numbers.update(number for number, port in revision.ports.items() if port.use in uses)
+    return numbers
 
 
 def _external_service(
@@ -215,28 +239,36 @@ def _external_service(
         wanted = _marked_open(blueprint, wanted, route)
     selected = _selected(wanted, revisions)
     if existing is None or not _is_same_path(wanted, existing):
-        return (
-            wanted if selected.may_gain_clients(port) else _without_endpoints(wanted, LABEL_AWAITING_RESTART)
-        )
+        # Every client of this Service would be new.
+        if selected.may_gain_clients(port):
+            return wanted
+        return _without_endpoints(wanted, LABEL_AWAITING_RESTART)
     former = _former_ports(wanted, existing, selected)
     if not _may_switch(wanted, existing, revisions):
-        if port not in _target_ports(existing) and not former:
-            return _without_endpoints(wanted, LABEL_AWAITING_RESTART)
-        ports = wanted["spec"]["ports"] if _target_ports(existing) == [port] else existing["spec"]["ports"]
-        return _without_new_clients(_with_spec(wanted, ports=ports), existing)
+        return _service_before_switch(wanted, existing, former)
     # A broker's own Service needs only the port of its pod.
     if not former or POD_NAME_LABEL in wanted["spec"]["selector"]:
         return wanted
     # The ports of a Service share their clients, so an open port cannot join a port that has other clients.
     if is_open and open_to(existing) != open_to(wanted):
         return wanted
-    ports = [*wanted["spec"]["ports"], *map(_former_port, former)]
+    return _without_new_clients(_with_former_ports(wanted, former), existing)
+
+
+def _service_before_switch(wanted: Object, existing: Object, former_ports: Sequence[int]) -> Object:
+    """Return a Service that keeps its existing ports and gains no clients, because its pods have not restarted yet."""
+    port = _target_ports(wanted)[0]
+    existing_ports = _target_ports(existing)
+    if port not in existing_ports and not former_ports:
+        return _without_endpoints(wanted, LABEL_AWAITING_RESTART)  # No existing port may stay.
+    ports = wanted["spec"]["ports"] if existing_ports == [port] else existing["spec"]["ports"]
     return _without_new_clients(_with_spec(wanted, ports=ports), existing)
 
 
 def _may_switch(wanted: Object, existing: Object | None, revisions: Revisions) -> bool:
     """Return whether an external Service and its route may get the spec's port and clients."""
-    selected, port = _selected(wanted, revisions), _target_ports(wanted)[0]
+    selected = _selected(wanted, revisions)
+    port = _target_ports(wanted)[0]
     if not selected.may_gain_clients(port):
         return False
     if existing is None or not _is_same_path(wanted, existing):
@@ -258,15 +290,16 @@ def _former_ports(wanted: Object, existing: Object, selected: Revisions) -> list
 
 def _without_new_clients(service: Object, existing: Object) -> Object:
     """Return a Service that admits only clients that `existing` admits too."""
-    # Annotations can make a load balancer public. Those of other controllers stay theirs too, because the values are equal.
+    # Annotations can make a load balancer public, so the existing ones stay. That includes those of other controllers,
+    # which keep their ownership because the operator applies the same values.
     annotations = dict(existing["metadata"].get("annotations") or {})
     annotations.pop(ANNOTATION_APPLIED, None)
     spec = {key: value for key, value in service["spec"].items() if key != _CLASS}
     if existing["spec"].get(_CLASS):
         spec[_CLASS] = existing["spec"][_CLASS]
-    current, wanted = existing["spec"].get(_RANGES), spec.get(_RANGES)
-    if current:
-        spec[_RANGES] = common_ranges(current, wanted) if wanted else current
+    existing_ranges, wanted_ranges = existing["spec"].get(_RANGES), spec.get(_RANGES)
+    if existing_ranges:
+        spec[_RANGES] = common_ranges(existing_ranges, wanted_ranges) if wanted_ranges else existing_ranges
         if not spec[_RANGES]:  # An empty list would admit every client.
             return _without_endpoints(service, LABEL_AWAITING_RESTART)
     return {**service, "metadata": {**service["metadata"], "annotations": annotations}, "spec": spec}
@@ -279,8 +312,10 @@ def _former_objects(
     wanted_keys = {key_of(obj) for obj in desired}
     wanted_node_ports = {number for obj in desired if obj["kind"] == "Service" for number in _node_ports(obj)}
     for name, service in _external_services(blueprint, observed).items():
-        if ("Service", name) in wanted_keys or wanted_node_ports.intersection(_node_ports(service)):
+        if ("Service", name) in wanted_keys:
             continue
+        if wanted_node_ports.intersection(_node_ports(service)):
+            continue  # The Service must be removed, because a desired Service needs its node port.
         selected = _selected(service, revisions)
         ports = set(_target_ports(service))
         needed = {number for number in ports if _is_former_listener(blueprint, number, selected)}
@@ -289,16 +324,11 @@ def _former_objects(
             yield "Service", name
             yield TLS_ROUTE, name
     # Without the NetworkPolicy, every port gains clients.
-    listening = {
-        number
-        for revision in revisions.running
-        for number, port in revision.ports.items()
-        if port.use is Use.LISTENER
-    }
-    if (_POLICY, blueprint.set_name) not in wanted_keys and not all(
-        map(revisions.may_gain_clients, listening)
-    ):
-        yield _POLICY, blueprint.set_name
+    policy_key = (_POLICY, blueprint.set_name)
+    if policy_key not in wanted_keys:
+        listening = _ports_in_use(revisions, {Use.LISTENER})
+        if not all(revisions.may_gain_clients(number) for number in listening):
+            yield policy_key
 
 
 def _is_former_listener(blueprint: Blueprint, number: int, selected: Revisions) -> bool:
@@ -330,7 +360,9 @@ def _too_wide(
             for port in ports
         ):
             yield policy_key
-    routed = {key_of(route)[1] for route in tls_routes(blueprint)} if blueprint.settings.tls_routes else set()
+    routed_services: set[str] = set()
+    if blueprint.settings.tls_routes:
+        routed_services = {route["metadata"]["name"] for route in tls_routes(blueprint)}
     for name, service in _external_services(blueprint, observed).items():
         if ports.isdisjoint(_target_ports(service)):
             continue
@@ -341,7 +373,7 @@ def _too_wide(
             continue  # This route waits for the brokers, so they cannot wait for it.
         if route_key in observed and not _is_applied(derived.get(route_key), observed[route_key]):
             yield route_key
-        elif name in routed and route_key not in derived:
+        elif name in routed_services and route_key not in derived:
             yield route_key  # The routes cannot be read.
 
 
@@ -350,18 +382,17 @@ def _weakened_ports(revisions: Revisions) -> set[int]:
     templates = [revision for revision in revisions.running if revision.pod_name is None]
     weakened = set()
     for number, wanted in revisions.wanted.ports.items():
+        if wanted.authentication != OPEN:
+            continue
         for template in templates:
             current = template.ports.get(number)
-            is_open_already = current is not None and (current.use, current.authentication) == (
-                wanted.use,
-                OPEN,
-            )
-            if wanted.authentication == OPEN and not is_open_already:
+            if current is None or current.use != wanted.use or current.authentication != OPEN:
                 weakened.add(number)
     return weakened
 
 
 def _is_applied(wanted: Object | None, existing: Object) -> bool:
+    """Return whether `wanted` is what the operator last applied to `existing`."""
     annotations = existing["metadata"].get("annotations") or {}
     return wanted is not None and annotations.get(ANNOTATION_APPLIED) == checksum(wanted)
 
@@ -395,7 +426,9 @@ def _has_endpoints(service: Object) -> bool:
 
 
 def _selected(service: Object, revisions: Revisions) -> Revisions:
-    return revisions.of_pod((service["spec"].get("selector") or {}).get(POD_NAME_LABEL))
+    """Return the revisions of the pods that a Service selects."""
+    selector = service["spec"].get("selector") or {}
+    return revisions.of_pod(selector.get(POD_NAME_LABEL))
 
 
 def _target_ports(service: Object) -> list[int]:
@@ -410,7 +443,13 @@ def _former_port(number: int) -> Object:
     return {"name": f"former-{number}", "port": number, "targetPort": number, "protocol": "TCP"}
 
 
+def _with_former_ports(service: Object, numbers: Sequence[int]) -> Object:
+    former_ports = [_former_port(number) for number in numbers]
+    return _with_spec(service, ports=[*service["spec"]["ports"], *former_ports])
+
+
 def _marked_open(blueprint: Blueprint, service: Object, route: Object | None) -> Object:
+    """Return the Service with its `ANNOTATION_OPEN_TO`."""
     metadata = service["metadata"]
     clients = (blueprint.cluster.spec.get("networkPolicy") or {}).get("clients")
     route_spec = None if route is None else route["spec"]

@@ -44,6 +44,7 @@ from strandline_operator.kubernetes.blueprint import (
     SCRAM,
     TMP_VOLUME,
     Blueprint,
+    ClientListener,
     OperatorSettings,
     SharedConfigUse,
     checksum,
@@ -83,6 +84,9 @@ PLACEMENT_WAIT_MS: Final = 10_000
 
 _READ: Final = ["get", "list", "watch"]
 _TOKEN_BYTES: Final = 32
+_SASL_MECHANISMS: Final = {SCRAM: "SCRAM-SHA-512", OAUTH: "OAUTHBEARER"}
+# Brokers read mounted files through their fsGroup.
+_FILE_MODE: Final = 0o440
 
 ANNOTATION_IDENTITY: Final = "strandline.io/identity-checksum"
 LABEL_AZURE_IDENTITY: Final = "azure.workload.identity/use"
@@ -102,9 +106,11 @@ _STARTUP_PROBE_FAILURES: Final = 86_400
 
 def children(blueprint: Blueprint) -> list[Object]:
     """Return every object except the inter-broker Secret, which is created only if it is missing."""
+    objects: list[Object] = []
     account = service_account(blueprint)
-    objects = [
-        *([account] if account is not None else []),
+    if account is not None:
+        objects.append(account)
+    objects += [
         role(blueprint),
         role_binding(blueprint),
         config_map(blueprint),
@@ -121,8 +127,8 @@ def children(blueprint: Blueprint) -> list[Object]:
 def broker_settings(blueprint: Blueprint) -> dict[str, Any]:
     """Return the configuration that all brokers share, under the names of `docs/reference/broker-settings.md`."""
     listeners = blueprint.listeners
-    names = [(listener.name, listener.port, listener.security_protocol) for listener in listeners]
-    names.append((INTERNAL_LISTENER, blueprint.internal_port, "PLAINTEXT"))
+    endpoints = [(listener.name, listener.port, listener.security_protocol) for listener in listeners]
+    endpoints.append((INTERNAL_LISTENER, blueprint.internal_port, "PLAINTEXT"))
     settings: dict[str, Any] = {
         "cluster_name": blueprint.name,
         "namespace": blueprint.namespace,
@@ -130,8 +136,8 @@ def broker_settings(blueprint: Blueprint) -> dict[str, Any]:
         # Use a subdirectory, because some file systems put directories such as lost+found in the root.
         "data_dir": f"{VOLUME_DIRECTORY}/data",
         "flush": blueprint.cluster.flush,
-        "listeners": ",".join(f"{name}://:{port}" for name, port, _ in names),
-        "listener_security_protocol_map": ",".join(f"{name}:{protocol}" for name, _, protocol in names),
+        "listeners": ",".join(f"{name}://:{port}" for name, port, _ in endpoints),
+        "listener_security_protocol_map": ",".join(f"{name}:{protocol}" for name, _, protocol in endpoints),
         "inter_broker_listener_name": INTERNAL_LISTENER,
         "inter_broker_token_file": f"{TOKEN_DIRECTORY}/{TOKEN_KEY}",
         # Listen on all IPv4 and IPv6 addresses, because probes and Prometheus connect from outside the pod.
@@ -150,42 +156,49 @@ def broker_settings(blueprint: Blueprint) -> dict[str, Any]:
     settings |= tiering_settings(blueprint)
     encrypted = [listener for listener in listeners if listener.tls_secret]
     if encrypted:
-        for key, file in (("ssl_certificate_file", CERTIFICATE_KEY), ("ssl_key_file", PRIVATE_KEY_KEY)):
-            settings[key] = ",".join(f"{one.name}={TLS_DIRECTORY}/{one.slug}/{file}" for one in encrypted)
+        settings["ssl_certificate_file"] = _file_per_listener(encrypted, TLS_DIRECTORY, CERTIFICATE_KEY)
+        settings["ssl_key_file"] = _file_per_listener(encrypted, TLS_DIRECTORY, PRIVATE_KEY_KEY)
     return settings | _authentication_settings(blueprint) | chosen_settings(blueprint.cluster.spec).settings
+
+
+def _file_per_listener(listeners: list[ClientListener], directory: str, file: str) -> str:
+    """Return a setting such as `A=<directory>/a/<file>,B=<directory>/b/<file>`."""
+    return ",".join(f"{listener.name}={directory}/{listener.slug}/{file}" for listener in listeners)
 
 
 def _authentication_settings(blueprint: Blueprint) -> dict[str, str]:
     """Return the broker settings for client authentication."""
     listeners = blueprint.listeners
     settings = {}
-    mechanisms = {SCRAM: "SCRAM-SHA-512", OAUTH: "OAUTHBEARER"}
-    with_sasl = [one for one in listeners if one.authentication in mechanisms]
+    with_sasl = [listener for listener in listeners if listener.authentication in _SASL_MECHANISMS]
     if with_sasl:
-        settings["sasl_enabled_mechanisms"] = ",".join(
-            "+".join(
-                (f"{listener.name}={mechanisms[listener.authentication]}", *listener.additional_mechanisms)
-            )
-            for listener in with_sasl
-        )
+        settings["sasl_enabled_mechanisms"] = ",".join(_mechanisms_entry(listener) for listener in with_sasl)
     if blueprint.has_users:
         settings["sasl_users_directory"] = USERS_DIRECTORY
-    with_token = [one for one in listeners if one.authentication == OAUTH]
+    with_token = [listener for listener in listeners if listener.authentication == OAUTH]
     if with_token:
-        # Every pod has a token signed by Kubernetes, so only tokens with this Cluster's audience may authenticate.
-        settings["sasl_oauthbearer_expected_audience"] = (
-            with_token[0].audience or f"strandline:{blueprint.namespace}/{blueprint.name}"
-        )
-        if with_token[0].issuer:
-            settings["sasl_oauthbearer_expected_issuer"] = with_token[0].issuer
-        if with_token[0].issuer_ca_bundle:
-            settings["sasl_oauthbearer_ca_file"] = f"{ISSUER_CA_DIRECTORY}/{CA_KEY}"
-    with_certificate = [one for one in listeners if one.client_ca_secret]
+        settings |= _oauth_settings(blueprint, with_token[0])
+    with_certificate = [listener for listener in listeners if listener.client_ca_secret]
     if with_certificate:
-        settings["ssl_client_auth"] = ",".join(f"{one.name}=required" for one in with_certificate)
-        settings["ssl_client_ca_file"] = ",".join(
-            f"{one.name}={CLIENT_CA_DIRECTORY}/{one.slug}/{CA_KEY}" for one in with_certificate
-        )
+        settings["ssl_client_auth"] = ",".join(f"{listener.name}=required" for listener in with_certificate)
+        settings["ssl_client_ca_file"] = _file_per_listener(with_certificate, CLIENT_CA_DIRECTORY, CA_KEY)
+    return settings
+
+
+def _mechanisms_entry(listener: ClientListener) -> str:
+    """Return a listener's entry in `sasl_enabled_mechanisms`, such as `USERS=SCRAM-SHA-512+SCRAM-SHA-256`."""
+    mechanisms = [_SASL_MECHANISMS[listener.authentication], *listener.additional_mechanisms]
+    return f"{listener.name}={'+'.join(mechanisms)}"
+
+
+def _oauth_settings(blueprint: Blueprint, listener: ClientListener) -> dict[str, str]:
+    # Every pod has a token signed by Kubernetes, so only tokens with this Cluster's audience may authenticate.
+    audience = listener.audience or f"strandline:{blueprint.namespace}/{blueprint.name}"
+    settings = {"sasl_oauthbearer_expected_audience": audience}
+    if listener.issuer:
+        settings["sasl_oauthbearer_expected_issuer"] = listener.issuer
+    if listener.issuer_ca_bundle:
+        settings["sasl_oauthbearer_ca_file"] = f"{ISSUER_CA_DIRECTORY}/{CA_KEY}"
     return settings
 
 
@@ -201,7 +214,8 @@ def tiering_settings(blueprint: Blueprint) -> dict[str, str]:
     if tiering.get("pathStyle") is not None:
         settings["tiering_path_style"] = "true" if tiering["pathStyle"] else "false"
     # An older image rejects these settings and stalls the rollout, instead of writing objects without the key.
-    if encryption := tiering.get("encryption"):
+    encryption = tiering.get("encryption")
+    if encryption:
         settings["tiering_encryption_type"] = encryption["type"]
         if "keyId" in encryption:
             settings["tiering_encryption_key_id"] = encryption["keyId"]
@@ -226,10 +240,13 @@ def identity_labels(tiering: Mapping[str, Any]) -> dict[str, str]:
 def config_map(blueprint: Blueprint) -> Object:
     """Return the ConfigMap that the StatefulSet's template mounts."""
     if blueprint.retained is not None:
-        name, data = mounted_config(blueprint.retained.template), blueprint.retained.config
+        name = mounted_config(blueprint.retained.template)
+        data = blueprint.retained.config
     else:
-        name, data = _config_map_name(blueprint), {CONFIG_FILE: render_settings(broker_settings(blueprint))}
-    if name == blueprint.config_map:
+        name = _config_map_name(blueprint)
+        data = {CONFIG_FILE: render_settings(broker_settings(blueprint))}
+    is_shared = name == blueprint.config_map
+    if is_shared:
         return blueprint.object("v1", "ConfigMap", name, data=data)
     return blueprint.object("v1", "ConfigMap", name, immutable=True, data=data)
 
@@ -266,8 +283,9 @@ def network_policy(blueprint: Blueprint) -> Object:
     clients, monitoring = allowed.get("clients"), allowed.get("monitoring")
     brokers = {"podSelector": {"matchLabels": blueprint.selector()}}
     if clients is not None:
-        labels = (LABEL_MIRRORS_INTO, LABEL_READS_FROM)
-        clients = [*clients, *({"podSelector": {"matchLabels": {label: blueprint.name}}} for label in labels)]
+        mirrors = {"podSelector": {"matchLabels": {LABEL_MIRRORS_INTO: blueprint.name}}}
+        tables = {"podSelector": {"matchLabels": {LABEL_READS_FROM: blueprint.name}}}
+        clients = [*clients, mirrors, tables]
     if monitoring is None and blueprint.cluster.spec.get("tenants"):
         monitoring = []  # The HTTP port shows the names of all tenants' topics and groups.
     if monitoring is not None:
@@ -283,16 +301,16 @@ def network_policy(blueprint: Blueprint) -> Object:
             },
         }
         monitoring = [*monitoring, operator, brokers]
+    rules = [
+        _ingress([listener.port for listener in blueprint.listeners], clients),
+        _ingress([blueprint.http_port, *_sidecar_ports(blueprint)], monitoring),
+        _ingress([blueprint.internal_port], [brokers]),
+    ]
     spec = {
         "podSelector": {"matchLabels": blueprint.selector()},
         "policyTypes": ["Ingress"],
-        "ingress": [
-            _ingress([listener.port for listener in blueprint.listeners], clients),
-            _ingress([blueprint.http_port, *_sidecar_ports(blueprint)], monitoring),
-            _ingress([blueprint.internal_port], [brokers]),
-        ],
+        "ingress": [rule for rule in rules if rule],
     }
-    spec["ingress"] = [rule for rule in spec["ingress"] if rule]
     return blueprint.object("networking.k8s.io/v1", "NetworkPolicy", blueprint.set_name, spec=spec)
 
 
@@ -344,10 +362,10 @@ def role(blueprint: Blueprint) -> Object:
         rules.append(_rule(GROUP, ["partitionsets"], ["create"]))
     if blueprint.writes_back or blueprint.cluster.kafka_admin == "All":
         rules.append(_rule(GROUP, ["accessrules"], ["create", "patch"]))
-    verbs = ["get", "list"]
+    topic_verbs = ["get", "list"]
     if blueprint.cluster.kafka_admin != "None":
-        verbs += ["create", "patch", "delete"]
-    rules.append(_rule(GROUP, ["topics"], verbs))
+        topic_verbs += ["create", "patch", "delete"]
+    rules.append(_rule(GROUP, ["topics"], topic_verbs))
     if blueprint.has_users or blueprint.credentials_in_use:
         rules.append(_rule("", ["secrets"], ["get", "patch"], [credentials_secret_name(blueprint.name)]))
     rules.append(_rule(GROUP, ["rebalances"], ["get", "list"]))  # for display only
@@ -401,6 +419,7 @@ def credentials_secret(blueprint: Blueprint) -> Object:
 
 def stateful_set(blueprint: Blueprint) -> Object:
     """Return the StatefulSet."""
+    template = pod_template(blueprint) if blueprint.retained is None else blueprint.retained.template
     spec = {
         "replicas": blueprint.replicas,
         "serviceName": blueprint.headless_service,
@@ -408,9 +427,7 @@ def stateful_set(blueprint: Blueprint) -> Object:
         "updateStrategy": {"type": "OnDelete"},
         "persistentVolumeClaimRetentionPolicy": {"whenDeleted": "Retain", "whenScaled": "Retain"},
         "selector": {"matchLabels": blueprint.selector()},
-        "template": blueprint.retained.template
-        if blueprint.retained is not None
-        else pod_template(blueprint),
+        "template": template,
         "volumeClaimTemplates": [volume_claim_template(blueprint)],
     }
     built = blueprint.object("apps/v1", "StatefulSet", blueprint.set_name, spec=spec)
@@ -453,8 +470,8 @@ def merged_template(blueprint: Blueprint) -> MergedTemplate:
     if blueprint.settings.volume_permissions:
         spec = merged.template["spec"]
         context = spec["securityContext"] | spec["containers"][0]["securityContext"]
-        first = _volume_permissions(blueprint, context["runAsUser"], context["fsGroup"])
-        spec["initContainers"] = [first, *spec.get("initContainers", ())]
+        chown_container = _volume_permissions(blueprint, context["runAsUser"], context["fsGroup"])
+        spec["initContainers"] = [chown_container, *spec.get("initContainers", ())]
     return merged
 
 
@@ -538,6 +555,7 @@ def _container(blueprint: Blueprint) -> dict[str, Any]:
     ]
     ports.append({"name": "inter-broker", "containerPort": blueprint.internal_port, "protocol": "TCP"})
     ports.append({"name": HTTP_PORT_NAME, "containerPort": blueprint.http_port, "protocol": "TCP"})
+    requested_resources = (blueprint.cluster.spec.get("pod") or {}).get("resources")
     return {
         "name": CONTAINER,
         "image": blueprint.image,
@@ -545,8 +563,7 @@ def _container(blueprint: Blueprint) -> dict[str, Any]:
         "command": ["strandline", "broker", "--config", f"{CONFIG_DIRECTORY}/{CONFIG_FILE}"],
         "env": _environment(blueprint),
         "ports": ports,
-        "resources": (blueprint.cluster.spec.get("pod") or {}).get("resources")
-        or blueprint.settings.resources,
+        "resources": requested_resources or blueprint.settings.resources,
         "securityContext": container_security_context(),
         # The broker writes its incarnation id here, so the operator can tell which incarnation has exited.
         "terminationMessagePath": TERMINATION_MESSAGE_FILE,
@@ -594,8 +611,10 @@ def _environment(blueprint: Blueprint) -> list[dict[str, Any]]:
         environment.append({"name": "STRANDLINE_NODE", "valueFrom": node})
         # For `kubectl exec ... strandline produce`. An older broker would reject it as an unknown setting.
         environment.append({"name": "STRANDLINE_SERVER", "value": command_line_bootstrap(blueprint)})
-    secret = ((blueprint.cluster.spec.get("tiering") or {}).get("credentialsSecret") or {}).get("name")
+    tiering = blueprint.cluster.spec.get("tiering") or {}
+    secret = (tiering.get("credentialsSecret") or {}).get("name")
     if secret and not _reads_key_files(blueprint):
+        # An image of another version may not read the mounted keys, so it gets the S3 key pair as variables.
         environment += [
             {"name": key, "valueFrom": {"secretKeyRef": {"name": secret, "key": key}}}
             for key in SECRET_KEYS[S3][:2]
@@ -609,33 +628,32 @@ def _advertised(blueprint: Blueprint) -> str:
     The default host is the pod's DNS name. `$` in user input is escaped, because Kubernetes would expand `$(NAME)` to a
     variable of the pod, which may hold a secret.
     """
-    own = f"$(POD_NAME).{blueprint.service_host(blueprint.headless_service)}"
-    shown = []
+    pod_host = f"$(POD_NAME).{blueprint.service_host(blueprint.headless_service)}"
+    addresses = []
     for listener in blueprint.listeners:
         host = (listener.advertised_host or "").replace("$", "$$").replace("%d", "$(STRANDLINE_BROKER_ID)")
         host = f"[{host}]" if ":" in host else host
-        shown.append(f"{listener.name}://{host or own}:{listener.client_port}")
-    shown.append(f"{INTERNAL_LISTENER}://{own}:{blueprint.internal_port}")
-    return ",".join(shown)
+        addresses.append(f"{listener.name}://{host or pod_host}:{listener.client_port}")
+    addresses.append(f"{INTERNAL_LISTENER}://{pod_host}:{blueprint.internal_port}")
+    return ",".join(addresses)
 
 
 def _mounts(blueprint: Blueprint) -> list[dict[str, Any]]:
-    return [
+    mounts: list[dict[str, Any]] = [
         {"name": DATA_VOLUME, "mountPath": VOLUME_DIRECTORY},
         {"name": TMP_VOLUME, "mountPath": "/tmp"},  # noqa: S108 - a volume of this pod
         {"name": CONFIG_VOLUME, "mountPath": CONFIG_DIRECTORY, "readOnly": True},
         {"name": "inter-broker", "mountPath": TOKEN_DIRECTORY, "readOnly": True},
         {"name": "pod", "mountPath": PLACEMENT_DIRECTORY, "readOnly": True},
-        *(
-            {"name": f"tls-{index}", "mountPath": f"{TLS_DIRECTORY}/{listener.slug}", "readOnly": True}
-            for index, listener in enumerate(blueprint.listeners)
-            if listener.tls_secret
-        ),
-        *(
-            {"name": volume["name"], "mountPath": path, "readOnly": True}
-            for path, volume in (_authentication_volumes(blueprint) | _bucket_volumes(blueprint)).items()
-        ),
     ]
+    for index, listener in enumerate(blueprint.listeners):
+        if listener.tls_secret:
+            path = f"{TLS_DIRECTORY}/{listener.slug}"
+            mounts.append({"name": f"tls-{index}", "mountPath": path, "readOnly": True})
+    volumes_by_path = _authentication_volumes(blueprint) | _bucket_volumes(blueprint)
+    for path, volume in volumes_by_path.items():
+        mounts.append({"name": volume["name"], "mountPath": path, "readOnly": True})
+    return mounts
 
 
 def _authentication_volumes(blueprint: Blueprint) -> dict[str, dict[str, Any]]:
@@ -647,18 +665,13 @@ def _authentication_volumes(blueprint: Blueprint) -> dict[str, dict[str, Any]]:
     volumes: dict[str, dict[str, Any]] = {}
     for index, listener in enumerate(blueprint.listeners):
         if listener.client_ca_secret:
-            source = {
-                "secretName": listener.client_ca_secret,
-                "defaultMode": 0o440,
-                "items": [{"key": CA_KEY, "path": CA_KEY}],
-            }
             path = f"{CLIENT_CA_DIRECTORY}/{listener.slug}"
-            volumes[path] = {"name": f"client-ca-{index}", "secret": source}
+            volumes[path] = _secret_volume(f"client-ca-{index}", listener.client_ca_secret, [CA_KEY])
         if listener.issuer_ca_bundle:
             volumes[ISSUER_CA_DIRECTORY] = _ca_bundle_volume("issuer-ca", listener.issuer_ca_bundle, CA_KEY)
     if blueprint.has_users:
         name = credentials_secret_name(blueprint.name)
-        source = {"secretName": name, "defaultMode": 0o440, "optional": True}
+        source = {"secretName": name, "defaultMode": _FILE_MODE, "optional": True}
         volumes[USERS_DIRECTORY] = {"name": "users", "secret": source}
     return volumes
 
@@ -678,7 +691,7 @@ def bucket_volumes(
 ) -> dict[str, dict[str, Any]]:
     """Return the volumes for an object in the shape of `spec.tiering`, by mount path. Their names begin with `name`."""
     volumes: dict[str, dict[str, Any]] = {}
-    common = {"defaultMode": 0o440, "optional": True}
+    common = {"defaultMode": _FILE_MODE, "optional": True}
     secret = (tiering.get("credentialsSecret") or {}).get("name")
     if secret:
         items = [{"key": key, "path": key} for key in SECRET_KEYS[provider_of(tiering)]]
@@ -693,7 +706,7 @@ def bucket_volumes(
 def _ca_bundle_volume(name: str, bundle: Mapping[str, str], file: str) -> dict[str, Any]:
     """Return the volume of a `caBundle` field. It is optional, because a broker can start without it."""
     source = {
-        "defaultMode": 0o440,
+        "defaultMode": _FILE_MODE,
         "optional": True,
         "items": [{"key": bundle.get("key") or file, "path": file}],
     }
@@ -703,44 +716,37 @@ def _ca_bundle_volume(name: str, bundle: Mapping[str, str], file: str) -> dict[s
 
 
 def _volumes(blueprint: Blueprint) -> list[dict[str, Any]]:
-    # The brokers read the files through their fsGroup.
-    mode = 0o440
     annotation = f"metadata.annotations['{ANNOTATION_PLACEMENT}']"
-    place = {"path": PLACEMENT_FILE, "fieldRef": {"apiVersion": "v1", "fieldPath": annotation}}
-    return [
+    placement_file = {"path": PLACEMENT_FILE, "fieldRef": {"apiVersion": "v1", "fieldPath": annotation}}
+    volumes: list[dict[str, Any]] = [
         {"name": TMP_VOLUME, "emptyDir": {"sizeLimit": "64Mi"}},
-        {"name": CONFIG_VOLUME, "configMap": {"name": _config_map_name(blueprint), "defaultMode": mode}},
         {
-            "name": "inter-broker",
-            "secret": {
-                "secretName": blueprint.token_secret,
-                "defaultMode": mode,
-                "items": [{"key": TOKEN_KEY, "path": TOKEN_KEY}],
-            },
+            "name": CONFIG_VOLUME,
+            "configMap": {"name": _config_map_name(blueprint), "defaultMode": _FILE_MODE},
         },
-        {"name": "pod", "downwardAPI": {"defaultMode": mode, "items": [place]}},
-        *(
-            {
-                "name": f"tls-{index}",
-                "secret": {
-                    "secretName": listener.tls_secret,
-                    "defaultMode": mode,
-                    # Do not expose any other key of the Secret.
-                    "items": [{"key": key, "path": key} for key in (CERTIFICATE_KEY, PRIVATE_KEY_KEY)],
-                },
-            }
-            for index, listener in enumerate(blueprint.listeners)
-            if listener.tls_secret
-        ),
-        *_authentication_volumes(blueprint).values(),
-        *_bucket_volumes(blueprint).values(),
+        _secret_volume("inter-broker", blueprint.token_secret, [TOKEN_KEY]),
+        {"name": "pod", "downwardAPI": {"defaultMode": _FILE_MODE, "items": [placement_file]}},
     ]
+    for index, listener in enumerate(blueprint.listeners):
+        if listener.tls_secret:
+            volumes.append(
+                _secret_volume(f"tls-{index}", listener.tls_secret, [CERTIFICATE_KEY, PRIVATE_KEY_KEY])
+            )
+    volumes += _authentication_volumes(blueprint).values()
+    volumes += _bucket_volumes(blueprint).values()
+    return volumes
+
+
+def _secret_volume(name: str, secret_name: str, keys: list[str]) -> dict[str, Any]:
+    """Return a volume that exposes only these keys of a Secret."""
+    items = [{"key": key, "path": key} for key in keys]
+    return {"name": name, "secret": {"secretName": secret_name, "defaultMode": _FILE_MODE, "items": items}}
 
 
 def broker_only_volumes(blueprint: Blueprint) -> set[str]:
     """Return the names of the operator's volumes that only a broker needs."""
-    shared = {TMP_VOLUME, *(one["name"] for one in _bucket_volumes(blueprint).values())}
-    return {one["name"] for one in _volumes(blueprint)} - shared
+    shared = {TMP_VOLUME, *(volume["name"] for volume in _bucket_volumes(blueprint).values())}
+    return {volume["name"] for volume in _volumes(blueprint)} - shared
 
 
 def _volume_permissions(blueprint: Blueprint, user: int, group: int) -> dict[str, Any]:

@@ -49,17 +49,21 @@ ANNOTATION_ADOPTED: Final = "strandline.io/adopted"
 
 def login_connection(cluster: Cluster) -> Connection | None:
     """Return how clients with a password connect. A listener inside the Kubernetes cluster is preferred."""
-    addresses = {one["name"]: one.get("bootstrap", "") for one in cluster.status.get("listeners") or ()}
-    found = [one for one in client_listeners(cluster.spec) if one.authentication == SCRAM]
-    found.sort(key=lambda one: (not addresses.get(one.name), one.type != CLUSTER_IP))
-    if not found:
+    statuses = cluster.status.get("listeners") or ()
+    addresses = {status["name"]: status.get("bootstrap", "") for status in statuses}
+    listeners = [listener for listener in client_listeners(cluster.spec) if listener.authentication == SCRAM]
+    if not listeners:
         return None
+    # Having an address matters more than being inside the Kubernetes cluster.
+    preferred = min(
+        listeners, key=lambda listener: (not addresses.get(listener.name), listener.type != CLUSTER_IP)
+    )
     return Connection(
-        addresses.get(found[0].name, ""),
-        found[0].security_protocol,
-        found[0].tls_secret or "",
-        needs_ca=found[0].operator_issues,
-        offers_sha_256=any(SCRAM_SHA_256 in listener.additional_mechanisms for listener in found),
+        addresses.get(preferred.name, ""),
+        preferred.security_protocol,
+        preferred.tls_secret or "",
+        needs_ca=preferred.operator_issues,
+        offers_sha_256=any(SCRAM_SHA_256 in listener.additional_mechanisms for listener in listeners),
         reserved_secrets=_reserved_secrets(cluster),
     )
 
@@ -75,6 +79,7 @@ def _reserved_secrets(cluster: Cluster) -> frozenset[str]:
 
 
 def _named_secrets(value: object) -> Iterator[str]:
+    """Yield the names of the Secrets to which a part of a spec refers, at any depth."""
     if isinstance(value, list):
         for item in value:
             yield from _named_secrets(item)
@@ -128,16 +133,16 @@ class SecretPasswords:
     async def metadata_of(self, user: User) -> StoredPassword | None:
         """See `Passwords.metadata_of`."""
         with _as_store_error(user.name):
-            found = await self._client.metadata("Secret", user.meta.namespace, user.name)
-        if found is None:
+            secret = await self._client.metadata("Secret", user.meta.namespace, user.name)
+        if secret is None:
             return None
-        if _is_adoptable(found, user):
-            found = await self._adopt(found, user)
-        if not is_owned(found, user.uid) and _adopter_of(found) != user.uid:
+        if _is_adoptable(secret, user):
+            secret = await self._adopt(secret, user)
+        if not is_owned(secret, user.uid) and _adopter_of(secret) != user.uid:
             raise ForeignSecretError(
                 f"Secret {user.name} belongs to another owner and is not changed; delete it, or rename the User"
             )
-        return _stored_password(found)
+        return _stored_password(secret)
 
     async def _adopt(self, secret: Object, user: User) -> Object:
         """Make the User the owner of a restored Secret.
@@ -161,8 +166,8 @@ class SecretPasswords:
         if await self.metadata_of(user) is None:
             return ""
         with _as_store_error(user.name):
-            found = await self._client.get("Secret", user.meta.namespace, user.name)
-        return _password_in(found or {}, "password")
+            secret = await self._client.get("Secret", user.meta.namespace, user.name)
+        return _password_in(secret or {}, "password")
 
     async def write(
         self, user: User, values: Mapping[str, str], settings: str, old: StoredPassword | None
@@ -202,10 +207,14 @@ class SecretPasswords:
         if secret is None:
             return None
         data = secret.get("data") or {}
-        self_signed = [one for one in _certificates(data.get("tls.crt", "")) if one.issuer == one.subject]
+        self_signed = [
+            certificate
+            for certificate in _certificates(data.get("tls.crt", ""))
+            if certificate.issuer == certificate.subject
+        ]
         trusted = _certificates(data.get(CA_KEY, "")) or self_signed
         # Encoded again, so that a private key in the same file never reaches a User.
-        return "".join(one.public_bytes(Encoding.PEM).decode() for one in trusted)
+        return "".join(certificate.public_bytes(Encoding.PEM).decode() for certificate in trusted)
 
     async def keep_only(self, users: Iterable[User]) -> None:
         """See `Passwords.keep_only`. Kubernetes garbage-collects a deleted User's Secret."""

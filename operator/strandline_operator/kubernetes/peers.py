@@ -37,6 +37,7 @@ def common_peers(current: Peers, wanted: Peers, namespace: str) -> Peers:
         return wanted
     if wanted is None:
         return current
+    # A current peer stays whole if `wanted` admits all of its sources. Of the others, only the overlaps stay.
     kept = [peer for peer in current if admits_all(wanted, [peer], namespace)]
     overlaps: list[Object] = []
     for current_peer in current:
@@ -51,8 +52,10 @@ def common_peers(current: Peers, wanted: Peers, namespace: str) -> Peers:
 
 def admits_all(outer: Peers, inner: Peers, namespace: str) -> bool:
     """Return whether `outer` certainly admits every source that `inner` admits."""
-    if outer is None or inner is None:
-        return outer is None
+    if outer is None:
+        return True
+    if inner is None:
+        return False
     return all(any(_contains(candidate, peer, namespace) for candidate in outer) for peer in inner)
 
 
@@ -66,6 +69,7 @@ def common_ranges(current: Sequence[str], wanted: Sequence[str]) -> list[str]:
 
 
 def _contains(outer: Object, inner: Object, namespace: str) -> bool:
+    """Return whether the peer `outer` certainly admits every source of the peer `inner`."""
     if outer == inner:
         return True
     if "ipBlock" in outer and "ipBlock" in inner:
@@ -90,6 +94,7 @@ def _overlap(first: Object, second: Object, namespace: str) -> Object | None:
 
 
 def _namespaces(peer: Object, own_namespace: str) -> list[_Requirement]:
+    """Return what a peer requires of a source's namespace. Without a selector, it requires the policy's namespace."""
     if peer.get("namespaceSelector") is None:
         return [_Requirement(_NAMESPACE_NAME, "In", frozenset({own_namespace}))]
     return _requirements(peer["namespaceSelector"])
@@ -112,7 +117,8 @@ def _implies(given: Sequence[_Requirement], required: Sequence[_Requirement]) ->
     """Return whether all labels that meet `given` also meet `required`."""
 
     def follows(requirement: _Requirement, fact: _Requirement) -> bool:
-        if requirement.key == fact.key and requirement.operator == fact.operator == "In":
+        both_list_values = requirement.operator == "In" and fact.operator == "In"
+        if requirement.key == fact.key and both_list_values:
             return fact.values <= requirement.values
         return requirement == fact
 
@@ -138,11 +144,12 @@ def _selector(requirements: Sequence[_Requirement]) -> Object | None:
 
 
 def _block_contains(outer: Object, inner: Object) -> bool:
+    """Return whether one `ipBlock` contains another. A *hole* is a CIDR in a block's `except`."""
     if not _is_subnet(inner["cidr"], outer["cidr"]):
         return False
     for hole in outer.get("except") or ():
         overlaps = _is_subnet(hole, inner["cidr"]) or _is_subnet(inner["cidr"], hole)
-        if overlaps and not any(_is_subnet(hole, other) for other in inner.get("except") or ()):
+        if overlaps and not any(_is_subnet(hole, inner_hole) for inner_hole in inner.get("except") or ()):
             return False
     return True
 
@@ -156,13 +163,17 @@ def _block_overlap(first: Object, second: Object) -> Object | None:
     holes = [*(first.get("except") or ()), *(second.get("except") or ())]
     if any(_is_subnet(cidr, hole) for hole in holes):
         return None
-    inside = sorted({hole for hole in holes if _is_subnet(hole, cidr)})
-    return {"ipBlock": {"cidr": cidr, "except": inside} if inside else {"cidr": cidr}}
+    block: Object = {"cidr": cidr}
+    holes_inside = sorted({hole for hole in holes if _is_subnet(hole, cidr)})
+    if holes_inside:
+        block["except"] = holes_inside
+    return {"ipBlock": block}
 
 
 def _is_subnet(inner: str, outer: str) -> bool:
     try:
-        small, large = (ipaddress.ip_network(cidr.strip(), strict=False) for cidr in (inner, outer))
+        small = ipaddress.ip_network(inner.strip(), strict=False)
+        large = ipaddress.ip_network(outer.strip(), strict=False)
     except ValueError:
         return False  # The API server rejects a malformed CIDR, so it admits no source.
     return small.network_address in large and small.prefixlen >= large.prefixlen

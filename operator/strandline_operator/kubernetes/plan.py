@@ -121,17 +121,17 @@ def _first_difference(wanted: Any, existing: Any, path: str = "") -> str:
         if not isinstance(existing, dict):
             return path if wanted else ""
         for name, value in wanted.items():
-            found = _first_difference(value, existing.get(name), f"{path}.{name}" if path else name)
-            if found:
-                return found
+            differing_path = _first_difference(value, existing.get(name), f"{path}.{name}" if path else name)
+            if differing_path:
+                return differing_path
         return ""
     if isinstance(wanted, list):
         if not isinstance(existing, list) or len(wanted) != len(existing):
             return path if wanted or existing else ""
-        for index, (one, other) in enumerate(zip(wanted, existing, strict=True)):
-            found = _first_difference(one, other, f"{path}[{index}]")
-            if found:
-                return found
+        for index, (wanted_item, existing_item) in enumerate(zip(wanted, existing, strict=True)):
+            differing_path = _first_difference(wanted_item, existing_item, f"{path}[{index}]")
+            if differing_path:
+                return differing_path
         return ""
     # The API server may omit empty values.
     if wanted == existing or (not wanted and existing is None) or _same_quantity(wanted, existing):
@@ -139,12 +139,12 @@ def _first_difference(wanted: Any, existing: Any, path: str = "") -> str:
     return path
 
 
-def _same_quantity(one: Any, other: Any) -> bool:
+def _same_quantity(wanted: Any, existing: Any) -> bool:
     """Return whether two values are equal quantities. The API server normalizes 1024Mi to 1Gi."""
-    if not (isinstance(one, str | int | float) and isinstance(other, str)):
+    if not (isinstance(wanted, str | int | float) and isinstance(existing, str)):
         return False
     try:
-        return parse_quantity(str(one)) == parse_quantity(other)
+        return parse_quantity(str(wanted)) == parse_quantity(existing)
     except ValueError:
         return False
 

@@ -54,7 +54,10 @@ class MergedTemplate(NamedTuple):
 def merge_overlay(base: Fields, pod: Mapping[str, Any], permissions: PodPermissions) -> MergedTemplate:
     """Return the operator's template `base` with `spec.pod` merged into it. The arguments are not changed."""
     overlay = _without_nulls(dict(pod))
-    rejected = violations(overlay, permissions) or list(_conflicts(base["spec"], overlay))
+    rejected = violations(overlay, permissions)
+    if not rejected:
+        # This check relies on the types and the required fields that `violations` has verified.
+        rejected = list(_conflicts(base["spec"], overlay))
     if rejected:
         return MergedTemplate(base, rejected=tuple(rejected))
     merger = _Merger(copy.deepcopy(base), overlay)
@@ -66,26 +69,37 @@ def _without_nulls(value: Any) -> Any:
     """Return a deep copy without null fields. Kubernetes treats them as unset."""
     if isinstance(value, dict):
         return {name: _without_nulls(item) for name, item in value.items() if item is not None}
-    return [_without_nulls(item) for item in value] if isinstance(value, list) else value
+    if isinstance(value, list):
+        return [_without_nulls(item) for item in value]
+    return value
 
 
 def _conflicts(spec: Fields, overlay: Fields) -> Iterator[str]:
     """Yield duplicate names, unknown volumes and port clashes, which would otherwise fail after a broker has stopped."""
-    added = [(field, one) for field in ("initContainers", "sidecars") for one in overlay.get(field, ())]
-    for name, count in Counter(one["name"] for _, one in added).items():
+    name_counts: Counter[str] = Counter()
+    # Each container with the prefix of its messages. The overlay itself has the mounts of the broker's container.
+    containers = [("", overlay)]
+    for field in ("initContainers", "sidecars"):
+        for container in overlay.get(field, ()):
+            name_counts[container["name"]] += 1
+            containers.append((f"{field}[{container['name']}].", container))
+    for name, count in name_counts.items():
         if count > 1:
             yield f"{count} containers are named {name}"
-    volumes = {DATA_VOLUME, *(one["name"] for one in (*spec["volumes"], *overlay.get("volumes", ())))}
-    containers = [("", overlay), *((f"{field}[{one['name']}].", one) for field, one in added)]
-    broker_ports = {port[key] for port in spec["containers"][0]["ports"] for key in ("name", "containerPort")}
-    for path, container in containers:
+
+    volumes = [*spec["volumes"], *overlay.get("volumes", ())]
+    volume_names = {DATA_VOLUME} | {volume["name"] for volume in volumes}
+    broker_ports: set[str | int] = set()  # both names and numbers
+    for port in spec["containers"][0]["ports"]:
+        broker_ports.update((port["name"], port["containerPort"]))
+    for prefix, container in containers:
         for mount in container.get("volumeMounts", ()):
-            if mount["name"] not in volumes:
-                yield f"{path}volumeMounts[{mount['name']}] has no entry in volumes"
+            if mount["name"] not in volume_names:
+                yield f"{prefix}volumeMounts[{mount['name']}] has no entry in volumes"
         for port in container.get("ports", ()):
-            for taken in (port.get("name"), port["containerPort"]):
-                if taken in broker_ports:
-                    yield f"{path}ports has {taken}, which is a port of the broker"
+            for name_or_number in (port.get("name"), port["containerPort"]):
+                if name_or_number in broker_ports:
+                    yield f"{prefix}ports has {name_or_number}, which is a port of the broker"
 
 
 class _Merger:
@@ -97,7 +111,7 @@ class _Merger:
         self._overlay = overlay
         self._spec: Fields = template["spec"]
         self._broker: Fields = self._spec["containers"][0]
-        self._own_volumes = {DATA_VOLUME, *(one["name"] for one in self._spec["volumes"])}
+        self._own_volumes = {DATA_VOLUME, *(volume["name"] for volume in self._spec["volumes"])}
 
     def merge(self) -> None:
         """Merge every field."""
@@ -110,27 +124,32 @@ class _Merger:
         self._merge_containers("initContainers", into="initContainers")
         self._merge_containers("sidecars", into="containers")
         for secret in self._overlay.get("imagePullSecrets", ()):
-            if secret not in self._spec.setdefault("imagePullSecrets", []):
-                self._spec["imagePullSecrets"].append(secret)
+            pull_secrets = self._spec.setdefault("imagePullSecrets", [])
+            if secret not in pull_secrets:
+                pull_secrets.append(secret)
 
     def _ignore(self, path: str, reason: str = "the operator sets it") -> None:
         self.ignored.append(f"{path} ({reason})")
 
     def _merge_spread(self) -> None:
         constraints = self._spec["topologySpreadConstraints"]
-        own = {(one["topologyKey"], one["whenUnsatisfiable"]) for one in constraints}
-        for one in self._overlay.get("topologySpreadConstraints", ()):
-            if (one["topologyKey"], one["whenUnsatisfiable"]) in own:
-                self._ignore(f"topologySpreadConstraints[{one['topologyKey']}]")
+        own_keys = {
+            (constraint["topologyKey"], constraint["whenUnsatisfiable"]) for constraint in constraints
+        }
+        for constraint in self._overlay.get("topologySpreadConstraints", ()):
+            if (constraint["topologyKey"], constraint["whenUnsatisfiable"]) in own_keys:
+                self._ignore(f"topologySpreadConstraints[{constraint['topologyKey']}]")
             else:
-                constraints.append({"labelSelector": copy.deepcopy(constraints[0]["labelSelector"]), **one})
+                default_selector = copy.deepcopy(constraints[0]["labelSelector"])
+                constraints.append({"labelSelector": default_selector, **constraint})
 
     def _merge_metadata(self) -> None:
         metadata = self.template["metadata"]
         for field in ("labels", "annotations"):
             own, wanted = metadata[field], self._overlay.get(field, {})
             for name, value in list(wanted.items()):
-                if name == ANNOTATION_PLACEMENT or own.get(name, value) != value:
+                replaces_own_value = name in own and own[name] != value
+                if name == ANNOTATION_PLACEMENT or replaces_own_value:
                     self._ignore(f"{field}[{name}]")
                     del wanted[name]
             metadata[field] = wanted | own
@@ -147,7 +166,7 @@ class _Merger:
                 self._ignore(f"containerSecurityContext.{name}")
 
     def _merge_environment(self) -> None:
-        own = {one["name"] for one in self._broker["env"]}.union(_RESERVED_VARIABLES)
+        own = {variable["name"] for variable in self._broker["env"]}.union(_RESERVED_VARIABLES)
         for variable in self._overlay.get("env", ()):
             name = variable["name"]
             # A process reads the entry `PATH=a` with the value `b` as the variable PATH.
@@ -167,7 +186,9 @@ class _Merger:
             path = f"volumeMounts[{mount['name']}]"
             if mount["name"] in self._own_volumes:
                 self._ignore(path, "the volume is the operator's")
-            elif reserved := _overlapping_path(mount["mountPath"]):
+                continue
+            reserved = _overlapping_path(mount["mountPath"])
+            if reserved:
                 self._ignore(path, f"the broker uses {reserved}")
             else:
                 self._broker["volumeMounts"].append(mount)
@@ -178,7 +199,8 @@ class _Merger:
             if container["name"] in (CONTAINER, PERMISSIONS_CONTAINER):
                 self._ignore(path, "the operator has a container of this name")
                 continue
-            if container.pop("readinessProbe", None) is not None:
+            if "readinessProbe" in container:
+                del container["readinessProbe"]
                 self._ignore(f"{path}.readinessProbe", "the broker determines the pod's readiness")
             if "volumeMounts" in container:
                 container["volumeMounts"] = list(self._allowed_mounts(container["volumeMounts"], path))
@@ -202,14 +224,10 @@ class _Merger:
 def _overlapping_path(mount_path: str) -> str:
     """Return the reserved path that a mount would hide or change, or an empty string."""
     path = PurePosixPath(posixpath.normpath(f"/{mount_path.lstrip('/')}"))
-    return next(
-        (
-            one
-            for one in _RESERVED_PATHS
-            if path.is_relative_to(one) or PurePosixPath(one).is_relative_to(path)
-        ),
-        "",
-    )
+    for reserved in _RESERVED_PATHS:
+        if path.is_relative_to(reserved) or PurePosixPath(reserved).is_relative_to(path):
+            return reserved
+    return ""
 
 
 def _with_root_enabled(context: Fields) -> Fields:
@@ -220,7 +238,9 @@ def _with_root_enabled(context: Fields) -> Fields:
 def _with_restricted_defaults(context: Fields) -> Fields:
     """Return an added container's context, without privilege escalation or capabilities unless it requests them."""
     added = context.get("capabilities", {}).get("add", [])
-    capabilities = {"drop": ["ALL"]} | ({"add": [capability_name(one) for one in added]} if added else {})
+    capabilities = {"drop": ["ALL"]}
+    if added:
+        capabilities["add"] = [capability_name(name) for name in added]
     # Kubernetes does not accept `allowPrivilegeEscalation: false` together with these.
     escalates = context.get("privileged", False) or "SYS_ADMIN" in capabilities.get("add", ())
     return {

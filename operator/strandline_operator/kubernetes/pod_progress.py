@@ -42,7 +42,8 @@ _PROBATION_MS: Final = 60_000
 
 def stall_time_of(pod: Object) -> float:
     """Return the wall-clock milliseconds at which a pod that does not run has waited too long, or `NEVER`."""
-    if terminates_at := pod["metadata"].get("deletionTimestamp"):
+    terminates_at = pod["metadata"].get("deletionTimestamp")
+    if terminates_at:
         return parse_time_ms(terminates_at) + WAIT_DEADLINE_MS
     progress_ms = _last_progress_ms(pod)
     if progress_ms is None:
@@ -69,8 +70,9 @@ def silent_failure(pod: Object, now_ms: int, *, holds_lease: bool) -> str:
         return ""
     if pod["metadata"].get("deletionTimestamp"):
         return f"it does not terminate; check its node {(pod.get('spec') or {}).get('nodeName', '')}"
-    if (restarted := _restarted_container(pod)) is not None:
-        # Without this, a crash loop would leave `Stalled` at every attempt.
+    restarted = _restarted_container(pod)
+    if restarted is not None:
+        # A container in a crash loop runs briefly at every attempt, which must not clear the `Stalled` condition.
         if _running_for_less_than(restarted, _PROBATION_MS, now_ms):
             last_exit = describe_exit(restarted["lastState"]["terminated"])
             return f"container {restarted['name']} keeps restarting: {last_exit}"

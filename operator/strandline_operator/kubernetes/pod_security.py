@@ -72,15 +72,17 @@ class Violation(NamedTuple):
     problem: str
     waiver: str = ""
     capability: str = ""
+    """The requested capability, if the waiver is `allowedCapabilities`."""
 
     def is_waived(self, permissions: PodPermissions) -> bool:
         """Return whether the installation allows the field."""
-        return {
+        is_allowed_by_waiver = {
             _HOST_PATH: permissions.host_path,
             _PRIVILEGED: permissions.privileged,
             _ROOT: permissions.root,
             _CAPABILITIES: self.capability in map(capability_name, permissions.capabilities),
-        }.get(self.waiver, False)
+        }
+        return is_allowed_by_waiver.get(self.waiver, False)
 
     def __str__(self) -> str:
         advice = f" (needs the chart value brokers.podTemplate.{self.waiver})" if self.waiver else ""
@@ -92,8 +94,11 @@ Rule = Callable[[Any, str], Iterable[Violation]]
 
 def violations(pod: Mapping[str, Any], permissions: PodPermissions) -> list[str]:
     """Return a message for each field of `spec.pod` that the installation does not allow."""
-    found = (one for name, rule in _POD.items() if name in pod for one in rule(pod[name], name))
-    return [str(one) for one in found if not one.is_waived(permissions)]
+    all_violations: list[Violation] = []
+    for name, rule in _POD.items():
+        if name in pod:
+            all_violations += rule(pod[name], name)
+    return [str(violation) for violation in all_violations if not violation.is_waived(permissions)]
 
 
 def capability_name(text: str) -> str:
@@ -107,6 +112,8 @@ def _unchecked(_value: Any, _path: str) -> Iterable[Violation]:
 
 
 def _typed(kind: type) -> Rule:
+    """Return a rule that accepts every value of exactly this type."""
+
     def check(value: Any, path: str) -> Iterator[Violation]:
         if type(value) is not kind:  # isinstance would accept True as a number
             yield Violation(path, f"must be {_TYPE_NAMES[kind]}")
@@ -127,11 +134,15 @@ def _restricted(kind: type, safe: Iterable[Any], waiver: str = _PRIVILEGED) -> R
 
 
 def _object(rules: Mapping[str, Rule], *, required: Iterable[str] = ()) -> Rule:
+    """Return a rule for a mapping that may have only the fields in `rules`."""
+
     def check(value: Any, path: str) -> Iterator[Violation]:
         if not isinstance(value, dict):
             yield Violation(path, "must be a mapping")
             return
-        yield from (Violation(child_path(path, name), "is missing") for name in required if name not in value)
+        for name in required:
+            if name not in value:
+                yield Violation(child_path(path, name), "is missing")
         for name, item in value.items():
             if name in rules:
                 yield from rules[name](item, child_path(path, name))
@@ -142,6 +153,8 @@ def _object(rules: Mapping[str, Rule], *, required: Iterable[str] = ()) -> Rule:
 
 
 def _list(rule: Rule) -> Rule:
+    """Return a rule that applies `rule` to each item of a list. A path shows the item's name, or else its index."""
+
     def check(value: Any, path: str) -> Iterator[Violation]:
         if not isinstance(value, list):
             yield Violation(path, "must be a list")
@@ -177,7 +190,8 @@ def _host_path(_value: Any, path: str) -> Iterator[Violation]:
 
 def _annotations(value: Mapping[str, str], path: str) -> Iterator[Violation]:
     for name, profile in value.items():
-        if name.startswith(_PROFILE_ANNOTATIONS) and profile and not profile.startswith(_CONFINED_PROFILES):
+        selects_profile = name.startswith(_PROFILE_ANNOTATIONS)
+        if selects_profile and profile and not profile.startswith(_CONFINED_PROFILES):
             yield Violation(child_path(path, name), f"is {profile}", _PRIVILEGED)
 
 

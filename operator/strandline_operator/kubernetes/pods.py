@@ -51,7 +51,10 @@ def container_statuses(pod: Object) -> list[Object]:
 
 def broker_status(pod: Object) -> Object:
     """Return the status of the broker's container, which is empty until the pod is scheduled."""
-    return next((one for one in container_statuses(pod) if one.get("name") == CONTAINER), {})
+    for status in container_statuses(pod):
+        if status.get("name") == CONTAINER:
+            return status
+    return {}
 
 
 def is_ready(pod: Object) -> bool:
@@ -59,19 +62,22 @@ def is_ready(pod: Object) -> bool:
     if pod["metadata"].get("deletionTimestamp"):
         return False
     conditions = (pod.get("status") or {}).get("conditions") or ()
-    return any(one.get("type") == "Ready" and one.get("status") == "True" for one in conditions)
+    return any(
+        condition.get("type") == "Ready" and condition.get("status") == "True" for condition in conditions
+    )
 
 
 def only_sidecar_is_unready(pod: Object) -> bool:
     """Return whether the broker is ready, and another container keeps the pod from being ready."""
-    return bool(broker_status(pod).get("ready")) and not all(
-        one.get("ready") for one in container_statuses(pod)
-    )
+    if not broker_status(pod).get("ready"):
+        return False
+    return not all(status.get("ready") for status in container_statuses(pod))
 
 
 def container_failure(pod: Object) -> str:
     """Return why a container of the pod cannot start, or an empty string. The broker's reason comes first."""
-    for entry in sorted(container_statuses(pod), key=lambda one: one.get("name") != CONTAINER):
+    broker_first = sorted(container_statuses(pod), key=lambda status: status.get("name") != CONTAINER)
+    for entry in broker_first:
         waiting = (entry.get("state") or {}).get("waiting") or {}
         reason = waiting.get("reason", "")
         if reason and reason not in ("ContainerCreating", "PodInitializing"):
@@ -103,7 +109,9 @@ def waiting_reason(pod: Object) -> str:
 
 def repeated_crash(pod: Object) -> str:
     """Describe a container that has failed again. The kubelet reports CrashLoopBackOff only some time after the exit."""
-    for entry in () if pod["metadata"].get("deletionTimestamp") else container_statuses(pod):
+    if pod["metadata"].get("deletionTimestamp"):
+        return ""
+    for entry in container_statuses(pod):
         terminated = (entry.get("state") or {}).get("terminated") or {}
         if terminated.get("exitCode") and entry.get("restartCount"):
             return f"{_container_label(entry)}{describe_exit(terminated)}"
@@ -111,7 +119,9 @@ def repeated_crash(pod: Object) -> str:
 
 
 def _obstacle(pod: Object) -> str:
-    if failure := container_failure(pod):
+    """Return why a container cannot start or why the pod cannot be scheduled, or an empty string."""
+    failure = container_failure(pod)
+    if failure:
         return failure
     for condition in (pod.get("status") or {}).get("conditions") or ():
         if condition.get("type") == "PodScheduled" and condition.get("status") == "False":
@@ -162,17 +172,18 @@ class PodWatcher:
     def http_endpoint(self, lease: BrokerLease) -> Endpoint | None:
         """Return a broker's HTTP endpoint. It comes from the pod, because a writer of the Lease could forge an address."""
         pod = next((pod for pod in self.pods.values() if broker_id_of(pod) == lease.broker_id), None)
-        host = (pod.get("status") or {}).get("podIP") if pod is not None else None
-        if pod is None or not host:
+        if pod is None:
             return None
-        containers = (pod.get("spec") or {}).get("containers") or ()
-        ports = [
-            port for one in containers if one.get("name") == CONTAINER for port in one.get("ports") or ()
-        ]
-        return next(
-            (Endpoint(host, port["containerPort"]) for port in ports if port.get("name") == HTTP_PORT_NAME),
-            None,
-        )
+        host = (pod.get("status") or {}).get("podIP")
+        if not host:
+            return None
+        for container in (pod.get("spec") or {}).get("containers") or ():
+            if container.get("name") != CONTAINER:
+                continue
+            for port in container.get("ports") or ():
+                if port.get("name") == HTTP_PORT_NAME:
+                    return Endpoint(host, port["containerPort"])
+        return None
 
     async def run(self) -> None:
         """Watch the pods until cancelled. API server errors are logged and retried."""
@@ -183,14 +194,14 @@ class PodWatcher:
                 if version is None:
                     pods, version = await self._client.list("Pod", self._namespace, self._labels)
                     self._replace(pods)
-                began = version
+                start_version = version
                 async with contextlib.aclosing(
                     self._client.watch("Pod", self._namespace, version, self._labels)
                 ) as events:
                     async for event in events:
                         version = event.object["metadata"]["resourceVersion"]
                         self._apply_event(event)
-                if version != began:
+                if version != start_version:
                     backoff.reset()
             except ApiRejection as rejection:
                 # Usually the resource version has expired. Any other problem will recur in the list request.
@@ -223,9 +234,9 @@ class PodWatcher:
         if broker_id is None:
             return
         ended = tuple(ended_incarnations(pod))
-        known = self._reported.get(pod["metadata"]["name"], ())
+        already_reported = self._reported.get(pod["metadata"]["name"], ())
         for incarnation in ended:
-            if incarnation not in known:
+            if incarnation not in already_reported:
                 logger.info("the container of broker %d (%s) has exited", broker_id, incarnation)
                 self._on_ended(broker_id, incarnation)
         if ended:

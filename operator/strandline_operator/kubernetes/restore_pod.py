@@ -1,4 +1,4 @@
-"""Builds the objects of a Cluster that is being restored (design 7.7, ADR 14). Pure.
+"""Builds the objects of a Cluster that is being restored from a bucket (ADR 14). Pure.
 
 The restore pod derives from the brokers' template, so it has their ServiceAccount, bucket credentials, scheduling and
 `spec.pod` additions. It has none of their other Secrets, and an emptyDir in place of their volume. Its labels differ, so
@@ -61,55 +61,70 @@ def _stateful_set(blueprint: Blueprint) -> Object:
 
 
 def _pod_spec(blueprint: Blueprint, broker: dict[str, Any]) -> dict[str, Any]:
-    dropped = objects.broker_only_volumes(blueprint)
-
-    def without_dropped(container: dict[str, Any]) -> dict[str, Any]:
-        mounts = [one for one in container.get("volumeMounts", ()) if one["name"] not in dropped]
-        return {**container, "volumeMounts": mounts}
-
-    source = objects.bucket_volumes(
-        BootstrapSpec.of(blueprint.cluster.spec).source or {},
-        "source",
-        _SOURCE_KEYS_DIRECTORY,
-        _SOURCE_CA_DIRECTORY,
+    """Return the spec of the restore pod, given that of a broker's pod."""
+    bootstrap = BootstrapSpec.of(blueprint.cluster.spec)
+    dropped_volumes = objects.broker_only_volumes(blueprint)
+    source_volumes = objects.bucket_volumes(
+        bootstrap.source or {}, "source", _SOURCE_KEYS_DIRECTORY, _SOURCE_CA_DIRECTORY
     )
-    container = {
-        key: value
-        for key, value in without_dropped(broker["containers"][0]).items()
-        if key not in _BROKER_ONLY
-    }
-    container["command"] = ["strandline", "tier", "bootstrap", f"--cluster-name={blueprint.name}"]
-    if as_of := BootstrapSpec.of(blueprint.cluster.spec).as_of:
-        # An older image would ignore the field and restore the present. It rejects this option.
-        container["command"].append(f"--as-of={as_of}")
-    if _SOURCE_KEYS_DIRECTORY in source:
-        container["command"].append(f"--source-credentials-directory={_SOURCE_KEYS_DIRECTORY}")
-    if _SOURCE_CA_DIRECTORY in source:
-        container["command"].append(f"--source-ca-file={_SOURCE_CA_DIRECTORY}/{objects.BUCKET_CA_FILE}")
-    container["volumeMounts"] += [
-        {"name": one["name"], "mountPath": path, "readOnly": True} for path, one in source.items()
+    container = _restore_container(
+        _without_mounts(broker["containers"][0], dropped_volumes),
+        _restore_command(blueprint.name, bootstrap, source_volumes),
+        source_volumes,
+    )
+    init_containers = [
+        _without_mounts(init_container, dropped_volumes)
+        for init_container in broker.get("initContainers", ())
+        if init_container["name"] != PERMISSIONS_CONTAINER
     ]
-    # Objects from another bucket pass through temporary files, which are too large for /tmp.
-    environment = [one for one in container["env"] if one["name"] != "TMPDIR"]
-    container["env"] = [*environment, {"name": "TMPDIR", "value": objects.VOLUME_DIRECTORY}]
-    container["resources"] = _with_storage(container["resources"])
-    container["terminationMessagePolicy"] = "FallbackToLogsOnError"
+    volumes = [volume for volume in broker["volumes"] if volume["name"] not in dropped_volumes]
+
     spec = {
         key: value
         for key, value in broker.items()
         if key not in ("topologySpreadConstraints", "initContainers")
     }
-    if init := [
-        without_dropped(one)
-        for one in broker.get("initContainers", ())
-        if one["name"] != PERMISSIONS_CONTAINER
-    ]:
-        spec["initContainers"] = init
-    volumes = [one for one in broker["volumes"] if one["name"] not in dropped]
-    return spec | {
-        "containers": [container],
-        "volumes": [*volumes, {"name": DATA_VOLUME, "emptyDir": {}}, *source.values()],
-    }
+    if init_containers:
+        spec["initContainers"] = init_containers
+    spec["containers"] = [container]
+    spec["volumes"] = [*volumes, {"name": DATA_VOLUME, "emptyDir": {}}, *source_volumes.values()]
+    return spec
+
+
+def _without_mounts(container: Object, volume_names: set[str]) -> Object:
+    mounts = [mount for mount in container.get("volumeMounts", ()) if mount["name"] not in volume_names]
+    return {**container, "volumeMounts": mounts}
+
+
+def _restore_command(
+    cluster_name: str, bootstrap: BootstrapSpec, source_volumes: dict[str, Object]
+) -> list[str]:
+    command = ["strandline", "tier", "bootstrap", f"--cluster-name={cluster_name}"]
+    if bootstrap.as_of:
+        # An older image would ignore the Cluster's field and restore the latest state. This option makes it fail instead.
+        command.append(f"--as-of={bootstrap.as_of}")
+    if _SOURCE_KEYS_DIRECTORY in source_volumes:
+        command.append(f"--source-credentials-directory={_SOURCE_KEYS_DIRECTORY}")
+    if _SOURCE_CA_DIRECTORY in source_volumes:
+        command.append(f"--source-ca-file={_SOURCE_CA_DIRECTORY}/{objects.BUCKET_CA_FILE}")
+    return command
+
+
+def _restore_container(broker: Object, command: list[str], source_volumes: dict[str, Object]) -> Object:
+    """Return the broker's container, changed to run `command`. `source_volumes` is keyed by mount path."""
+    container = {key: value for key, value in broker.items() if key not in _BROKER_ONLY}
+    container["command"] = command
+    source_mounts = [
+        {"name": volume["name"], "mountPath": path, "readOnly": True}
+        for path, volume in source_volumes.items()
+    ]
+    container["volumeMounts"] = [*container["volumeMounts"], *source_mounts]
+    # Objects from another bucket pass through temporary files, which are too large for /tmp.
+    environment = [variable for variable in container["env"] if variable["name"] != "TMPDIR"]
+    container["env"] = [*environment, {"name": "TMPDIR", "value": objects.VOLUME_DIRECTORY}]
+    container["resources"] = _with_storage(container["resources"])
+    container["terminationMessagePolicy"] = "FallbackToLogsOnError"
+    return container
 
 
 def _with_storage(resources: dict[str, Any]) -> dict[str, Any]:
@@ -119,8 +134,7 @@ def _with_storage(resources: dict[str, Any]) -> dict[str, Any]:
         return amounts | {_STORAGE: max(STORAGE_REQUEST, str(amounts.get(_STORAGE, 0)), key=parse_quantity)}
 
     limits = resources.get("limits") or {}
-    return {
-        **resources,
-        "requests": raised(resources.get("requests") or {}),
-        **({"limits": raised(limits)} if _STORAGE in limits else {}),
-    }
+    result = {**resources, "requests": raised(resources.get("requests") or {})}
+    if _STORAGE in limits:
+        result["limits"] = raised(limits)
+    return result

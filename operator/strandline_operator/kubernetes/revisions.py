@@ -107,8 +107,10 @@ class Revisions:
     def may_gain_clients(self, number: int) -> bool:
         """Return whether the spec has a port, and every revision that serves it authenticates it as the spec does."""
         wanted = self.wanted.ports.get(number)
-        if wanted is None or not (self.is_complete or wanted.authentication == OPEN):
+        if wanted is None:
             return False
+        if not self.is_complete and wanted.authentication != OPEN:
+            return False  # A pod that the operator has not seen could serve the port without authentication.
         return all(port.satisfies(wanted) for port in self.running_ports(number))
 
     def is_listening(self, number: int) -> bool:
@@ -120,16 +122,17 @@ class Revisions:
 
 def revisions_of(blueprint: Blueprint, observed: Mapping[Key, Object], pods: Collection[Object]) -> Revisions:
     """Return the revisions of a Cluster."""
-    stored = {name: stored_settings(obj) for name, obj in _config_maps(blueprint, observed).items()}
-    by_checksum = {checksum(settings): settings for settings in stored.values()}
+    settings_by_name = {name: stored_settings(obj) for name, obj in _config_maps(blueprint, observed).items()}
+    settings_by_checksum = {checksum(settings): settings for settings in settings_by_name.values()}
     template = pod_template(blueprint) if blueprint.retained is None else blueprint.retained.template
-    wanted_settings = by_checksum[config_checksum(template)] = broker_settings(blueprint)
+    wanted_settings = broker_settings(blueprint)
+    settings_by_checksum[config_checksum(template)] = wanted_settings
 
     def revisions_in(pod: Object, name: str | None) -> Iterator[Revision]:
-        created_with = by_checksum.get(config_checksum(pod))
+        created_with = settings_by_checksum.get(config_checksum(pod))
         yield Revision(_ports(pod, created_with), name)
         # An earlier operator has rewritten the shared ConfigMap, and a restarted container reads the new content.
-        mounted = stored.get(mounted_config(pod), created_with)
+        mounted = settings_by_name.get(mounted_config(pod), created_with)
         if mounted != created_with:
             yield Revision(_ports(pod, mounted), name)
 
@@ -149,14 +152,15 @@ def removal_of_config_maps(
     stateful_set = observed.get(("StatefulSet", blueprint.set_name))
     if stateful_set is None or not _are_all_seen(stateful_set, pods):
         return []
-    needed = {wanted_name, *map(mounted_config, (stateful_set["spec"]["template"], *pods))}
-    return [
-        Remove("ConfigMap", name, obj["metadata"]["uid"])
-        for name, obj in _config_maps(blueprint, observed).items()
-        if name not in needed
-        and not obj["metadata"].get("deletionTimestamp")
-        and (is_owned(obj, blueprint.cluster.uid) or is_restored(obj, blueprint.labels()))
-    ]
+    needed = {wanted_name, mounted_config(stateful_set["spec"]["template"])}
+    needed.update(mounted_config(pod) for pod in pods)
+    removals = []
+    for name, obj in _config_maps(blueprint, observed).items():
+        if name in needed or obj["metadata"].get("deletionTimestamp"):
+            continue
+        if is_owned(obj, blueprint.cluster.uid) or is_restored(obj, blueprint.labels()):
+            removals.append(Remove("ConfigMap", name, obj["metadata"]["uid"]))
+    return removals
 
 
 def mounted_secrets(pod: Object) -> set[str]:
@@ -185,12 +189,12 @@ def _are_all_seen(stateful_set: Object, pods: Collection[Object]) -> bool:
     # The first generation has no earlier template.
     if status and generation > 1 and status.get("observedGeneration", 0) < generation:
         return False
-    # `updatedReplicas` does not count terminating pods.
-    seen = sum(
-        bool(pod["metadata"].get("deletionTimestamp"))
-        or (pod["metadata"].get("labels") or {}).get(REVISION_LABEL) != status.get("updateRevision")
-        for pod in pods
-    )
+    seen = 0
+    for pod in pods:
+        revision = (pod["metadata"].get("labels") or {}).get(REVISION_LABEL)
+        # `updatedReplicas` does not count terminating pods, so they count as outdated here too.
+        if pod["metadata"].get("deletionTimestamp") or revision != status.get("updateRevision"):
+            seen += 1
     not_updated: int = status.get("replicas", 0) - status.get("updatedReplicas", 0)
     return seen >= not_updated
 
@@ -234,6 +238,7 @@ def _client_ca_secret(pod_spec: Object, index: str) -> str:
 def _authentication(
     settings: Mapping[str, Any] | None, listener: str, client_ca_secret: str
 ) -> Authentication | None:
+    """Return what a listener requires according to a broker's settings, or None if the settings do not tell."""
     if settings is None:
         return None
     protocol = _value_for(listener, settings.get("listener_security_protocol_map"), ":")

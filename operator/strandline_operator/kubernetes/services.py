@@ -51,9 +51,8 @@ def tls_routes(blueprint: Blueprint) -> Iterator[Object]:
             continue
         hosts = {bootstrap_service_name(blueprint, listener): listener.bootstrap_host}
         for broker_id in blueprint.broker_ids:
-            hosts[broker_service_name(blueprint, listener, broker_id)] = listener.advertised_host_of(
-                broker_id
-            )
+            name = broker_service_name(blueprint, listener, broker_id)
+            hosts[name] = listener.advertised_host_of(broker_id)
         for name, host in hosts.items():
             spec = {
                 "parentRefs": [dict(parent) for parent in listener.parent_refs],
@@ -96,9 +95,8 @@ def _service(blueprint: Blueprint, name: str, kind: str, listeners: Iterable[Cli
 def _external_service(
     blueprint: Blueprint, listener: ClientListener, name: str, annotations: Mapping[str, str]
 ) -> Object:
-    service = _service(
-        blueprint, name, CLUSTER_IP if listener.type == TLS_ROUTE else listener.type, [listener]
-    )
+    service_type = CLUSTER_IP if listener.type == TLS_ROUTE else listener.type
+    service = _service(blueprint, name, service_type, [listener])
     service["metadata"]["annotations"] = {**annotations, **service["metadata"]["annotations"]}
     policy = listener.traffic_policy
     if policy is None and listener.type == LOAD_BALANCER:

@@ -110,10 +110,12 @@ def worker_children(
     def child(api_version: str, kind: str, **parts: Any) -> Object:
         return {"apiVersion": api_version, "kind": kind, "metadata": metadata, **parts}
 
-    own, plural = {"apiGroups": [GROUP], "resourceNames": [owner.name]}, KINDS[worker.kind].plural
+    # A worker may only read its own resource and write that resource's status.
+    own_resource = {"apiGroups": [GROUP], "resourceNames": [owner.name]}
+    plural = KINDS[worker.kind].plural
     rules = [
-        {**own, "resources": [plural], "verbs": ["get"]},
-        {**own, "resources": [f"{plural}/status"], "verbs": ["patch"]},
+        {**own_resource, "resources": [plural], "verbs": ["get"]},
+        {**own_resource, "resources": [f"{plural}/status"], "verbs": ["patch"]},
     ]
     children = [
         child("v1", "ServiceAccount", automountServiceAccountToken=False),
