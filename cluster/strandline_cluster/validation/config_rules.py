@@ -9,8 +9,8 @@ from __future__ import annotations
 
 import re
 import textwrap
-from collections.abc import Iterator, Mapping
-from typing import Any
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any, NamedTuple
 
 from strandline_cluster import cluster_settings, topic_config
 from strandline_cluster.cluster_settings import CLUSTER_SETTINGS
@@ -52,7 +52,8 @@ def config_problems(kind: str, spec: Mapping[str, Any], old: Mapping[str, Any] |
     given = config_strings(spec.get("config"))
     valid: dict[str, str] = {}
     for name, text in given.items():
-        if field := _MISPLACED.get((kind, name)):
+        field = _MISPLACED.get((kind, name))
+        if field:
             yield Problem(f"Unknown topic config name: {name}; set it in {field}", "spec.config")
             continue
         try:
@@ -60,6 +61,7 @@ def config_problems(kind: str, spec: Mapping[str, Any], old: Mapping[str, Any] |
         except InvalidTopicConfig as error:
             yield Problem(str(error), "spec.config")
     if len(valid) == len(given):
+        # Each setting is valid by itself, so check their combination.
         try:
             _checked(kind, valid)
         except InvalidTopicConfig as error:
@@ -68,24 +70,29 @@ def config_problems(kind: str, spec: Mapping[str, Any], old: Mapping[str, Any] |
 
 def _checked(kind: str, config: Mapping[str, str]) -> dict[str, str]:
     """Validate settings without assuming any cluster defaults or the absence of a bucket."""
-    topics = cluster_settings.topic_defaults(config) if kind == CLUSTER else config
+    topic_settings = cluster_settings.topic_defaults(config) if kind == CLUSTER else config
     # Compare local retention with total retention only if both are set.
-    unknown = {
-        f"local.retention.{unit}": "-2" for unit in ("ms", "bytes") if f"retention.{unit}" not in topics
-    }
-    combined = {name: text for name, text in topics.items() if name not in unknown}
+    checked_alone = dict.fromkeys(
+        f"local.retention.{unit}" for unit in ("ms", "bytes") if f"retention.{unit}" not in topic_settings
+    )
+    combined = {name: text for name, text in topic_settings.items() if name not in checked_alone}
     topic_config.validate(combined, tiering=True)
-    for name in topics.keys() & unknown.keys():
-        topic_config.parse_value(name, topics[name])
+    for name in topic_settings.keys() & checked_alone.keys():
+        topic_config.parse_value(name, topic_settings[name])
     if kind == CLUSTER:
-        cluster_settings.validate({n: t for n, t in config.items() if n not in _TOPIC_DEFAULTS}, tiering=True)
+        cluster_only = {name: text for name, text in config.items() if name not in _TOPIC_DEFAULTS}
+        cluster_settings.validate(cluster_only, tiering=True)
     return dict(config)
 
 
 # -- CEL rules ----------------------------------------------------------------------------------------------------------
 
+# CEL has no local variables. The rules write `[value].all(x, condition)` or `[value].map(x, result)[0]` to name a value.
+# In them, `k` is a setting's name, `x` its text, `n` its number, and `u` the suffix with its unit.
+#
 # The API server limits the estimated cost of rules, based on the longest possible value. Kubernetes 1.30 assumes 3 MiB
 # regardless of maxLength, so the rules scan the whole value as rarely as possible.
+
 # Before about Kubernetes 1.33, status updates of an object that predates these rules fail unless the rules themselves
 # accept an unchanged value.
 _UNCHANGED = "oldSelf.orValue({}) == self"
@@ -94,72 +101,109 @@ _NUMBER = "[0-9]+([.][0-9]+)?"
 _FLOAT = "[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?"
 
 
+class _Condition(NamedTuple):
+    """What the value of one setting must satisfy."""
+
+    expression: str
+    """A CEL condition on the string `x`."""
+    advice: str
+    """What to write instead of an invalid value, for the error message."""
+
+
 def rules(table: Table) -> list[dict[str, str]]:
     """Return the CEL rules for a map of settings: one for the names, and one for each setting's value."""
-    hints: dict[str, list[str]] = {}
+    return [_rule_of_names(table), *(_rule_of(config) for config in table.values())]
+
+
+def _rule_of_names(table: Table) -> dict[str, str]:
+    """Return the rule that rejects an unknown name. Its message suggests the names with the same first four letters."""
+    names_by_prefix: dict[str, list[str]] = {}
     for name in table:
-        hints.setdefault(name[:4], []).append(name)
-    near = "{" + ", ".join(f"'{start}': '{' or '.join(names)}'" for start, names in hints.items()) + "}"
-    names = "[" + ", ".join(f"'{name}'" for name in table) + "]"
-    meant = "' (did you mean ' + h[h.filter(p, k.startsWith(p))[0]] + '?)'"
-    hint = f"[{near}].map(h, h.exists(p, k.startsWith(p)) ? {meant} : '')[0]"
-    of_names = {
+        names_by_prefix.setdefault(name[:4], []).append(name)
+    suggestions = _cel_map(
+        {prefix: f"'{' or '.join(similar)}'" for prefix, similar in names_by_prefix.items()}
+    )
+    names = _cel_strings(table)
+    # `h` is the map of suggestions, and `p` is one of its prefixes.
+    did_you_mean = "' (did you mean ' + h[h.filter(p, k.startsWith(p))[0]] + '?)'"
+    hint = f"[{suggestions}].map(h, h.exists(p, k.startsWith(p)) ? {did_you_mean} : '')[0]"
+    return {
         "rule": f"{_UNCHANGED} || self.all(k, k in {names})",
         "optionalOldSelf": "true",
         "reason": "FieldValueInvalid",
         "message": "unknown config name; Kafka's documentation of topic configurations has them all",
         "messageExpression": f"[self.filter(k, !(k in {names}))[0]].map(k, 'unknown config name: ' + k + {hint})[0]",
     }
-    return [of_names, *(_rule_of(config) for config in table.values())]
+
+
+def _cel_strings(texts: Iterable[str]) -> str:
+    """Return a CEL list of strings."""
+    return "[" + ", ".join(f"'{text}'" for text in texts) + "]"
+
+
+def _cel_map(expressions: Mapping[str, str]) -> str:
+    """Return a CEL map from strings to expressions."""
+    return "{" + ", ".join(f"'{key}': {expression}" for key, expression in expressions.items()) + "}"
 
 
 def _rule_of(config: TopicConfig) -> dict[str, str]:
-    holds, advice = (
-        _integer_condition(config)
-        if config.type in (ConfigType.INT, ConfigType.LONG)
-        else _non_integer_condition(config)
-    )
+    is_integer = config.type in (ConfigType.INT, ConfigType.LONG)
+    expression, advice = _integer_condition(config) if is_integer else _non_integer_condition(config)
     value = f"string(self['{config.name}']).replace(' ', '')"
     return {
-        "rule": f"{_UNCHANGED} || !('{config.name}' in self) || [{value}].all(x, {holds})",
+        "rule": f"{_UNCHANGED} || !('{config.name}' in self) || [{value}].all(x, {expression})",
         "optionalOldSelf": "true",
         "reason": "FieldValueInvalid",
         "message": f"{config.name}: write {advice}",
     }
 
 
-def _integer_condition(config: TopicConfig) -> tuple[str, str]:
-    """Return a CEL condition that the string `x` is an integer in range, and the advice for the error message."""
+def _integer_condition(config: TopicConfig) -> _Condition:
+    """Return the condition that `x` is an integer in range. A time or a size may have a unit, as in `7d` or `1Gi`."""
     unit = Unit.of(config.name)
-    bound = LONG_MAX if config.type is ConfigType.LONG else (1 << 31) - 1
-    most = bound if config.maximum is None else int(config.maximum)
-    least = -LONG_MAX if config.minimum is None else int(config.minimum)
-    in_range = f"{float(least)!r} <= n && n <= {float(most)!r}"
+    type_maximum = LONG_MAX if config.type is ConfigType.LONG else (1 << 31) - 1
+    maximum = type_maximum if config.maximum is None else int(config.maximum)
+    minimum = -LONG_MAX if config.minimum is None else int(config.minimum)
+
+    limits = []
+    if config.minimum is not None:
+        limits.append(f"at least {minimum}")
+    if maximum != LONG_MAX:
+        limits.append(f"at most {maximum}")
+    advice = f"{unit.advice}; {' and '.join(limits)}" if limits else unit.advice
+
+    in_range = f"{float(minimum)!r} <= n && n <= {float(maximum)!r}"
     if config.also_valid is not None:
         in_range = f"(n == {float(config.also_valid)!r} || {in_range})"
-    plain = _if_matches(_FLOAT, f"[double(x)].all(n, (n > 9.2e18 || n == double(int(n))) && {in_range})")
-    limits = [] if config.minimum is None else [f"at least {least}"]
-    limits += [] if most == LONG_MAX else [f"at most {most}"]
-    advice = "; ".join([unit.advice, " and ".join(limits)]) if limits else unit.advice
+    without_unit = _if_matches(
+        _FLOAT, f"[double(x)].all(n, (n > 9.2e18 || n == double(int(n))) && {in_range})"
+    )
     if unit is Unit.TIME:
-        above = ">" if least > 0 else ">="
-        days = _if_matches(f"{_NUMBER}[dw]", f"double(x.substring(0, x.size() - 1)) {above} 0.0")
-        shorter = _if_matches(f"({_NUMBER}(ms|[hms]))+", f"duration(x) {above} duration('0s')")
-        # CEL durations have no days or weeks.
-        other = f"({days} || {shorter})"
+        with_unit = _duration_expression(must_be_positive=minimum > 0)
     elif unit is Unit.SIZE:
-        factors = (
-            "{" + ", ".join(f"'{suffix}': {float(factor)!r}" for suffix, factor in unit.factors.items()) + "}"
-        )
-        suffixes = (
-            "[" + ", ".join(f"'{suffix}'" for suffix in sorted(unit.factors, key=len, reverse=True)) + "]"
-        )
-        number = f"double(x.substring(0, x.size() - u.size())) * {factors}[u]"
-        other = f"[{suffixes}.filter(u, x.endsWith(u))[0]].all(u, [{number}].all(n, n >= 0.0 && {in_range}))"
-        other = _if_matches(f"{_NUMBER}(b|[kmgtp]i?b?)", other)
+        with_unit = _size_expression(in_range)
     else:
-        return plain, advice
-    return f"[x.lowerAscii()].all(x, {_ENDS_WITH_DIGIT} ? {plain} : {other})", advice
+        return _Condition(without_unit, advice)
+    return _Condition(f"[x.lowerAscii()].all(x, {_ENDS_WITH_DIGIT} ? {without_unit} : {with_unit})", advice)
+
+
+def _duration_expression(*, must_be_positive: bool) -> str:
+    """Return a CEL condition that `x` is a duration such as `7d` or `1h30m`."""
+    comparison = ">" if must_be_positive else ">="
+    # CEL durations have no days or weeks.
+    days = _if_matches(f"{_NUMBER}[dw]", f"double(x.substring(0, x.size() - 1)) {comparison} 0.0")
+    shorter = _if_matches(f"({_NUMBER}(ms|[hms]))+", f"duration(x) {comparison} duration('0s')")
+    return f"({days} || {shorter})"
+
+
+def _size_expression(in_range: str) -> str:
+    """Return a CEL condition that `x` is a size such as `1gi`, whose number of bytes `n` satisfies `in_range`."""
+    factors = _cel_map({suffix: repr(float(factor)) for suffix, factor in Unit.SIZE.factors.items()})
+    # The longest suffix comes first, because `kib` also ends with `b`.
+    suffixes = _cel_strings(sorted(Unit.SIZE.factors, key=len, reverse=True))
+    number = f"double(x.substring(0, x.size() - u.size())) * {factors}[u]"
+    condition = f"[{suffixes}.filter(u, x.endsWith(u))[0]].all(u, [{number}].all(n, n >= 0.0 && {in_range}))"
+    return _if_matches(f"{_NUMBER}(b|[kmgtp]i?b?)", condition)
 
 
 def _if_matches(pattern: str, condition: str) -> str:
@@ -167,25 +211,30 @@ def _if_matches(pattern: str, condition: str) -> str:
     return f"(x.matches('^{pattern}$') && {condition})"
 
 
-def _non_integer_condition(config: TopicConfig) -> tuple[str, str]:
-    """Return a CEL condition on the string `x` for a non-integer setting, and the advice for the error message."""
+def _non_integer_condition(config: TopicConfig) -> _Condition:
+    """Return the condition for a boolean, a fraction, a string or a list."""
     if config.type is ConfigType.BOOLEAN:
-        return "x.lowerAscii() in ['true', 'false']", "true or false, in quotes"
+        return _Condition("x.lowerAscii() in ['true', 'false']", "true or false, in quotes")
     if config.type is ConfigType.DOUBLE:
         in_range = (
             f"double(x) >= {float(config.minimum or 0)!r} && double(x) <= {float(config.maximum or 0)!r}"
         )
-        return _if_matches(
-            _FLOAT, in_range
-        ), f'a number from {config.minimum} to {config.maximum}, in quotes: "0.5"'
+        advice = f'a number from {config.minimum} to {config.maximum}, in quotes: "0.5"'
+        return _Condition(_if_matches(_FLOAT, in_range), advice)
     if config.pattern is not None:
-        return f"x.matches('^({config.pattern[0]})?$')", config.pattern[1]
+        pattern, advice = config.pattern
+        return _Condition(f"x.matches('^({pattern})?$')", advice)
     if config.type is not ConfigType.LIST:
-        return f"x in [{', '.join(map(repr, config.choices))}]", f"one of {', '.join(config.choices)}"
-    item = "|".join(config.choices) or "[0-9]+:[0-9]+"
+        return _Condition(
+            f"x in [{', '.join(map(repr, config.choices))}]", f"one of {', '.join(config.choices)}"
+        )
     if config.choices:
-        return f"x.matches('^(({item})(,({item}))*)?$')", f"a list of {' and '.join(config.choices)}"
-    return f"x.matches('^([*]|{item}(,{item})*)?$')", "* or a list of partition:broker"
+        item = "|".join(config.choices)
+        return _Condition(
+            f"x.matches('^(({item})(,({item}))*)?$')", f"a list of {' and '.join(config.choices)}"
+        )
+    item = "[0-9]+:[0-9]+"
+    return _Condition(f"x.matches('^([*]|{item}(,{item})*)?$')", "* or a list of partition:broker")
 
 
 # -- writing the rules to the CRDs --------------------------------------------------------------------------------------
@@ -199,24 +248,34 @@ _WIDTH = 120
 def with_rules(definition: str, table: Table) -> str:
     """Return the text of a CustomResourceDefinition with its generated rules replaced by those for `table`."""
 
-    def block(found: re.Match[str]) -> str:
-        indent = found["indent"]
+    def block(match: re.Match[str]) -> str:
+        indent = match["indent"]
         lines = [_BEGIN, "x-kubernetes-validations:"]
         for rule in rules(table):
-            for number, (key, text) in enumerate(rule.items()):
-                start = f"  {'  ' if number else '- '}{key}: "
-                if key in ("reason", "optionalOldSelf"):
-                    lines.append(start + text)
-                    continue
-                lines.append(start + ">-")
-                width = _WIDTH - len(indent) - 6
-                wrapped = textwrap.wrap(text, width, break_long_words=False, break_on_hyphens=False)
-                lines += [f"      {line}" for line in wrapped]
-        return "".join(f"{indent}{line}\n" for line in (*lines, _END))
+            lines += _yaml_lines(rule, _WIDTH - len(indent))
+        lines.append(_END)
+        return "".join(f"{indent}{line}\n" for line in lines)
 
-    text, times = _BLOCK.subn(block, definition)
-    assert times == 1, "one map of settings in each definition"
+    text, block_count = _BLOCK.subn(block, definition)
+    assert block_count == 1, "one map of settings in each definition"
     return text
+
+
+def _yaml_lines(rule: Mapping[str, str], width: int) -> list[str]:
+    """Return a rule as an item of a YAML list. Its expressions and messages are folded to fit into `width`."""
+    text_indent = " " * 6
+    lines = []
+    for position, (key, text) in enumerate(rule.items()):
+        start = f"  - {key}: " if position == 0 else f"    {key}: "
+        if key in ("reason", "optionalOldSelf"):
+            lines.append(start + text)
+            continue
+        lines.append(start + ">-")
+        wrapped = textwrap.wrap(
+            text, width - len(text_indent), break_long_words=False, break_on_hyphens=False
+        )
+        lines += [text_indent + line for line in wrapped]
+    return lines
 
 
 def write_rules() -> None:

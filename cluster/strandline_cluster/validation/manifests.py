@@ -38,6 +38,7 @@ MAX_ENTRIES: Final = 500_000
 _LONG_BYTES: Final = 2**20
 """Larger files in a directory are parsed only if they mention the API group, because they may be data files."""
 _NEAR_GROUP: Final = 0.8
+"""The similarity from which an API group counts as a misspelling of Strandline's."""
 _QUOTE_ADVICE: Final = 'put it in quotes: "'
 
 _METADATA_FIELDS = (
@@ -51,7 +52,22 @@ _STRIMZI_KINDS: Final = {"Kafka": "Cluster", "KafkaTopic": "Topic", "KafkaUser":
 # Kafka's rule for topic names.
 _KAFKA_NAME = re.compile(r"[A-Za-z0-9._-]{1,249}")
 
-Signature = tuple[int, int, int]
+
+class Signature(NamedTuple):
+    """The attributes of a file that show whether it has changed."""
+
+    modified_ns: int
+    size_bytes: int
+    inode: int
+
+
+class _Location(NamedTuple):
+    """Where a manifest is in its file."""
+
+    document: int
+    """The index of the YAML document."""
+    path: str = ""
+    """The path inside that document, such as `items[2]` in a List. It is empty if the manifest is the whole document."""
 
 
 class ManifestKey(NamedTuple):
@@ -84,9 +100,11 @@ class Document:
     @property
     def key(self) -> ManifestKey:
         """The object that the manifest declares."""
-        metadata, reference = self.object["metadata"], self.object["spec"].get("clusterRef") or {}
+        metadata = self.object["metadata"]
         namespace = metadata.get("namespace")
-        is_foreign = namespace and reference.get("namespace", namespace) != namespace
+        cluster_ref = self.object["spec"].get("clusterRef") or {}
+        cluster_namespace = cluster_ref.get("namespace", namespace)
+        is_foreign = namespace and cluster_namespace != namespace
         return ManifestKey(self.object["kind"], metadata["name"], namespace if is_foreign else "")
 
 
@@ -97,6 +115,7 @@ class FolderContent:
     documents: list[Document] = field(default_factory=list)
     problems: list[Problem] = field(default_factory=list)
     foreign: list[str] = field(default_factory=list)
+    """A message for each file or document that was skipped, because it is not a Strandline object."""
     unclear: set[str] = field(default_factory=set)
     """Files without any Kubernetes object. An editor may be in the middle of writing them."""
     namespaces: dict[str, dict[str, str]] = field(default_factory=dict)
@@ -115,13 +134,11 @@ class FolderContent:
         """
         for document in other.documents:
             first = self._declared.setdefault(document.key, document)
-            if first is not document:
-                if allow_identical and first.object == document.object:
-                    continue
-                why = f"is declared in {first.file} too; keep one of them"
-                self.problems.append(Problem(why, "", str(document.key), document.file))
-                continue
-            self.documents.append(document)
+            if first is document:
+                self.documents.append(document)
+            elif not allow_identical or first.object != document.object:
+                message = f"is declared in {first.file} too; keep one of them"
+                self.problems.append(Problem(message, object_name=str(document.key), file=document.file))
         self.problems += other.problems
         self.foreign += other.foreign
         self.namespaces |= other.namespaces
@@ -148,21 +165,33 @@ def validate(manifest: Any, old: Mapping[str, Any] | None = None) -> dict[str, A
     kind = manifest["kind"]
     schema = definitions()[kind].schema
     problems += unknown_fields(manifest, schema)
-    plain = {key: value for key, value in manifest.items() if key != "status"}
-    result: dict[str, Any] = apply_defaults(plain, schema)
-    if kind == "Topic" and isinstance(spec := result.get("spec"), dict) and spec.get("replicas") is None:
+    without_status = {key: value for key, value in manifest.items() if key != "status"}
+    result: dict[str, Any] = apply_defaults(without_status, schema)
+    spec = result.get("spec")
+    if kind == "Topic" and isinstance(spec, dict) and spec.get("replicas") is None:
         # An empty value means unset, as it does for fields with a default.
         result["spec"] = {key: value for key, value in spec.items() if key != "replicas"}
     problems += schema_problems(kind, result)
     problems += duplicate_items(result, schema)
     if not problems:
-        previous = () if old is None else (apply_defaults(dict(old), schema),)
-        problems += config_problems(kind, result["spec"], old["spec"] if old is not None else None)
-        reported_fields = {problem.field for problem in problems}
-        problems += [p for p in rule_problems(result, schema, *previous) if p.field not in reported_fields]
+        problems = _value_problems(kind, result, old)
     if problems:
         raise ManifestError([problem.of(name) for problem in dict.fromkeys(problems)])
     return result
+
+
+def _value_problems(kind: str, manifest: dict[str, Any], old: Mapping[str, Any] | None) -> list[Problem]:
+    """Return the problems in `spec.config` and the broken CEL rules. `manifest` must match the schema."""
+    schema = definitions()[kind].schema
+    if old is None:
+        problems = list(config_problems(kind, manifest["spec"], None))
+        broken_rules = rule_problems(manifest, schema)
+    else:
+        problems = list(config_problems(kind, manifest["spec"], old["spec"]))
+        broken_rules = rule_problems(manifest, schema, apply_defaults(dict(old), schema))
+    # The rules check `spec.config` too, but their messages have less detail.
+    reported_fields = {problem.field for problem in problems}
+    return problems + [problem for problem in broken_rules if problem.field not in reported_fields]
 
 
 def _object_name(manifest: Any) -> str:
@@ -174,6 +203,7 @@ def _object_name(manifest: Any) -> str:
 
 
 def _envelope_problems(manifest: Any) -> Iterator[Problem]:
+    """Yield the problems in `apiVersion`, `kind` and `metadata`."""
     if not isinstance(manifest, dict) or not manifest.keys() & {"apiVersion", "kind"}:
         yield Problem("is not a Kubernetes object; it needs apiVersion, kind, metadata and spec")
         return
@@ -229,8 +259,16 @@ def _metadata_problems(metadata: Any, kind: str) -> Iterator[Problem]:
             continue
         for key, value in values.items():
             if not isinstance(value, str):
-                typed = "" if value is None else str(value).lower() if isinstance(value, bool) else value
-                yield Problem(f'must be a string; put it in quotes: "{typed}"', f"metadata.{mapping}[{key}]")
+                yield Problem(
+                    f'must be a string; put it in quotes: "{_as_text(value)}"', f"metadata.{mapping}[{key}]"
+                )
+
+
+def _as_text(value: Any) -> str:
+    """Return an unquoted value in the spelling of YAML."""
+    if value is None:
+        return ""
+    return str(value).lower() if isinstance(value, bool) else str(value)
 
 
 def _as_yaml(value: Any) -> str:
@@ -267,17 +305,22 @@ def load_text(data: str | bytes, file: str, *, in_folder: bool = False) -> Folde
         return content
     line_finder = _LineFinder(text)
     for number, manifest in enumerate(documents):
-        items = (
-            manifest.get("items") if isinstance(manifest, dict) and manifest.get("kind") == "List" else None
-        )
-        if isinstance(items, list):
-            for index, item in enumerate(items):
-                _load_one(item, file, content, line_finder, (number, f"items[{index}]"), in_folder=in_folder)
+        if _is_list(manifest):
+            for index, item in enumerate(manifest["items"]):
+                location = _Location(number, f"items[{index}]")
+                _load_one(item, file, content, line_finder, location, in_folder=in_folder)
         elif manifest is not None:
-            _load_one(manifest, file, content, line_finder, (number, ""), in_folder=in_folder)
+            _load_one(manifest, file, content, line_finder, _Location(number), in_folder=in_folder)
     if not (content.documents or content.problems or content.foreign or content.namespaces):
         content.unclear.add(file)
     return content
+
+
+def _is_list(document: Any) -> bool:
+    """Return whether a document is a Kubernetes List of manifests."""
+    if not isinstance(document, dict):
+        return False
+    return document.get("kind") == "List" and isinstance(document.get("items"), list)
 
 
 def _load_one(
@@ -285,22 +328,23 @@ def _load_one(
     file: str,
     content: FolderContent,
     line_finder: _LineFinder,
-    where: tuple[int, str],
+    location: _Location,
     *,
     in_folder: bool,
 ) -> None:
+    """Add a manifest to `content`: as a document, as the labels of a Namespace, as a skipped item, or as its problems."""
     version = str(manifest.get("apiVersion") or "") if isinstance(manifest, dict) else ""
     kind = manifest.get("kind") if isinstance(manifest, dict) else None
     if not version and in_folder and kind not in USER_KINDS:
         content.foreign.append(f"{file}: not a Kubernetes object")
         content.unclear.add(file)
         return
-    if (version, kind) == ("v1", NAMESPACE) and not any(
-        _metadata_problems(manifest.get("metadata"), NAMESPACE)
-    ):
-        labels = content.namespaces[manifest["metadata"]["name"]] = manifest["metadata"].get("labels") or {}
-        if labels:  # They select tenants.
-            return
+    is_namespace = version == "v1" and kind == NAMESPACE
+    if is_namespace and not any(_metadata_problems(manifest.get("metadata"), NAMESPACE)):
+        labels = manifest["metadata"].get("labels") or {}
+        content.namespaces[manifest["metadata"]["name"]] = labels
+        if labels:
+            return  # The labels select tenants. A Namespace without labels is reported as skipped below.
     if version and not _is_our_group(version, kind):
         hint = _conversion_hint(kind) if version.startswith("kafka.strimzi.io/") else ""
         content.foreign.append(f"{file}: {kind} ({version}) is not a {GROUP} object{hint}")
@@ -310,9 +354,8 @@ def _load_one(
         given = frozenset(key for key, value in (manifest.get("spec") or {}).items() if value is not None)
         content.documents.append(Document(file, valid, given))
     except ManifestError as error:
-        number, prefix = where
         for problem in error.problems:
-            line, typed = line_finder.find(number, f"{prefix}.{problem.field}")
+            line, typed = line_finder.find(location.document, f"{location.path}.{problem.field}")
             # YAML has turned `no` into false and `010` into 8, but the quotes belong around what the user typed.
             start, advice, _ = problem.message.partition(_QUOTE_ADVICE)
             message = f'{start}{advice}{typed}"' if advice and typed is not None else problem.message
@@ -322,8 +365,10 @@ def _load_one(
 def _is_our_group(version: str, kind: object) -> bool:
     """Return whether an apiVersion has Strandline's group or, for a Strandline kind, a misspelled or missing group."""
     group, slash, _ = version.lower().partition("/")
-    if group == GROUP or kind not in USER_KINDS:
-        return group == GROUP
+    if group == GROUP:
+        return True
+    if kind not in USER_KINDS:
+        return False
     return not slash or difflib.SequenceMatcher(None, group, GROUP).ratio() >= _NEAR_GROUP
 
 
@@ -349,26 +394,59 @@ class _LineFinder:
                 self._documents = []
         if document >= len(self._documents):
             return 0, None
-        node, rest = self._documents[document], path
+        node = self._documents[document]
         line: int = node.start_mark.line + 1
-        while rest := rest.removeprefix("."):
-            if isinstance(node, yaml.MappingNode):
-                fields = [(key.value, key, value) for key, value in node.value if isinstance(key.value, str)]
-            elif isinstance(node, yaml.SequenceNode):
-                fields = [(str(index), item, item) for index, item in enumerate(node.value)]
-            else:
-                break
-            for name, key, value in fields:
-                after = rest.removeprefix(f"[{name}]") if rest[0] == "[" else rest.removeprefix(name)
-                if after != rest and after[:1] in ("", ".", "["):
-                    node, rest, line = value, after, key.start_mark.line + 1
+        remaining = path.removeprefix(".")
+        while remaining:
+            for child in _children(node):
+                after_child = _path_after(child.name, remaining)
+                if after_child is not None:
+                    node, line, remaining = child.node, child.line, after_child
                     break
             else:
-                break
-        return line, node.value if isinstance(node, yaml.ScalarNode) and not rest else None
+                return line, None  # The field is missing, so the line is that of its ancestor.
+        return line, node.value if isinstance(node, yaml.ScalarNode) else None
 
 
-FileCache = dict[Path, tuple[Signature, FolderContent]]
+class _Child(NamedTuple):
+    """A field of a YAML mapping, or an item of a YAML list with its index as the name."""
+
+    name: str
+    line: int
+    node: Any
+
+
+def _children(node: Any) -> list[_Child]:
+    import yaml
+
+    if isinstance(node, yaml.MappingNode):
+        return [
+            _Child(key.value, key.start_mark.line + 1, value)
+            for key, value in node.value
+            if isinstance(key.value, str)
+        ]
+    if isinstance(node, yaml.SequenceNode):
+        return [_Child(str(index), item.start_mark.line + 1, item) for index, item in enumerate(node.value)]
+    return []
+
+
+def _path_after(name: str, path: str) -> str | None:
+    """Return the rest of a path whose first field is `name` or `[name]`, or None if it has another first field."""
+    rest = path.removeprefix(f"[{name}]" if path.startswith("[") else name)
+    is_whole_field = not rest or rest.startswith((".", "["))
+    if rest == path or not is_whole_field:
+        return None
+    return rest.removeprefix(".")
+
+
+class _CachedFile(NamedTuple):
+    """The content of a file, which is valid while the file has this signature."""
+
+    signature: Signature
+    content: FolderContent
+
+
+FileCache = dict[Path, _CachedFile]
 
 
 def load_path(path: Path, known: FileCache | None = None) -> FolderContent:
@@ -384,21 +462,24 @@ def load_path(path: Path, known: FileCache | None = None) -> FolderContent:
         content.problems += error.problems
         return content
     in_folder = path.is_dir()
-    before = dict(known or {})
+    previous_cache = dict(known or {})
     if known is not None:
         known.clear()
     for file in files:
         name = str(file.relative_to(path)) if in_folder else str(path)
         try:
             status = file.stat()
-            signature = status.st_mtime_ns, status.st_size, status.st_ino
-            seen = before.get(file)
-            found = seen[1] if seen and seen[0] == signature else _load_file(file, name, in_folder=in_folder)
+            signature = Signature(status.st_mtime_ns, status.st_size, status.st_ino)
+            cached = previous_cache.get(file)
+            if cached is not None and cached.signature == signature:
+                file_content = cached.content
+            else:
+                file_content = _load_file(file, name, in_folder=in_folder)
             if known is not None:
-                known[file] = signature, found
+                known[file] = _CachedFile(signature, file_content)
         except OSError as error:
-            found = FolderContent(problems=[Problem(f"cannot be read: {error.strerror}", file=name)])
-        content.add(found)
+            file_content = FolderContent(problems=[Problem(f"cannot be read: {error.strerror}", file=name)])
+        content.add(file_content)
     return content
 
 
@@ -417,7 +498,7 @@ def manifest_files(path: Path) -> list[Path]:
         if path.exists():
             return [path]
         raise FileNotFoundError(f"{path}: no such file or directory")
-    files: dict[tuple[int, int], Path] = {}
+    files: dict[tuple[int, int], Path] = {}  # by device and inode
     waiting = [path]
     links: list[Path] = []  # Visited last, so that a directory is reported under its real name.
     visited: set[tuple[int, int]] = set()
@@ -437,7 +518,8 @@ def manifest_files(path: Path) -> list[Path]:
                     if entry.name.startswith("."):
                         continue
                     if _is_folder(entry):
-                        (links if entry.is_symlink() else waiting).append(Path(entry))
+                        queue = links if entry.is_symlink() else waiting
+                        queue.append(Path(entry))
                     elif Path(entry.name).suffix.lower() in MANIFEST_SUFFIXES:
                         _add_file(files, entry)
         except OSError as error:
@@ -457,13 +539,15 @@ def _add_file(files: dict[tuple[int, int], Path], entry: os.DirEntry[str]) -> No
     """Add a file unless it is already listed under another name. A dangling symlink is kept, so that it is reported."""
     try:
         status = entry.stat()
-        identity = status.st_dev, status.st_ino
     except OSError:
-        identity = -1, entry.inode()
-    other = files.get(identity)
-    if (identity[0] == -1 or entry.is_file()) and (
-        other is None or (other.is_symlink() and not entry.is_symlink())
-    ):
+        identity = -1, entry.inode()  # No device has this number, so the symlink itself is the file.
+    else:
+        if not entry.is_file():
+            return
+        identity = status.st_dev, status.st_ino
+    listed = files.get(identity)
+    # A file's real name replaces a symlink to it.
+    if listed is None or (listed.is_symlink() and not entry.is_symlink()):
         files[identity] = Path(entry)
 
 

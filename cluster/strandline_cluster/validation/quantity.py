@@ -60,15 +60,23 @@ def parse_duration_ms(text: str) -> int:
 
 def duration_in_words(time_ms: int) -> str:
     """Return `7 days` or `90 minutes`. A time that would need a count of 1,000 or more is rounded: `about 10 minutes`."""
-    units = [(name, _UNIT_MS[suffix]) for suffix, name in _UNIT_NAMES.items()]
-    fitting = [(name, unit_ms) for name, unit_ms in units if unit_ms <= time_ms] or [("second", 1_000)]
-    exact = [
-        (name, unit_ms) for name, unit_ms in fitting if time_ms % unit_ms == 0 and time_ms < 1000 * unit_ms
-    ]
-    name, unit_ms = (exact or fitting)[0]
+    unit = _unit_for(time_ms)
+    name, unit_ms = _UNIT_NAMES[unit], _UNIT_MS[unit]
     count = round(time_ms / unit_ms)
     words = f"{count} {name}" if count == 1 else f"{count} {name}s"
     return words if time_ms % unit_ms == 0 else f"about {words}"
+
+
+def _unit_for(time_ms: int) -> str:
+    """Return the largest unit that gives a whole count below 1,000, or else the largest unit that fits into the time."""
+    fitting = [unit for unit in _UNIT_NAMES if _UNIT_MS[unit] <= time_ms]
+    if not fitting:
+        return "s"
+    for unit in fitting:
+        count, remainder = divmod(time_ms, _UNIT_MS[unit])
+        if remainder == 0 and count < 1000:
+            return unit
+    return fitting[0]
 
 
 def size(count: int) -> str:

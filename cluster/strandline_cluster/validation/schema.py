@@ -43,6 +43,7 @@ _SHARED_KEYWORDS = (
 # What the CEL library raises for a failed evaluation: a missing key, a wrong type, a number that does not parse.
 EVALUATION_ERRORS = (RuntimeError, ValueError, TypeError, LookupError, ArithmeticError)
 _OLD_SELF = re.compile(r"\boldSelf\b")
+# Stands for a value that the old object does not have. None would be a JSON null.
 _ABSENT: Any = object()
 
 # The kinds that users write. The other kinds are internal.
@@ -77,7 +78,13 @@ class Problem:
 
 def visible(text: str) -> str:
     """Escape invisible characters and terminal control characters."""
-    return "".join(c if c.isprintable() or c == "\n" else c.encode("unicode_escape").decode() for c in text)
+    return "".join(map(_visible_character, text))
+
+
+def _visible_character(character: str) -> str:
+    if character.isprintable() or character == "\n":
+        return character
+    return character.encode("unicode_escape").decode()
 
 
 class ManifestError(ValueError):
@@ -132,7 +139,7 @@ def definitions_directory() -> Path:
 def parse_definition(document: dict[str, Any]) -> Definition:
     """Return the definition of a parsed CRD. Raises KeyError or StopIteration if it is not a Strandline CRD."""
     spec = document["spec"]
-    version = next(v for v in spec["versions"] if f"{GROUP}/{v['name']}" == API_VERSION)
+    version = next(entry for entry in spec["versions"] if f"{GROUP}/{entry['name']}" == API_VERSION)
     return Definition(
         kind=spec["names"]["kind"],
         plural=spec["names"]["plural"],
@@ -148,12 +155,12 @@ def definitions() -> dict[str, Definition]:
     import yaml
 
     loader = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
-    found: dict[str, Definition] = {}
+    by_kind: dict[str, Definition] = {}
     for path in sorted(definitions_directory().glob("*.yaml")):
         # A safe loader either way; the C one is ten times as fast.
         definition = parse_definition(yaml.load(path.read_bytes(), Loader=loader))  # noqa: S506
-        found[definition.kind] = definition
-    return found
+        by_kind[definition.kind] = definition
+    return by_kind
 
 
 def apply_defaults(value: Any, schema: Schema) -> Any:
@@ -264,7 +271,8 @@ def _validator(kind: str) -> Any:
 
 def schema_problems(kind: str, value: Any) -> Iterator[Problem]:
     """Yield the schema violations in `value`, one problem per field and keyword."""
-    for error in sorted(_validator(kind).iter_errors(value), key=lambda e: [str(p) for p in e.absolute_path]):
+    errors = _validator(kind).iter_errors(value)
+    for error in sorted(errors, key=lambda error: [str(part) for part in error.absolute_path]):
         path = ""
         for key in error.absolute_path:
             path = child_path(path, key)
@@ -272,6 +280,7 @@ def schema_problems(kind: str, value: Any) -> Iterator[Problem]:
 
 
 def _explain(keyword: str, expected: Any, value: Any, path: str, schema: Schema) -> Problem:
+    """Return the problem of a value that violates a JSON Schema keyword. `expected` is the keyword's value."""
     shown = _shown(value)
     match keyword:
         case "type":
@@ -301,6 +310,7 @@ def _explain(keyword: str, expected: Any, value: Any, path: str, schema: Schema)
 
 
 def _explain_type(expected: Any, value: Any) -> str:
+    # `expected` is one type, or a list such as ["null", "string"] whose last type is the one to recommend.
     wanted = _TYPE_NAMES[expected if isinstance(expected, str) else expected[-1]]
     if expected in ("string", _INT_OR_STRING) and isinstance(value, (bool, int, float)):
         text = str(value).lower() if isinstance(value, bool) else str(value)
@@ -322,10 +332,12 @@ def rule_problems(value: Any, schema: Schema, old: Any = _ABSENT, path: str = ""
 
     `value` must already be valid by the schema and defaulted: rules rely on types.
     """
-    if rules := schema.get("x-kubernetes-validations"):
-        context = _context({"self": value} if old is _ABSENT else {"self": value, "oldSelf": old})
+    rules = schema.get("x-kubernetes-validations")
+    if rules:
+        has_old = old is not _ABSENT
+        context = _context({"self": value, "oldSelf": old} if has_old else {"self": value})
         for rule in rules:
-            yield from _check(rule, context, path, has_old=old is not _ABSENT)
+            yield from _check(rule, context, path, has_old=has_old)
     if isinstance(value, dict):
         old_map = old if isinstance(old, dict) else {}
         properties: Schema = schema.get("properties", {})
@@ -335,41 +347,41 @@ def rule_problems(value: Any, schema: Schema, old: Any = _ABSENT, path: str = ""
             if isinstance(child, Mapping):
                 yield from rule_problems(item, child, old_map.get(key, _ABSENT), child_path(path, key))
     elif isinstance(value, list) and "items" in schema:
-        previous = _correlate(old, schema)
+        old_items = _correlate(old, schema)
         for index, item in enumerate(value):
-            old_item = previous.get(_list_key(item, schema), _ABSENT)
+            old_item = old_items.get(_list_key(item, schema), _ABSENT)
             yield from rule_problems(item, schema["items"], old_item, child_path(path, index))
 
 
 def _correlate(old: Any, schema: Schema) -> dict[tuple[Any, ...], Any]:
+    """Return the items of the old list by key. Only the items of a `map` list correspond to new items."""
     if not isinstance(old, list) or schema.get("x-kubernetes-list-type") != "map":
         return {}
     return {_list_key(item, schema): item for item in old}
 
 
 def _list_key(item: Any, schema: Schema) -> tuple[Any, ...]:
-    return (
-        tuple(item.get(key) for key in schema.get("x-kubernetes-list-map-keys", ()))
-        if isinstance(item, dict)
-        else ()
-    )
+    if not isinstance(item, dict):
+        return ()
+    return tuple(item.get(key) for key in schema.get("x-kubernetes-list-map-keys", ()))
 
 
 def _check(rule: Mapping[str, Any], context: Any, path: str, *, has_old: bool) -> Iterator[Problem]:
+    """Yield a problem if a CEL rule is broken or cannot be evaluated."""
     expression = rule["rule"]
     if rule.get("optionalOldSelf"):
         expression = with_optional(expression, has_value=has_old)
     elif not has_old and _OLD_SELF.search(expression):
-        return
-    where = path + rule.get("fieldPath", "")
+        return  # A transition rule needs an old value.
+    field = (path + rule.get("fieldPath", "")).lstrip(".")
+    message = rule.get("message", f"breaks the rule {expression}")
     try:
         holds = _compiled(expression).execute(context)
     except EVALUATION_ERRORS as error:
-        message = rule.get("message", f"breaks the rule {expression}")
-        yield Problem(f"{error} evaluating rule: {message}", where.lstrip("."))
+        yield Problem(f"{error} evaluating rule: {message}", field)
         return
     if holds is not True:
-        yield Problem(rule.get("message", f"breaks the rule {expression}"), where.lstrip("."))
+        yield Problem(message, field)
 
 
 @cache
@@ -402,13 +414,14 @@ def _compiled(expression: str) -> Any:
 
 
 def _quantity(text: str) -> str:
+    """Implement CEL's `quantity()`. Raises ValueError if the text is not a quantity."""
     parse_quantity(text)
     return text
 
 
 def _compare(left: str, right: str) -> int:
-    a, b = parse_quantity(left), parse_quantity(right)
-    return (a > b) - (a < b)
+    left_value, right_value = parse_quantity(left), parse_quantity(right)
+    return (left_value > right_value) - (left_value < right_value)
 
 
 def _is_quantity(text: str) -> bool:
