@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar
 
 from strandline_cluster.acl import AclRule, read_fail_closed
 from strandline_cluster.model.names import access_rules_name
@@ -16,6 +16,11 @@ MAX_RULES: Final = 500
 """Rules per AccessRules object. With the longest names, this is about half of etcd's size limit."""
 RESTORED_MANAGER: Final = "Restored/"
 """Followed by the name of a User, this is the source of that User's group configs between a restore and its return."""
+
+# Stands for the rules of an object whose `spec` or `spec.rules` cannot be read.
+_MALFORMED_RULE: Final = None
+
+_Entry = TypeVar("_Entry")
 
 
 class GroupDeclaration(NamedTuple):
@@ -31,7 +36,8 @@ class GroupDeclaration(NamedTuple):
     @classmethod
     def from_object(cls, obj: Object) -> GroupDeclaration:
         """Read an entry of `spec.groups`. Raises `MALFORMED`."""
-        name, principal, config = obj["name"], obj["principal"], dict(obj.get("config") or {})
+        name, principal = obj["name"], obj["principal"]
+        config = dict(obj.get("config") or {})
         if not all(isinstance(text, str) for text in (name, principal, *config.values())):
             raise ValueError("the name, the principal and the configs of a group must be strings")
         return cls(name, principal, config)
@@ -104,27 +110,20 @@ class AccessRules:
         Malformed rules are replaced by `acl.read_fail_closed`, and malformed quotas and groups are skipped.
         """
         metadata = obj["metadata"]
-        spec: Object = obj["spec"] if isinstance(obj.get("spec"), dict) else {"rules": [None]}
-        rules, given_quotas = spec.get("rules") or [], spec.get("quotas")
-        quotas = []
-        for quota in given_quotas if isinstance(given_quotas, list) else ():
-            with contextlib.suppress(*MALFORMED):
-                quotas.append(Quota.from_object(quota))
-        given_groups, groups = spec.get("groups"), []
-        for group in given_groups if isinstance(given_groups, list) else ():
-            with contextlib.suppress(*MALFORMED):
-                groups.append(GroupDeclaration.from_object(group))
+        spec: Object = obj["spec"] if isinstance(obj.get("spec"), dict) else {"rules": [_MALFORMED_RULE]}
+        stored_rules = spec.get("rules") or []
+        if not isinstance(stored_rules, list):
+            stored_rules = [_MALFORMED_RULE]
+        rules: list[AclRule] = []
+        for stored_rule in stored_rules:
+            rules += read_fail_closed(stored_rule)
         return cls(
             cluster=(metadata.get("labels") or {}).get(LABEL_CLUSTER) or metadata["name"].partition(".")[0],
             managed_by=str(spec.get("managedBy", "")),
-            rules=tuple(
-                rule
-                for stored in (rules if isinstance(rules, list) else [None])
-                for rule in read_fail_closed(stored)
-            ),
+            rules=tuple(rules),
             part=spec.get("part", 0),
-            quotas=tuple(quotas),
-            groups=tuple(groups),
+            quotas=_well_formed(spec.get("quotas"), Quota.from_object),
+            groups=_well_formed(spec.get("groups"), GroupDeclaration.from_object),
             uid=metadata.get("uid", ""),
             resource_version=metadata.get("resourceVersion", ""),
         )
@@ -135,13 +134,15 @@ class AccessRules:
             raise ValueError(
                 f"{self.managed_by} has {len(self.rules)} access rules; at most {MAX_RULES} are allowed"
             )
-        return {
-            "managedBy": self.managed_by,
-            **({"part": self.part} if self.part else {}),
-            "rules": [rule.to_object() for rule in self.rules],
-            **({"quotas": [quota.to_object() for quota in self.quotas]} if self.quotas else {}),
-            **({"groups": [group.to_object() for group in self.groups]} if self.groups else {}),
-        }
+        spec: dict[str, Any] = {"managedBy": self.managed_by}
+        if self.part:
+            spec["part"] = self.part
+        spec["rules"] = [rule.to_object() for rule in self.rules]
+        if self.quotas:
+            spec["quotas"] = [quota.to_object() for quota in self.quotas]
+        if self.groups:
+            spec["groups"] = [group.to_object() for group in self.groups]
+        return spec
 
     def to_object(self) -> Object:
         """Return the object as `new_object` does."""
@@ -153,3 +154,14 @@ class AccessRules:
             uid=self.uid,
             resource_version=self.resource_version,
         )
+
+
+def _well_formed(entries: object, parse: Callable[[Any], _Entry]) -> tuple[_Entry, ...]:
+    """Parse the entries of a list, and skip the malformed ones. A value that is not a list has no entries."""
+    if not isinstance(entries, list):
+        return ()
+    parsed = []
+    for entry in entries:
+        with contextlib.suppress(*MALFORMED):
+            parsed.append(parse(entry))
+    return tuple(parsed)

@@ -25,23 +25,23 @@ class Authorization(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Cluster(DeclaredObject):
-    """A Cluster object.
-
-    `config` is `spec.config` with string values, and `spec` is the whole spec. With `rebalance_automatic`, partitions
-    spread to new brokers automatically. `cordoned` brokers get no new replicas, and `drained` brokers lose all of theirs.
-    Both keep running.
-    """
+    """A Cluster object."""
 
     replicas: int
     flush: str
     kafka_admin: str
     config: dict[str, str]
+    """`spec.config`, with every value as a string."""
     deletion_policy: str
     spec: dict[str, Any]
+    """The whole spec."""
     status: dict[str, Any]
     rebalance_automatic: bool = True
+    """Whether partitions spread to new brokers automatically."""
     cordoned: frozenset[int] = frozenset()
+    """The brokers that keep running, but get no new replicas."""
     drained: frozenset[int] = frozenset()
+    """The brokers that keep running, but lose all their replicas."""
 
     @property
     def rebalance_by_load(self) -> bool:
@@ -82,10 +82,12 @@ class Cluster(DeclaredObject):
             return None
         if not isinstance(given, dict) or given.get("type", "simple") != "simple":
             return Authorization()
-        users, allow = given.get("superUsers") or [], given.get("allowEveryoneIfNoAclFound", False)
-        if not (isinstance(users, list) and isinstance(allow, bool)):
+        users = given.get("superUsers") or []
+        allow_if_no_rule = given.get("allowEveryoneIfNoAclFound", False)
+        if not (isinstance(users, list) and isinstance(allow_if_no_rule, bool)):
             return Authorization()
-        return Authorization(frozenset(f"User:{str(user).removeprefix('User:')}" for user in users), allow)
+        principals = frozenset(f"User:{str(user).removeprefix('User:')}" for user in users)
+        return Authorization(principals, allow_if_no_rule)
 
     @classmethod
     def from_object(cls, obj: Object) -> Cluster:

@@ -67,61 +67,64 @@ class BucketStamp(NamedTuple):
     @classmethod
     def parse(cls, text: str) -> BucketStamp:
         """Read `<number>-<token>`, or an empty string as the lowest stamp. Raises ValueError."""
+        if not text:
+            return cls()
         number, _, token = text.partition("-")
-        return cls(int(number), token) if text else cls()
+        return cls(int(number), token)
 
 
 @dataclass(frozen=True, slots=True)
 class ClusterState:
     """The cluster id, the next producer id block, dynamic configs, and the topics whose data may be deleted.
 
-    `cluster_id` is the UID of the original Cluster object, and is empty until the operator sets it. It survives deletion
-    and recreation of that object, because clients, volumes and the bucket identify the cluster by it.
-
-    `next_producer_id_block` counts blocks, see `strandline_broker.coordinator.producer_ids`. `broker_configs` is keyed by
-    decimal broker id or `ALL_BROKERS`, and `group_configs` by group id. Brokers delete a topic's data only if its id is in
-    `purged_topic_ids`, never because a PartitionSet is absent.
-
-    Some fields are stored as annotations. `auto_create_topics` applies if `auto.create.topics.enable` is not set. Only new
-    clusters on Kubernetes get that annotation, so older ones keep their behavior. `users_version` changes whenever user
-    credentials do (`cluster.user_credentials`). `uses_transactions` is set once a producer needs `__transaction_state`,
-    and `uses_share_groups` once a group needs `__share_group_state`. `flush` is the state of the newest flush
-    (`cluster.flush`), `restore_point` that of the restore points (`cluster.restore_points`), and `suspension` that of
-    `spec.suspended` (`cluster.suspension`).
-
-    `tenants` records the prefixes that the operator has granted (`cluster.tenancy`), also as an annotation.
-    `client_users` is the annotation in which the operator lists the users of Kafka clients, to notice their loss.
-
-    `leaving` holds the brokers that are being emptied for removal, by id. `spread_over` holds the brokers over which
-    partitions were last spread, so any other broker is new. It is None if an older version ran the cluster.
-
-    `restore` is the progress of `spec.bootstrap`, and `restored_at_ms` is 0 unless the cluster was restored from a bucket.
-    With `needs_authorization`, no StatefulSet is created for a Cluster without authorization. These are annotations too.
+    `spec_object` lists the fields that are stored in the spec. The remaining state is stored in annotations.
     """
 
     cluster: str
+    # The number of the next block of producer ids (`strandline_broker.coordinator.producer_ids`).
     next_producer_id_block: int = 0
+    # Dynamic configs, by decimal broker id or `ALL_BROKERS`.
     broker_configs: dict[str, dict[str, str]] = field(default_factory=dict)
+    # Dynamic configs, by group id.
     group_configs: dict[str, dict[str, str]] = field(default_factory=dict)
+    # Brokers delete a topic's data only if its id is listed here, never because a PartitionSet is absent.
     purged_topic_ids: tuple[UUID, ...] = ()
+    # The UID of the original Cluster object, or empty until the operator sets it. It survives deletion and recreation of
+    # that object, because clients, volumes and the bucket identify the cluster by it.
     cluster_id: str = ""
+    # Applies if `auto.create.topics.enable` is not set. Only new clusters on Kubernetes get the annotation, so older ones
+    # keep their behavior.
     auto_create_topics: bool = True
+    # The brokers that are being emptied for removal, by id.
     leaving: dict[int, Leaving] = field(default_factory=dict)
+    # The brokers over which partitions were last spread, so any other broker is new. None if an older version ran the
+    # cluster.
     spread_over: frozenset[int] | None = None
+    # Changes whenever user credentials do (`cluster.user_credentials`).
     users_version: str = ""
+    # Set once a producer needs `__transaction_state`.
     uses_transactions: bool = False
+    # Set once a group needs `__share_group_state`.
     uses_share_groups: bool = False
+    # The prefixes that the operator has granted to tenants (`cluster.tenancy`).
     tenants: str = ""
+    # Whether the stored object has `metadata.annotations`. A JSON patch can add an annotation only if that map exists.
     has_annotations: bool = field(default=False, compare=False)
+    # The state of the newest flush (`cluster.flush`).
     flush: str = ""
+    # The state of the restore points (`cluster.restore_points`).
     restore_point: str = ""
+    # The state of `spec.suspended` (`cluster.suspension`).
     suspension: str = ""
+    # The progress of `spec.bootstrap`.
     restore: RestoreStatus | None = None
+    # When the cluster was restored from a bucket, or 0.
     restored_at_ms: int = 0
     # The earlier time to which the cluster was restored, if any (design 7.9).
     restored_as_of: str = ""
     # A temporary cluster applies no retention, because its records may have expired before they are copied.
     is_temporary: bool = False
+    # If set, the operator creates no StatefulSet for a Cluster without authorization.
     needs_authorization: bool = False
     # The current or last recovery from an older store, and the newest bucket stamp (design section 11). Annotations.
     recovery: Recovery = field(default_factory=Recovery)
@@ -133,6 +136,7 @@ class ClusterState:
     approved_defaults: str = ""
     # The ids of the lost topics that were given up, oldest first. Unlike a purge, this lets no broker delete records.
     abandoned_topics: str = ""
+    # The users of Kafka clients. The operator lists them here to notice their loss.
     client_users: str = ""
     generation: int = 0
     uid: str = ""
@@ -158,6 +162,7 @@ class ClusterState:
         """Read a stored object. Raises `MALFORMED`."""
         metadata, spec = obj["metadata"], obj["spec"]
         annotations = metadata.get("annotations") or {}
+        restore = RestoreStatus(annotations.get(ANNOTATION_RESTORE, ""))
         return cls(
             cluster=(metadata.get("labels") or {}).get(LABEL_CLUSTER, metadata["name"]),
             next_producer_id_block=spec.get("nextProducerIdBlock", 0),
@@ -179,13 +184,10 @@ class ClusterState:
             has_annotations="annotations" in metadata,
             uses_transactions=annotations.get(ANNOTATION_USES_TRANSACTIONS) == "true",
             uses_share_groups=annotations.get(ANNOTATION_USES_SHARE_GROUPS) == "true",
-            restore=RestoreStatus(annotations[ANNOTATION_RESTORE])
-            if ANNOTATION_RESTORE in annotations
-            else None,
+            restore=restore if ANNOTATION_RESTORE in annotations else None,
             needs_authorization=annotations.get(ANNOTATION_NEEDS_AUTHORIZATION) == "true",
             restored_at_ms=_time_ms(annotations.get(ANNOTATION_RESTORED_AT, "")),
-            restored_as_of=annotations.get(ANNOTATION_RESTORED_AS_OF)
-            or RestoreStatus(annotations.get(ANNOTATION_RESTORE, "")).as_of,
+            restored_as_of=annotations.get(ANNOTATION_RESTORED_AS_OF) or restore.as_of,
             is_temporary=annotations.get(ANNOTATION_TEMPORARY) == "true",
             recovery=Recovery.parse(annotations.get(ANNOTATION_RECOVERY, "")),
             bucket_conflict=annotations.get(ANNOTATION_BUCKET_CONFLICT, ""),
@@ -204,15 +206,19 @@ class ClusterState:
 
         Every field that may change is present, so that patches can test and replace it.
         """
-        return {
+        spec: dict[str, Any] = {
             "nextProducerIdBlock": self.next_producer_id_block,
             "brokerConfigs": {key: dict(value) for key, value in self.broker_configs.items()},
             "groupConfigs": {key: dict(value) for key, value in self.group_configs.items()},
             "purgedTopicIds": [str(topic_id) for topic_id in self.purged_topic_ids],
-            **({"clusterId": self.cluster_id} if self.cluster_id else {}),
-            **({"leaving": leaving_object(self.leaving)} if self.leaving else {}),
-            **({"spreadOver": sorted(self.spread_over)} if self.spread_over is not None else {}),
         }
+        if self.cluster_id:
+            spec["clusterId"] = self.cluster_id
+        if self.leaving:
+            spec["leaving"] = leaving_object(self.leaving)
+        if self.spread_over is not None:
+            spec["spreadOver"] = sorted(self.spread_over)
+        return spec
 
     def to_object(self) -> Object:
         """Return the object as `new_object` does."""
@@ -272,7 +278,10 @@ def _time_ms(text: str) -> int:
 
 def leaving_object(leaving: Mapping[int, Leaving]) -> dict[str, Any]:
     """Return the JSON shape of `ClusterState.leaving`."""
-    return {
-        str(broker_id): {"round": entry.round, **({"removing": True} if entry.removing else {})}
-        for broker_id, entry in sorted(leaving.items())
-    }
+    by_broker: dict[str, Any] = {}
+    for broker_id, entry in sorted(leaving.items()):
+        fields: dict[str, Any] = {"round": entry.round}
+        if entry.removing:
+            fields["removing"] = True
+        by_broker[str(broker_id)] = fields
+    return by_broker

@@ -1,8 +1,8 @@
 """Reads from a Topic's metadata whether a manifest was applied to it, and what that manifest declares. Pure.
 
-Applying a manifest to an existing object leaves the fields alone that the manifest omits. So a Topic that a Kafka client
-created keeps the client's label and settings after it has moved into Git, and only the traces of the apply tell them from
-the manifest's own:
+A Topic that a Kafka client creates has the label `strandline.io/created-by` (the *clients' label*) and the client's
+settings. A user may later apply a manifest for the same Topic, for example from Git. The object then keeps every field that
+the manifest omits, so its fields alone do not show what the manifest declares. Each tool leaves a trace that does:
 
     tool                                  trace                                    shows the manifest's fields
     server-side apply (Flux, Helm 4)      an `Apply` entry in `managedFields`      yes
@@ -62,15 +62,18 @@ def needs_managed_fields(metadata: Mapping[str, Any]) -> bool:
 
 def read_manifest(meta: ObjectMeta, managed_fields: ManagedFields) -> AppliedManifest | None:
     """Return the manifest that was applied to a Topic, or None if the Topic has no trace of an apply."""
-    foreign = [entry for entry in managed_fields if not _is_own(entry)]
+    by_other_tools = [entry for entry in managed_fields if not _is_own(entry)]
     # An apply without a spec only sets metadata or the status, as policy engines do.
-    applies = [entry for entry in foreign if entry.get("operation") == "Apply" and _owns(entry, "spec")]
+    applies = [
+        entry for entry in by_other_tools if entry.get("operation") == "Apply" and _owns(entry, "spec")
+    ]
     if applies:
         return _declared_by(applies)
-    if (manifest := _read_last_applied(meta)) is not None:
+    manifest = _read_last_applied(meta)
+    if manifest is not None:
         return manifest
     if _has_mark(meta, (_HELM_RELEASE, *_ARGO_CD_MARKS, *_FLUX_MARKS)):
-        return _declared_by(foreign)
+        return _declared_by(by_other_tools)
     return None
 
 
@@ -113,7 +116,12 @@ def _read_last_applied(meta: ObjectMeta) -> AppliedManifest | None:
 
 
 def _declared_by(entries: ManagedFields) -> AppliedManifest:
-    keys = {key for entry in entries for key in _fields_at(entry, "spec", "config") or () if key != "."}
+    """Return the manifest that consists of the fields that these entries of `managedFields` own."""
+    keys: set[str] = set()
+    for entry in entries:
+        # A key is `f:<name>` for a field, or `.` for the map itself.
+        owned = _fields_at(entry, "spec", "config") or {}
+        keys.update(key for key in owned if key != ".")
     return AppliedManifest(
         has_client_label=any(_owns(entry, "metadata", "labels", LABEL_CREATED_BY) for entry in entries),
         config_keys=frozenset(key.removeprefix("f:") for key in keys),
@@ -121,6 +129,7 @@ def _declared_by(entries: ManagedFields) -> AppliedManifest:
 
 
 def _is_own(entry: Mapping[str, Any]) -> bool:
+    """Return whether an entry of `managedFields` is that of a Strandline component."""
     return str(entry.get("manager", "")).startswith(_OWN_MANAGERS)
 
 

@@ -88,25 +88,6 @@ class BrokerIdentity(NamedTuple):
 class BrokerLease:
     """A broker's Lease. `generation` is the log generation (design section 3.2), in [1, 2**53).
 
-    `writable` is False while the broker cannot write to its disk, and `full` is True if the cause is lack of space.
-
-    `storage`, `unopened` and `stuck_transactions` are informational. `unopened` lists the partitions that the broker should
-    lead but whose logs it cannot open (`format_partitions`). `stuck_transactions` describes the transactions that it
-    coordinates and cannot complete.
-
-    `flush` is the broker's progress in the last flush (`cluster.flush`).
-
-    `retired` is the round (`Leaving`) in which the broker found that no partition lists it, or 0. Until that round ends,
-    the broker takes no role, even after a restart or if a partition lists it again.
-
-    `obeys_rules` is True if the broker enforces ACLs when the Cluster enables authorization. Older versions do not.
-
-    `transaction_version` is the highest version that the broker supports, or 0 if it does not support transactions.
-
-    `format_version` is the highest format version that the broker supports. It stays valid while the broker is down.
-
-    `certificate` identifies the broker to its peers (DER in base64). It is empty if inter-broker traffic is unencrypted.
-
     An older version leaves unknown annotations in place when it takes over a Lease. The annotations therefore record the
     incarnation that wrote them, and the capabilities in them are ignored if another incarnation holds the Lease.
     """
@@ -118,17 +99,29 @@ class BrokerLease:
     rack: str | None = None
     state: BrokerPhase = BrokerPhase.STARTING
     http: Endpoint | None = None
+    # False while the broker cannot write to its disk.
     writable: bool = True
+    # Whether the broker cannot write because the disk lacks space.
     full: bool = False
+    # Informational: the state of the bucket and the disk.
     storage: StorageReport = EMPTY_STORAGE_REPORT
+    # Informational: the partitions that the broker should lead but whose logs it cannot open (`format_partitions`).
     unopened: str = ""
     node: str | None = None
+    # The round (`Leaving`) in which the broker found that no partition lists it, or 0. Until that round ends, the broker
+    # takes no role, even after a restart or if a partition lists it again.
     retired: int = 0
+    # Whether the broker enforces ACLs when the Cluster enables authorization. Older versions do not.
     obeys_rules: bool = False
+    # The highest version that the broker supports, or 0 if it does not support transactions.
     transaction_version: int = 0
+    # Informational: the transactions that the broker coordinates and cannot complete.
     stuck_transactions: str = ""
+    # The broker's progress in the last flush (`cluster.flush`).
     flush: str = ""
+    # The highest format version that the broker supports. It stays valid while the broker is down.
     format_version: int = FORMAT_2
+    # Identifies the broker to its peers (DER in base64). It is empty if inter-broker traffic is unencrypted.
     certificate: str = ""
     # The copy of the volume's stamp, or 0 if there is none, and the id of that volume (design section 11.4).
     stamp: int = 0
@@ -181,7 +174,10 @@ class BrokerLease:
         http = annotations.get(ANNOTATION_HTTP)
         incarnation = spec.get("holderIdentity") or ""
         format_version = _announced_format_version(annotations, spec.get("leaseTransitions", 0))
-        up_to_date = not incarnation or annotations.get(ANNOTATION_INCARNATION, incarnation) == incarnation
+        written_by = annotations.get(ANNOTATION_INCARNATION, incarnation)
+        up_to_date = not incarnation or written_by == incarnation
+        # A broker does not overwrite the annotations of a later format version, so those may be a former holder's.
+        stuck = annotations.get(ANNOTATION_STUCK_TRANSACTIONS, "") if format_version >= FORMAT_5 else ""
         frozen = annotations.get(ANNOTATION_FROZEN_VIEW) if format_version >= FORMAT_7 else None
         default_factor = annotations.get(ANNOTATION_DEFAULT_FACTOR) if format_version >= FORMAT_8 else None
         losses = annotations.get(ANNOTATION_LOST_SLICES) if format_version >= FORMAT_8 else None
@@ -202,9 +198,7 @@ class BrokerLease:
             obeys_rules=up_to_date and annotations.get(ANNOTATION_OBEYS_RULES) == "true",
             transaction_version=int(annotations.get(ANNOTATION_TRANSACTIONS) or 0) if up_to_date else 0,
             format_version=format_version,
-            stuck_transactions=annotations.get(ANNOTATION_STUCK_TRANSACTIONS, "")
-            if format_version >= FORMAT_5
-            else "",
+            stuck_transactions=stuck,
             flush=annotations.get(ANNOTATION_FLUSH_REPORT, ""),
             certificate=(annotations.get(ANNOTATION_CERTIFICATE) or "") if up_to_date else "",
             stamp=int(annotations.get(ANNOTATION_STAMP) or 0) if format_version >= FORMAT_7 else 0,
@@ -299,41 +293,57 @@ _MAX_RANGE_LENGTH: Final = 10_000
 
 def format_partitions(partitions: Iterable[tuple[str, int]]) -> str:
     """Format partitions as `orders:0-3,7 users:1`, truncating a very long list."""
-    numbers: dict[str, list[int]] = {}
+    numbers_by_topic: dict[str, list[int]] = {}
     for topic, number in partitions:
-        numbers.setdefault(topic, []).append(number)
+        numbers_by_topic.setdefault(topic, []).append(number)
     words: list[str] = []
     remaining = _MAX_UNOPENED_CHARACTERS
-    for topic, found in sorted(numbers.items()):
-        ranges: list[list[int]] = []
-        for number in sorted(found):
-            if ranges and ranges[-1][1] == number - 1:
-                ranges[-1][1] = number
-            else:
-                ranges.append([number, number])
-        shown = [f"{first}-{last}" if last > first else f"{first}" for first, last in ranges]
-        while shown and len(topic) + len(",".join(shown)) + 2 > remaining:
-            del shown[len(shown) // 2 :]
-        if not shown:
+    for topic, numbers in sorted(numbers_by_topic.items()):
+        ranges = _format_ranges(numbers)
+        # Drop the second half of the ranges until the word fits, with its colon and the space after it.
+        while ranges and len(topic) + len(",".join(ranges)) + 2 > remaining:
+            del ranges[len(ranges) // 2 :]
+        if not ranges:
             break
-        words.append(f"{topic}:{','.join(shown)}")
-        remaining -= len(words[-1]) + 1
+        word = f"{topic}:{','.join(ranges)}"
+        words.append(word)
+        remaining -= len(word) + 1
     return " ".join(words)
+
+
+def _format_ranges(numbers: Iterable[int]) -> list[str]:
+    """Return the runs of consecutive numbers, such as `0-3` and `7`."""
+    runs: list[range] = []
+    for number in sorted(numbers):
+        if runs and runs[-1].stop == number:
+            runs[-1] = range(runs[-1].start, number + 1)
+        else:
+            runs.append(range(number, number + 1))
+    return [f"{run[0]}-{run[-1]}" if len(run) > 1 else str(run[0]) for run in runs]
 
 
 def parse_partitions(text: str) -> dict[str, frozenset[int]]:
     """Parse the output of `format_partitions` into partitions by topic, skipping malformed parts."""
-    found: dict[str, frozenset[int]] = {}
+    numbers_by_topic: dict[str, frozenset[int]] = {}
     for word in text[:_MAX_UNOPENED_CHARACTERS].split():
         topic, _, ranges = word.partition(":")
         numbers: set[int] = set()
         for part in ranges.split(","):
-            first, _, last = part.partition("-")
-            if first.isdecimal() and (last or first).isdecimal():
-                numbers.update(range(int(first), min(int(last or first), int(first) + _MAX_RANGE_LENGTH) + 1))
+            numbers.update(_parse_range(part))
         if numbers:
-            found[topic] = frozenset(numbers)
-    return found
+            numbers_by_topic[topic] = frozenset(numbers)
+    return numbers_by_topic
+
+
+def _parse_range(text: str) -> range:
+    """Parse `0-3` or `7`. A malformed range is empty, and a very long one is truncated."""
+    first, _, last = text.partition("-")
+    if not last:
+        last = first
+    if not (first.isdecimal() and last.isdecimal()):
+        return range(0)
+    start = int(first)
+    return range(start, min(int(last), start + _MAX_RANGE_LENGTH) + 1)
 
 
 def http_endpoint(lease: BrokerLease, internal_listener: str) -> Endpoint | None:

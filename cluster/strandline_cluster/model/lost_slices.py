@@ -48,7 +48,8 @@ class LossReport:
     def of(cls, state_uid: str, lost: Iterable[LostSlice], abandoned: Collection[UUID]) -> LossReport:
         """Return the report of as many slices as fit, except those of abandoned topics."""
         listed: list[LostSlice] = []
-        omitted_partitions = characters = 0
+        omitted_partitions = 0
+        characters = 0
         for lost_slice in lost:
             if lost_slice.topic_id in abandoned:
                 continue

@@ -15,6 +15,8 @@ _HASH_LENGTH: Final = 10
 _NAMESPACE: Final = UUID("6d0a3c0e-5b57-4c0e-9a52-6f1b8a3c7d21")
 _DNS_1123_SUBDOMAIN: Final = re.compile(r"[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*")
 _MAX_NAME_LENGTH: Final = 253
+# The six bits that URL-safe base64 writes as a dash.
+_BASE64_DASH: Final = 62
 
 
 def is_object_name(name: str) -> bool:
@@ -88,6 +90,7 @@ def derive_topic_id(owner_uid: str, topic_name: str) -> UUID:
     """
     for attempt in range(64):
         topic_id = uuid5(_NAMESPACE, f"{owner_uid}\0{topic_name}\0{attempt}")
-        if topic_id.bytes[0] >> 2 != 62:
+        first_six_bits = topic_id.bytes[0] >> 2
+        if first_six_bits != _BASE64_DASH:
             return topic_id
     raise AssertionError("64 digests in a row started with the same six bits")

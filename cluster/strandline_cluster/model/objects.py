@@ -33,17 +33,14 @@ MALFORMED: Final = (KeyError, TypeError, ValueError, AttributeError)
 
 @dataclass(frozen=True, slots=True)
 class KindInfo:
-    """How the API server treats one kind.
-
-    `generation` is True if the server counts changes outside metadata and the status subresource, as it does for custom
-    resources but not for Leases. `status` is True if the kind has a status subresource. Ordinary writes then ignore the
-    status, and status writes ignore everything else.
-    """
+    """How the API server treats one kind."""
 
     api_version: str
     plural: str
     generation: bool
+    """Whether the server counts changes outside metadata and status. It does for custom resources, but not for Leases."""
     status: bool
+    """Whether the kind has a status subresource. Ordinary writes then ignore the status, and status writes the rest."""
     declared: bool = False
     """Users write this kind in manifests. The other kinds are the operator's and the brokers' records."""
     reconciler: str = ""

@@ -43,34 +43,32 @@ class ReplicaRef(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class PartitionState:
-    """The stored state of one partition.
+    """The stored state of one partition."""
 
-    `replicas` are broker ids in order of preference. During a reassignment they are the target followed by the brokers in
-    `removing`, and the new ones are also in `adding`. `target` is a requested reassignment that has not started, because
-    the controller limits how many run at once.
-
-    `leader` is -1 if there is none. `leader_incarnation` identifies the broker process that was given `leader_epoch`, so a
-    restarted leader sees a mismatch and waits. `recovering` means that an election may have lost records that the bucket
-    has, or that the partition was restored from the bucket. It stays set until a leader confirms that its log agrees with
-    the bucket (design section 3.3).
-
-    `previous` is the replica list from before a reassignment, to which a cancellation returns. It is empty if that list
-    equals `replicas` without `adding`. `overrides_factor` is the Topic's `spec.replicas` at the time when a Kafka client
-    gave this partition another number of replicas, or 0. The partition keeps that number until `spec.replicas` changes.
-    """
-
+    # Broker ids in order of preference. During a reassignment, its target replicas followed by those in `removing`.
     replicas: tuple[int, ...]
+    # The in-sync replicas.
     isr: tuple[ReplicaRef, ...]
     leader: int = NO_LEADER
     leader_epoch: int = 0
+    # The broker process that was given `leader_epoch`. A restarted leader sees a mismatch and waits.
     leader_incarnation: str = ""
     partition_epoch: int = 0
+    # The brokers in `replicas` that a running reassignment adds, and those that it removes.
     adding: tuple[int, ...] = ()
     removing: tuple[int, ...] = ()
+    # The eligible leader replicas (KIP-966).
     elr: tuple[ReplicaRef, ...] = ()
+    # A requested reassignment that has not started, because the controller limits how many run at once.
     target: tuple[int, ...] = ()
+    # An election may have lost records that the bucket has, or the partition was restored from the bucket. This stays set
+    # until a leader confirms that its log agrees with the bucket (design section 3.3).
     recovering: bool = False
+    # The replica list from before a reassignment, to which a cancellation returns. It is empty if that list equals
+    # `replicas` without `adding`.
     previous: tuple[int, ...] = ()
+    # The Topic's `spec.replicas` at the time when a Kafka client gave this partition another number of replicas, or 0.
+    # The partition keeps the client's number until `spec.replicas` changes.
     overrides_factor: int = 0
 
     @property
@@ -100,10 +98,7 @@ class PartitionState:
 
     def to_object(self) -> dict[str, Any]:
         """Return the JSON shape of one element of `spec.partitions`."""
-        # Rarely used fields are omitted, because brokers parse slices of a hundred partitions on every change.
-        waiting = {"target": list(self.target)} if self.target else {}
-        recovering = {"recovering": True} if self.recovering else {}
-        return {
+        obj: dict[str, Any] = {
             "replicas": list(self.replicas),
             "adding": list(self.adding),
             "removing": list(self.removing),
@@ -113,11 +108,17 @@ class PartitionState:
             "partitionEpoch": self.partition_epoch,
             "isr": [_ref_object(ref) for ref in self.isr],
             "elr": [_ref_object(ref) for ref in self.elr],
-            **waiting,
-            **recovering,
-            **({"previous": list(self.previous)} if self.previous else {}),
-            **({"overridesFactor": self.overrides_factor} if self.overrides_factor else {}),
         }
+        # Rarely used fields are omitted, because brokers parse slices of a hundred partitions on every change.
+        if self.target:
+            obj["target"] = list(self.target)
+        if self.recovering:
+            obj["recovering"] = True
+        if self.previous:
+            obj["previous"] = list(self.previous)
+        if self.overrides_factor:
+            obj["overridesFactor"] = self.overrides_factor
+        return obj
 
 
 @lru_cache(maxsize=4_096)
@@ -232,6 +233,7 @@ class PartitionSet:
     owner: TopicOwner | None = None
     # The annotation with the topic's `retention_grace.PendingChange`. Only the operator writes it, on the first slice.
     pending_retention: str = ""
+    # Whether the stored object has `metadata.annotations`. A JSON patch can add an annotation only if that map exists.
     has_annotations: bool = field(default=False, compare=False)
     # The target number of replicas, if the topic was created with the default. The operator writes it with the slice.
     default_factor: DefaultFactor | None = None
@@ -244,8 +246,8 @@ class PartitionSet:
         A cluster has thousands of partitions but few distinct states, so scans that do not need epochs use these groups.
         """
         if not self._groups:
-            counted: dict[object, int] = {}
-            first: dict[object, PartitionState] = {}
+            counts: dict[object, int] = {}
+            representatives: dict[object, PartitionState] = {}
             for state in self.partitions:
                 moves = (state.adding, state.removing, state.target, state.overrides_factor)
                 key = (
@@ -257,9 +259,9 @@ class PartitionSet:
                     moves,
                     state.recovering,
                 )
-                counted[key] = counted.get(key, 0) + 1
-                first.setdefault(key, state)
-            groups = tuple((first[key], number) for key, number in counted.items())
+                counts[key] = counts.get(key, 0) + 1
+                representatives.setdefault(key, state)
+            groups = tuple((representatives[key], count) for key, count in counts.items())
             # Caching is safe because the instance is immutable. A changed slice is a new instance.
             object.__setattr__(self, "_groups", groups)
         return self._groups
@@ -311,7 +313,8 @@ class PartitionSet:
         metadata, spec = obj["metadata"], obj["spec"]
         if partitions is None:
             partitions = tuple(map(_shared_state, map(orjson.dumps, spec["partitions"])))
-        default_replicas = (metadata.get("annotations") or {}).get(ANNOTATION_DEFAULT_REPLICAS)
+        annotations = metadata.get("annotations") or {}
+        default_replicas = annotations.get(ANNOTATION_DEFAULT_REPLICAS)
         return cls(
             name=metadata["name"],
             uid=metadata.get("uid", ""),
@@ -328,7 +331,7 @@ class PartitionSet:
             default_factor=DefaultFactor.from_annotation(default_replicas) if default_replicas else None,
             partitions=partitions,
             creation_timestamp=metadata.get("creationTimestamp") or "",
-            pending_retention=(metadata.get("annotations") or {}).get(ANNOTATION_PENDING_RETENTION, ""),
+            pending_retention=annotations.get(ANNOTATION_PENDING_RETENTION, ""),
             has_annotations="annotations" in metadata,
         )
 

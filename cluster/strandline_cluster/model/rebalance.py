@@ -36,13 +36,15 @@ class Move(NamedTuple):
 
     def to_object(self) -> dict[str, Any]:
         """Return the JSON shape of one element of `status.plan`."""
-        return {
+        obj: dict[str, Any] = {
             "topic": self.topic,
             "partition": self.partition,
             "from": list(self.before),
             "to": list(self.after),
-            **({"reason": self.reason} if self.reason else {}),
         }
+        if self.reason:
+            obj["reason"] = self.reason
+        return obj
 
 
 class RebalanceMode(StrEnum):
@@ -55,17 +57,17 @@ class RebalanceMode(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Rebalance(DeclaredObject):
-    """A Rebalance object. `leaving` lists the brokers to empty.
-
-    `plan` is None until it is computed, and immutable after that. Its first `begun` moves have been started or skipped.
-    """
+    """A Rebalance object."""
 
     cluster: str
     mode: RebalanceMode
     leaving: frozenset[int]
+    """The brokers to empty."""
     status: dict[str, Any]
     plan: tuple[Move, ...] | None
+    """None until the plan is computed. It is immutable after that."""
     begun: int
+    """How many moves at the start of `plan` have been started or skipped."""
 
     @property
     def ended(self) -> bool:

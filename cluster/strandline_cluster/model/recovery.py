@@ -1,7 +1,12 @@
 """The records of a recovery from an older cluster store (design section 11).
 
+After etcd is restored from a backup, the store can be older than what the brokers have already acted on.
+
 A broker that finds the store older than its own view of the cluster *freezes* that view, and announces a `FrozenView` in
 its Lease. The controller then starts a `Recovery` on the ClusterState. Both records are JSON in annotations.
+
+For each kind of object, the controller chooses a *donor*: the broker that writes its newer copies back to the store.
+Brokers do not write Topics, Users and the Cluster back, so the recovery is then *held* while those may still be old.
 
 An *era* is the time between two recoveries. Resource versions are comparable only within one era.
 """

@@ -26,26 +26,27 @@ FILLED_BY_LOCAL_DATA: Final = "local"
 
 @dataclass(frozen=True, slots=True)
 class StorageReport:
-    """A broker's report on its bucket and disk. Times are RFC 3339, or empty if they do not apply.
-
-    `bucket` is `Ready`, or a one-word reason why the bucket is unusable. It is empty without a bucket and before the first
-    check. `message` is the human-readable explanation. `conditional_writes` is whether the bucket supports them.
-
-    While the bucket is unreachable, `unreachable_since` is the time of its last response. `unprotected_since` is the write
-    time of the oldest record that was overdue for upload when the delay was detected. `stuck` counts the partitions led by
-    this broker whose tiering needs manual intervention. `producers` is `free`, `throttled` or `refused`.
-    `failing` names the operations that keep failing although the bucket responds. A change makes the operator poll the
-    broker's problems at once.
-    """
+    """A broker's report on its bucket and disk. Times are RFC 3339, or empty if they do not apply."""
 
     bucket: str = ""
+    """`Ready`, or a one-word reason why the bucket is unusable. Empty without a bucket and before the first check."""
     message: str = ""
+    """The human-readable explanation of `bucket`."""
     conditional_writes: bool = False
+    """Whether the bucket supports conditional writes."""
     unreachable_since: str = ""
+    """While the bucket is unreachable, the time of its last response."""
     unprotected_since: str = ""
+    """The write time of the oldest record that was overdue for upload when the delay was detected."""
     stuck: int = 0
+    """How many partitions that this broker leads need manual intervention in their tiering."""
     producers: str = PRODUCERS_FREE
+    """One of the `PRODUCERS` values."""
     failing: str = ""
+    """The operations that keep failing although the bucket responds.
+
+    A change makes the operator poll the broker's problems at once.
+    """
     filled_by: str = ""
     """One of the `FILLED_BY` values while producers are restricted. Earlier versions do not report it."""
 

@@ -134,12 +134,12 @@ class TableSpec:
             )
         keys = _mapping("spec.keys", spec.get("keys"), ("format",))
         return cls(
-            topic,
-            table,
-            _values(spec.get("values")),
-            _choice("spec.keys", keys, "format", KEY_FORMATS) or "bytes",
-            _commit_interval_ms(spec.get("commitInterval", DEFAULT_COMMIT_INTERVAL)),
-            tuple(_accepted_losses(spec)),
+            topic=topic,
+            table=table,
+            values=_values(spec.get("values")),
+            key_format=_choice("spec.keys", keys, "format", KEY_FORMATS) or "bytes",
+            commit_interval_ms=_commit_interval_ms(spec.get("commitInterval", DEFAULT_COMMIT_INTERVAL)),
+            accepted_losses=tuple(_accepted_losses(spec)),
         )
 
 
@@ -208,13 +208,23 @@ def _values(value: object) -> Values:
         return Values(format_name or "bytes", columns, on_incompatible=on_incompatible)
     if format_name is not None:
         raise TableSpecError(f"{path}: set either `format` or `schemaRegistry`")
-    path += ".schemaRegistry"
-    registry = _mapping(path, fields["schemaRegistry"], ("url", "secretName"))
+    return _registry_values(fields["schemaRegistry"], columns, on_incompatible)
+
+
+def _registry_values(value: object, columns: Struct | None, on_incompatible: OnIncompatible) -> Values:
+    path = "spec.values.schemaRegistry"
+    registry = _mapping(path, value, ("url", "secretName"))
     url = _text(path, registry, "url")
     if not re.fullmatch(r"https?://[^\s@,?#]+", url):
         raise TableSpecError(f"{path}.url: expected one URL without a password, such as http://registry:8081")
     secret = _text(path, registry, "secretName") if "secretName" in registry else None
-    return Values(None, columns, url, secret, on_incompatible)
+    return Values(
+        format=None,
+        columns=columns,
+        registry_url=url,
+        registry_secret=secret,
+        on_incompatible=on_incompatible,
+    )
 
 
 def _columns(value: object) -> Struct | None:
@@ -235,7 +245,7 @@ def _commit_interval_ms(value: object) -> int:
     try:
         interval_ms = parse_duration_ms(str(value))
     except ValueError:
-        interval_ms = 0
+        interval_ms = 0  # The range check below reports it.
     if not MIN_COMMIT_INTERVAL_MS <= interval_ms <= MAX_COMMIT_INTERVAL_MS:
         raise TableSpecError("spec.commitInterval: expected a duration from 1s to 1h, such as 10m")
     return interval_ms
@@ -243,10 +253,13 @@ def _commit_interval_ms(value: object) -> int:
 
 def _accepted_losses(spec: Mapping[str, Any]) -> Iterator[AcceptedLoss]:
     names = ("partition", "firstOffset", "lastOffset")
-    for path, entry in _entries(
-        "spec.acceptedLosses", spec.get("acceptedLosses"), names, MAX_ACCEPTED_LOSSES
-    ):
-        loss = AcceptedLoss(*(_number(path, entry, name) for name in names))
+    entries = _entries("spec.acceptedLosses", spec.get("acceptedLosses"), names, MAX_ACCEPTED_LOSSES)
+    for path, entry in entries:
+        loss = AcceptedLoss(
+            partition=_number(path, entry, "partition"),
+            first_offset=_number(path, entry, "firstOffset"),
+            last_offset=_number(path, entry, "lastOffset"),
+        )
         if loss.last_offset < loss.first_offset:
             raise TableSpecError(f"{path}.lastOffset: must not be below firstOffset")
         yield loss

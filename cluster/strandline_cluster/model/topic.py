@@ -1,4 +1,12 @@
-"""A read-only view of a Topic, with the fields that the operator and brokers need."""
+"""A read-only view of a Topic, with the fields that the operator and brokers need.
+
+A Topic has one of three origins, which decide whether it may manage a topic that another Topic names too:
+
+- A *declared* Topic was written or edited by a person.
+- A Topic *from a client* was created by a broker for a Kafka client. It has the label `strandline.io/created-by`, which
+  this module calls the *clients' label*.
+- A *placeholder* was created by a restore, in place of a declared Topic that has not been applied again.
+"""
 
 from __future__ import annotations
 
@@ -27,26 +35,27 @@ TOPIC_FINALIZER: Final = f"{GROUP}/topic"
 
 @dataclass(frozen=True, slots=True)
 class Topic(DeclaredObject):
-    """A Topic object.
-
-    `topic_name` is the name that Kafka clients use; `config` holds only what the user set, as the user wrote it.
-    Without `declares_replicas`, a new topic gets the default replication factor and an existing topic keeps its own.
-    `replicas` is then the number in the status, or 1.
-
-    `cluster` is `<namespace>/<name>` if the Cluster is in another namespace, so that a Cluster of the same name beside the
-    Topic never mistakes the Topic for its own.
-    """
+    """A Topic object."""
 
     cluster: str
+    """The Cluster's name, or `<namespace>/<name>` if the Cluster is in another namespace.
+
+    A Cluster of the same name in the Topic's namespace therefore never mistakes the Topic for its own.
+    """
     topic_name: str
+    """The name that Kafka clients use."""
     partitions: int
     replicas: int
+    """`spec.replicas`. If that is unset, the number in the status, or 1."""
     config: dict[str, str]
+    """Only the settings that the user set, as the user wrote them."""
     deletion_policy: str
     deletion_grace_period: str
     status: dict[str, Any]
     declares_replicas: bool = True
+    """Whether `spec.replicas` is set. If not, a new topic gets the default factor and an existing topic keeps its own."""
     shared_with: tuple[str, ...] = ()
+    """The tenants with read access."""
     manifest: AppliedManifest | None = None
     """The manifest that was applied to the object, if that has left a trace."""
     is_deleted_by_client: bool = False
@@ -124,21 +133,24 @@ class Topic(DeclaredObject):
     @classmethod
     def from_object(cls, obj: Object) -> Topic:
         """Read a Topic. Raises `MALFORMED`."""
-        meta, spec = ObjectMeta.from_object(obj), obj["spec"]
-        cluster, namespace = spec["clusterRef"]["name"], spec["clusterRef"].get("namespace")
-        is_foreign = namespace and meta.namespace and namespace != meta.namespace
+        meta = ObjectMeta.from_object(obj)
+        spec = obj["spec"]
+        status = obj.get("status") or {}
+        cluster = spec["clusterRef"]["name"]
+        cluster_namespace = spec["clusterRef"].get("namespace")
+        is_foreign = cluster_namespace and meta.namespace and cluster_namespace != meta.namespace
         managed_fields = obj["metadata"].get("managedFields") or ()
         return cls(
             meta=meta,
-            cluster=f"{namespace}/{cluster}" if is_foreign else cluster,
+            cluster=f"{cluster_namespace}/{cluster}" if is_foreign else cluster,
             shared_with=tuple(sorted(spec.get("sharedWith") or ())),
             topic_name=spec.get("topicName") or meta.name,
             partitions=spec.get("partitions", 1),
-            replicas=spec.get("replicas", (obj.get("status") or {}).get("replicas") or 1),
+            replicas=spec.get("replicas", status.get("replicas") or 1),
             config=config_strings(spec.get("config")),
             deletion_policy=spec.get("deletionPolicy", "Retain"),
             deletion_grace_period=spec.get("deletionGracePeriod", "24h"),
-            status=obj.get("status") or {},
+            status=status,
             declares_replicas="replicas" in spec,
             manifest=read_manifest(meta, managed_fields),
             is_deleted_by_client=is_deleted_by_client(meta, managed_fields),

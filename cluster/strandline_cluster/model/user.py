@@ -45,7 +45,8 @@ class User(DeclaredObject):
     def from_object(cls, obj: Object) -> User:
         """Read a User. Raises `MALFORMED`."""
         meta, spec = ObjectMeta.from_object(obj), obj["spec"]
-        username, authentication = spec.get("username") or meta.name, spec.get("authentication")
+        username = spec.get("username") or meta.name
+        authentication = spec.get("authentication")
         if spec.get("serviceAccountName"):
             authentication = authentication or {"type": "oauth"}
             # The user name that the API server reports for the service account's tokens.
