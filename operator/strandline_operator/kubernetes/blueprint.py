@@ -79,9 +79,10 @@ _MAX_LABEL_LENGTH: Final = 63
 
 # `kubectl rollout restart` owns this annotation, so the operator does not apply it.
 _RESTARTED_AT = "kubectl.kubernetes.io/restartedAt"
-# These settings describe the operator itself, and are excluded from the settings digest.
+# These settings do not describe the brokers' pods, and are excluded from the settings digest.
 _OWN_SETTINGS = (
     "image",
+    "table_image",
     "identity",
     "namespace",
     "own_namespace",

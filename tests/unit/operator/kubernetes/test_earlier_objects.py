@@ -39,6 +39,12 @@ def test_the_template_and_the_configuration_stay(case, image):
         assert "immutable" not in broker_config(objects)
 
 
+def test_a_new_image_for_tables_restarts_no_broker():
+    case = CASES[0]
+    settings = replace(SETTINGS, image="example.org/strandline:2.0.0", table_image="example.org/tables:2.0.0")
+    assert template(rebuilt(case["spec"], settings, case["objects"])) == template(case["objects"])
+
+
 @pytest.mark.parametrize("change", [{"image": "example.org/strandline:2.0.0"}, {"flush": "Replicated"}])
 def test_the_next_image_or_configuration_gets_an_immutable_config_map(change):
     objects = rebuilt(CASES[0]["spec"] | change, SETTINGS, CASES[0]["objects"])
