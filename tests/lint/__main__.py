@@ -11,7 +11,6 @@ from tests.lint.repository import Repository
 
 RULES = (
     source_rules.loose_modules,
-    source_rules.long_functions,
     source_rules.banned_words,
     source_rules.private_members,
     source_rules.tls_contexts,

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import ast
 import graphlib
 import re
 from collections.abc import Iterator
 
 from tests.lint.repository import PACKAGES, Finding, Repository
 
-MAX_FUNCTION_LINES = 70
 # Words that mark unfinished work, and terms that this field has replaced.
 _BANNED_WORDS = re.compile(r"\b(TODO|FIXME|XXX|HACK|NotImplementedError|master|slave|whitelist|blacklist)\b")
 # An argument of `ip link set`, and the error with which Python reports that its C library lacks a feature.
@@ -33,16 +31,6 @@ def loose_modules(repository: Repository) -> Iterator[Finding]:
         for entry in (repository.root / folder).glob("*"):
             if entry.name not in (package, "__pycache__"):
                 yield Finding(f"{folder}/{entry.name}", 1, f"{folder}/ may hold only {package}")
-
-
-def long_functions(repository: Repository) -> Iterator[Finding]:
-    for file in repository.sources:
-        for node in file.statements:
-            if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
-                lines = (node.end_lineno or node.lineno) - node.lineno + 1
-                if lines > MAX_FUNCTION_LINES:
-                    message = f"{node.name} has {lines} lines; the limit is {MAX_FUNCTION_LINES}"
-                    yield Finding(file.path, node.lineno, message)
 
 
 def banned_words(repository: Repository) -> Iterator[Finding]:

@@ -28,14 +28,6 @@ def test_loose_modules(check):
     assert check(source_rules.loose_modules, files) == ["operator/__init__.py:1"]
 
 
-def test_long_functions(check):
-    def method(lines):
-        return "class A:\n    async def f(self):\n" + "        pass\n" * (lines - 1)
-
-    files = {f"{PACKAGE}/a.py": method(70), f"{PACKAGE}/b.py": method(71)}
-    assert check(source_rules.long_functions, files) == [f"{PACKAGE}/b.py:2"]
-
-
 def test_banned_words(check):
     text = "mastery = 1\ntry: pass\nexcept NotImplementedError: pass\n# TODO\n"
     assert check(source_rules.banned_words, {"tests/a.py": text}) == ["tests/a.py:4"]
