@@ -83,6 +83,6 @@ def build_controllers(cluster: str, env: Environment) -> tuple[Controller, Tasks
     tasks["records"] = RecordChecker(controller, fetch, now_ms).run
     for kind, info in KINDS.items():
         if info.reconciler:
-            module = importlib.import_module(f"{__package__}.{info.reconciler}")
+            module = importlib.import_module(f"strandline_operator.controller.{info.reconciler}")
             tasks[info.plural] = partial(run_objects, store, cluster, kind, module.reconcile, now_ms)
     return controller, tasks
