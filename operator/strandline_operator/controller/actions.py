@@ -7,7 +7,7 @@ belongs to that key in the work queue, which orders it and backs it off; any oth
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import IntEnum
 from typing import Any, Literal, NamedTuple
 
@@ -75,6 +75,8 @@ class Patch:
     namespace: str = ""
     # The decision relies on this deleted Topic having no heir, so the writer confirms that with a consistent list.
     unless_heir_of: Topic | None = None
+    # The patch may be written during a hold even if it is destructive. See `permit_during_hold`.
+    is_permitted_during_hold: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,6 +90,8 @@ class Delete:
     priority: Priority = Priority.REMOVE
     notices: tuple[Notice, ...] = ()
     owner: Key | None = None
+    # The object may be deleted during a hold. See `permit_during_hold`.
+    is_permitted_during_hold: bool = False
 
 
 class StatusWrite(NamedTuple):
@@ -98,6 +102,14 @@ class StatusWrite(NamedTuple):
 
 
 Action = Create | Patch | Delete
+
+
+def permit_during_hold(action: Patch | Delete) -> Patch | Delete:
+    """Return a copy of a destructive action that the writer accepts during a hold (`rollback.hold_guard`).
+
+    Permit an action only if an outdated Cluster, Topic or User cannot be its cause, and give the reason in a comment.
+    """
+    return replace(action, is_permitted_during_hold=True)
 
 
 def target_of(action: Action) -> Key:

@@ -298,6 +298,7 @@ def _reconcile_topic(world: World, topic: Topic, placer: Placer, decision: Decis
     key, cache = Key(TOPIC, topic.meta.namespace, topic.name), decision.cache
     outcome = _decide_guarded(world, topic, placer)
     _follow_retention(world, topic, outcome, cache)
+    outcome.actions = [topic_hold.permit_if_current(world, topic, action) for action in outcome.actions]
     outcome.actions = [tenants.qualify(action, topic) for action in outcome.actions]
     outcome.problems += _rejections(world, outcome.actions)
     decision.actions += (replace(action, owner=key) for action in outcome.actions)

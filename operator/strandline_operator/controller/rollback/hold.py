@@ -4,7 +4,7 @@ Brokers write back what they enforce, but not the Cluster, Topics and Users that
 old, and applying them would undo the recovery. A *difference* is a sentence that describes one such change. The controller
 makes none of them until the objects agree with the brokers' state, or an administrator accepts the incident.
 
-`topic_hold` compares the Topics, and `user_hold` the Users.
+`topic_hold` compares the Topics, and `user_hold` the Users. `hold_guard` stops a decision that ignores the hold.
 """
 
 from __future__ import annotations

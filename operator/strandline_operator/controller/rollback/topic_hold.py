@@ -14,8 +14,9 @@ from strandline_cluster import tenancy
 from strandline_cluster.config_losses import config_losses
 from strandline_cluster.default_replicas import may_omit_replicas
 from strandline_cluster.model import GROUP, TOPIC, TOPIC_FINALIZER, Topic
-from strandline_operator.controller.actions import Action, Delete, Patch
+from strandline_operator.controller.actions import Action, Delete, Patch, permit_during_hold
 from strandline_operator.controller.rollback.hold import describe_change, held_problem
+from strandline_operator.controller.rollback.hold_guard import changes_topic_config, deletes_topic
 from strandline_operator.controller.rollback.lost_topics import find_loss
 from strandline_operator.controller.topics.adoption import current_replicas
 from strandline_operator.controller.topics.lifecycle import (
@@ -45,7 +46,7 @@ def decide_held(world: World, topic: Topic) -> Outcome | None:
         return None  # The usual rules adopt and change nothing.
     if needs_rewrite(world, topic):
         return Outcome([_rewrite(world, topic, sets)])
-    changes = list(_changes(world, topic, sets))
+    changes = _changes(world, topic, sets)
     if not changes:
         return None
     # An adoption changes only the Topic, and may resolve the differences.
@@ -53,10 +54,23 @@ def decide_held(world: World, topic: Topic) -> Outcome | None:
     return Outcome([adoption] if adoption is not None else [], [held_problem(changes)])
 
 
+def permit_if_current(world: World, topic: Topic, action: Action) -> Action:
+    """Mark an action of a Topic as permitted during the hold, if the backup cannot be the cause of the action."""
+    if not world.recovery.is_held or not isinstance(action, Patch):
+        return action
+    if deletes_topic(action) and _is_rewritten(world, topic):
+        # The Topic was not being deleted when it was rewritten, so its deletion was requested during the hold.
+        return permit_during_hold(action)
+    if changes_topic_config(action) and not _changes(world, topic, world.live_sets(topic.topic_name)):
+        # Either the Topic was rewritten, or it agrees with the first slice and the other slices are catching up.
+        return permit_during_hold(action)
+    return action
+
+
 def differences(world: World, name: str) -> list[str]:
     """Return what the end of the hold would do to the topic of this name."""
     topic, sets = world.owner(name), world.live_sets(name)
-    changes = list(_changes(world, topic, sets)) if topic is not None else []
+    changes = _changes(world, topic, sets) if topic is not None else []
     if sets is not None and (owner := sets.head.owner) is not None:
         declared = tenancy.next_owner(world.tenancy, name, owner, topic, world.listed_tenants)
         readers = declared.shared_with if declared is not None else ()
@@ -86,26 +100,41 @@ def _is_rewritten(world: World, topic: Topic) -> bool:
     )
 
 
-def _changes(world: World, topic: Topic, sets: TopicSets | None) -> Iterator[str]:
+def _changes(world: World, topic: Topic, sets: TopicSets | None) -> list[str]:
+    """Describe what applying a Topic would change. `sets` is the topic that serves its name now, if any."""
     if _is_rewritten(world, topic):
-        return
+        return []
     if topic.deleting:
-        if (
-            sets is not None
-            and topic.deletion_policy == "Delete"
-            and TOPIC_FINALIZER in topic.meta.finalizers
-            and heir_of(world, topic) is None
-        ):
-            yield "the topic is deleted with its records, unless you set deletionPolicy to Retain"
-    elif sets is None:
-        if undelete_target(world, topic) is not None:
-            yield "it brings a deleted topic back"
-        elif world.deleted_sets(topic.topic_name):
-            yield f"the topic was deleted, and its records return only with the annotation {ANNOTATION_UNDELETE}"
-        elif was_deleted(world, topic):
-            yield "it declares a topic that was deleted"
-    elif sets.head.slice_index == 0:  # Otherwise the topic is still being created.
-        yield from _spec_changes(world, topic, sets)
+        if sets is not None and _deletes_records(world, topic):
+            return ["the topic is deleted with its records, unless you set deletionPolicy to Retain"]
+        return []
+    if sets is None:
+        return _changes_to_deleted_topic(world, topic)
+    if sets.head.slice_index != 0:
+        return []  # The topic is still being created.
+    return list(_spec_changes(world, topic, sets))
+
+
+def _deletes_records(world: World, topic: Topic) -> bool:
+    """Return whether the deletion of a Topic also deletes its topic."""
+    return (
+        topic.deletion_policy == "Delete"
+        and TOPIC_FINALIZER in topic.meta.finalizers
+        and heir_of(world, topic) is None
+    )
+
+
+def _changes_to_deleted_topic(world: World, topic: Topic) -> list[str]:
+    """Describe how a Topic whose name is not served would undo a deletion. A Topic for a new name has no changes."""
+    if undelete_target(world, topic) is not None:
+        return ["it brings a deleted topic back"]
+    if world.deleted_sets(topic.topic_name):
+        return [
+            f"the topic was deleted, and its records return only with the annotation {ANNOTATION_UNDELETE}"
+        ]
+    if was_deleted(world, topic):
+        return ["it declares a topic that was deleted"]
+    return []
 
 
 def _spec_changes(world: World, topic: Topic, sets: TopicSets) -> Iterator[str]:
@@ -130,7 +159,8 @@ def _spec_changes(world: World, topic: Topic, sets: TopicSets) -> Iterator[str]:
 def _rewrite(world: World, topic: Topic, sets: TopicSets | None) -> Action:
     unchanged = (("/metadata/resourceVersion", topic.resource_version),)
     if sets is None and was_deleted(world, topic):
-        return Delete(TOPIC, topic.name, topic.uid, unchanged)
+        # The topic is already deleted. Only the backup has brought its Topic back.
+        return permit_during_hold(Delete(TOPIC, topic.name, topic.uid, unchanged))
     values: dict[str, Any] = {
         "/metadata/annotations": topic.meta.annotations | {ANNOTATION_REWRITTEN: world.recovery.incident}
     }

@@ -415,7 +415,7 @@ class Controller:
         if await self._list_for_new_losses(decision):
             return
         self._start_timers(world, decision)
-        self._writer.begin_pass([*decision.actions, *decision.later])
+        self._writer.begin_pass([*decision.actions, *decision.later], is_held=world.recovery.is_held)
         due = (one for one in decision.actions if one.owner is None or not self._queue.is_delayed(one.owner))
         await self._apply(due, Priority.CHANGE, applied)
         if sum(action.priority is Priority.ELECTION for action in decision.actions) >= ELECTION_BATCH_SIZE:

@@ -31,6 +31,7 @@ from strandline_cluster.store import (
 )
 from strandline_cluster.view import ClusterView
 from strandline_operator.controller.actions import Action, Create, Delete, Notice, Patch, Priority, target_of
+from strandline_operator.controller.rollback.hold_guard import violates_hold
 from strandline_operator.controller.runtime.work_queue import Key
 from strandline_operator.controller.topics.ownership import find_heir
 
@@ -93,6 +94,31 @@ def _retry(action: Action, applied: Applied) -> None:
         applied.clean = False
 
 
+def _reject_hold_violations(actions: Sequence[Action], applied: Applied) -> list[Action]:
+    """Return the actions that may be written during a hold, and record the others as failed."""
+    accepted = []
+    for action in actions:
+        if not violates_hold(action):
+            accepted.append(action)
+            continue
+        logger.error(
+            "not applying a destructive change of %s %s during a hold; this is a bug, please report it",
+            action.kind,
+            action.name,
+        )
+        _record_rejection(action, applied)
+    return accepted
+
+
+def _record_rejection(action: Action, applied: Applied) -> None:
+    """Record a write that an immediate retry would not help. Its owner backs off, or the whole pass if it has none."""
+    applied.failed = True
+    if action.owner is None:
+        applied.clean = False
+    else:
+        applied.rejected.add(action.owner)
+
+
 class Writer:
     """The writes of one controller. Writes that have an owner are postponed while `is_preempted` returns True."""
 
@@ -115,10 +141,13 @@ class Writer:
         self._versions: dict[Key, str] = {}
         self._seen_in_pass: set[tuple[Key, str]] = set()
         self._unseen: set[tuple[Key, str]] = set()
+        # Whether the current pass has made its decision during a hold.
+        self._is_held = False
         view.on_change(self._record_change)
 
-    def begin_pass(self, wanted: Sequence[Action]) -> None:
+    def begin_pass(self, wanted: Sequence[Action], *, is_held: bool) -> None:
         """Forget the changes of the previous pass, and the rejections of writes that are no longer wanted."""
+        self._is_held = is_held
         self._seen_in_pass.clear()
         if self.rejections:
             keys = set(map(target_of, wanted))
@@ -126,6 +155,8 @@ class Writer:
 
     async def apply(self, actions: Sequence[Action], applied: Applied) -> None:
         """Apply actions and record the outcome in `applied`. Raises StoreError if a preceding list fails."""
+        if self._is_held:
+            actions = _reject_hold_violations(actions, applied)
         limit = asyncio.Semaphore(WRITE_CONCURRENCY)
         for priority in sorted({action.priority for action in actions}):
             wanted = [action for action in actions if action.priority is priority]
@@ -178,9 +209,7 @@ class Writer:
                 logger.error("the cluster store rejected %s: %s", label, error)
                 if len(self.rejections) < MAX_REJECTIONS:
                     self.rejections[key] = str(error)
-                applied.failed = True
-                applied.clean &= owner is not None
-                applied.rejected.update([owner] if owner is not None else [])
+                _record_rejection(action, applied)
             except Unavailable as error:
                 logger.warning("the cluster store is unavailable; retrying: %s", error)
                 applied.failed = True

@@ -28,7 +28,7 @@ from strandline_cluster.internal_topics import (
 )
 from strandline_cluster.model import SLICE_SIZE, PartitionSet, derive_topic_id
 from strandline_cluster.topic_config import InvalidTopicConfig
-from strandline_operator.controller.actions import Action
+from strandline_operator.controller.actions import Action, permit_during_hold
 from strandline_operator.controller.rollback.lost_topics import INTERNAL_STATUS_KEY, find_loss
 from strandline_operator.controller.status.conditions import Problem
 from strandline_operator.controller.topics.default_replicas import missing_brokers
@@ -115,7 +115,8 @@ def _reconfigure(sets: TopicSets, wanted: InternalTopic) -> Iterator[Action]:
     for slice_ in sets.slices:
         config = {**slice_.config, **min_isr}
         if config != slice_.config:
-            yield patch_slice(slice_, transitions.change_config(slice_, config))
+            # Only min.insync.replicas changes, which deletes no records.
+            yield permit_during_hold(patch_slice(slice_, transitions.change_config(slice_, config)))
 
 
 def _create(

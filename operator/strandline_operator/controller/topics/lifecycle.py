@@ -40,7 +40,7 @@ from strandline_cluster.placement import ANNOTATION_REPLICA_ASSIGNMENT, parse_as
 from strandline_cluster.reasons import Effect, Reason
 from strandline_cluster.tenancy import Tenant, Usage
 from strandline_cluster.validation.quantity import format_time, parse_duration_ms
-from strandline_operator.controller.actions import Action, Delete, Notice, Patch, Priority
+from strandline_operator.controller.actions import Action, Delete, Notice, Patch, Priority, permit_during_hold
 from strandline_operator.controller.bucket.restore_as_of import retention_problem
 from strandline_operator.controller.rollback import lost_topics
 from strandline_operator.controller.status.conditions import Problem, first_names, plural
@@ -615,7 +615,9 @@ def decide_purges(world: World, examined: Iterable[TopicSets], placer: Placer) -
                 notices = (
                     (Notice(PARTITION_SET, slice_.name, "Purged", message),) if slice_ is sets.head else ()
                 )
-                actions.append(Delete(PARTITION_SET, slice_.name, slice_.uid, notices=notices))
+                deletion = Delete(PARTITION_SET, slice_.name, slice_.uid, notices=notices)
+                # The purge is already recorded, so a hold can no longer save the records.
+                actions.append(permit_during_hold(deletion))
     if world.recovery.is_held:
         return actions, False
     due = sorted(

@@ -23,7 +23,7 @@ from strandline_cluster.model.declaration import (
 )
 from strandline_cluster.reasons import Effect, Reason
 from strandline_cluster.validation.quantity import format_time, parse_time_ms
-from strandline_operator.controller.actions import Action, Delete, Notice, Patch
+from strandline_operator.controller.actions import Action, Delete, Notice, Patch, permit_during_hold
 from strandline_operator.controller.status.conditions import Problem
 from strandline_operator.controller.world import World
 
@@ -44,9 +44,9 @@ def remove_taken_over(world: World, topic: Topic, owner: Topic) -> Iterator[Acti
         yield Patch(TOPIC, topic.name, topic.uid, unchanged, (operation,))
         return
     message = f"took over the topic {topic.topic_name}, which a Kafka client created; its Topic {topic.name} is removed"
-    yield Delete(
-        TOPIC, topic.name, topic.uid, unchanged, notices=(Notice(TOPIC, owner.name, "TakenOver", message),)
-    )
+    notice = Notice(TOPIC, owner.name, "TakenOver", message)
+    # The Topic has no finalizer any more, so its deletion affects no records.
+    yield permit_during_hold(Delete(TOPIC, topic.name, topic.uid, unchanged, notices=(notice,)))
 
 
 def remove_client_label(topic: Topic) -> Iterator[Action]:

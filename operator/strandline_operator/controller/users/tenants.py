@@ -17,7 +17,7 @@ from strandline_cluster.model import (
 )
 from strandline_cluster.reasons import Effect, Reason
 from strandline_cluster.tenancy import Confinement, Usage
-from strandline_operator.controller.actions import Action, Delete, Patch
+from strandline_operator.controller.actions import Action, Delete, Patch, permit_during_hold
 from strandline_operator.controller.status.conditions import Problem, first_names
 from strandline_operator.controller.world import World
 
@@ -74,7 +74,9 @@ def admission_problem(world: World, topic: Topic) -> Problem | None:
 def remove_superseded(topic: Topic) -> Iterator[Action]:
     """Delete a generated Topic that a tenant's Topic has replaced. It would otherwise recreate the topic later."""
     if topic.is_replaceable and not topic.deleting and topic.deletion_policy != "Delete":
-        yield Delete(TOPIC, topic.name, topic.uid, (("/metadata/generation", topic.meta.generation),))
+        unchanged = (("/metadata/generation", topic.meta.generation),)
+        # With this deletionPolicy, the deletion affects no records.
+        yield permit_during_hold(Delete(TOPIC, topic.name, topic.uid, unchanged))
 
 
 def qualify(action: Action, topic: Topic) -> Action:

@@ -135,7 +135,7 @@ class Bench:
 
 
 @pytest.fixture
-def play(tmp_path):
+def play(tmp_path, caplog):
     async def run(scenario):
         bench = Bench(tmp_path)
         await put(bench.store, CLUSTER, "demo", SPEC)
@@ -154,6 +154,7 @@ def play(tmp_path):
         finally:
             await bench.stop()
             await bench.store.close()
+        assert "destructive change" not in caplog.text
 
     return lambda scenario: virtual_run.run(run(scenario))
 
