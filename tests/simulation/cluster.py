@@ -242,7 +242,9 @@ class Cluster:
             present = [node.id for node in self.nodes if node.in_use]
             for host in self.controllers:
                 if host.process is not None and host.controller is not None and not host.process.paused:
-                    self.loop.call_soon(host.controller.report_present, present, context=host.process.context)
+                    self.loop.call_soon(
+                        host.controller.reports.set_present, present, context=host.process.context
+                    )
             await asyncio.sleep(_SUPERVISION_S)
 
     async def _remove(self, node: Node) -> None:

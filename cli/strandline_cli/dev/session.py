@@ -506,11 +506,11 @@ class DevSession:
 
     def _report_processes(self, problem: str) -> None:
         """Tell the controller which brokers exist and whether one failed to start. Print a new problem once."""
-        self.controller.report_present(self._broker_ids())
+        self.controller.reports.set_present(self._broker_ids())
         problems: tuple[Problem, ...] = ()
         if problem:
             problems = (Problem(Reason.WAITING_FOR_BROKERS, problem, Effect.BLOCKED, Listing.OWN_CONDITION),)
-        self.controller.report_platform(self.bootstrap, problems)
+        self.controller.reports.set_platform(self.bootstrap, problems)
         if problem and problem != self._start_error:
             self._say(f"warning: {problem}")
         self._start_error = problem

@@ -312,7 +312,7 @@ class ClusterOperation:
             on_pass=partial(record_pass, RESOURCE_LOOP),
         )
         tasks |= {"resources": resources.run, "pods": resources.pods.run}
-        tasks["crds"] = partial(self._crds.follow, controller.report_crd_gaps)
+        tasks["crds"] = partial(self._crds.follow, controller.reports.set_crd_gaps)
         await run_together({name: run() for name, run in tasks.items()})
 
 

@@ -231,7 +231,7 @@ class ResourceLoop:
     async def run(self) -> None:
         """Reconcile until cancelled. Never raises because of the API server."""
         stop_listening = self._controller.view.on_change(self._on_change)
-        self._controller.mark_platform_outdated()
+        self._controller.reports.mark_platform_outdated()
         backoff = Backoff(self._rng)
         try:
             while True:
@@ -255,7 +255,7 @@ class ResourceLoop:
         ):
             self._wake.set()
             # Otherwise the status would report a spec as applied that no pass has seen.
-            self._controller.mark_platform_outdated()
+            self._controller.reports.mark_platform_outdated()
         if isinstance(change.new, ClusterState) and change.substantial:
             self._wake.set()  # A broker may have to be removed or restored.
         if isinstance(change.new, BrokerLease) and change.new.frozen is not None and change.substantial:
@@ -270,7 +270,9 @@ class ResourceLoop:
             failed = bool(self._rejected)
         except (ApiRejection, Denied) as error:
             logger.warning("cannot read the objects of Cluster %s: %s", self._cluster_name, error)
-            self._controller.report_platform_error(rejection("a read of the Cluster's objects", str(error)))
+            self._controller.reports.set_platform_error(
+                rejection("a read of the Cluster's objects", str(error))
+            )
         except Unavailable as error:
             logger.warning("the objects of Cluster %s are not reconciled yet: %s", self._cluster_name, error)
         except Exception:
@@ -576,7 +578,7 @@ class ResourceLoop:
         ):
             ordinals = range(max(stateful_set["spec"]["replicas"], status.get("replicas") or 0))
             ids_with_pods = {broker_id for pod in pods if (broker_id := broker_id_of(pod)) is not None}
-            self._controller.report_present(ids_with_pods.union(ordinals))
+            self._controller.reports.set_present(ids_with_pods.union(ordinals))
         return not removed_ids
 
     async def _observe(self, owner_uid: str) -> dict[Key, Object]:
@@ -723,12 +725,12 @@ class ResourceLoop:
         problems = (*self._issuance.problems, *problems, *self._expiring_cas)
         listeners = listener_statuses(blueprint, services, self.pods.pods.values(), self._issuance.expiries)
         has_ready_pod = any(is_ready(pod) for pod in self.pods.pods.values() if broker_id_of(pod) is not None)
-        self._controller.report_platform(
+        self._controller.reports.set_platform(
             cluster_bootstrap(blueprint), problems, listeners, blueprint.image, has_ready_pod
         )
         newest = self._controller.view.cluster
         if newest is not None and _spec_version(newest) != _spec_version(blueprint.cluster):
-            self._controller.mark_platform_outdated()  # The spec changed during this pass.
+            self._controller.reports.mark_platform_outdated()  # The spec changed during this pass.
 
 
 def _restart_condition(obstacles: _Obstacles, claims: Sequence[Object] | None) -> str:

@@ -368,7 +368,7 @@ def test_a_cluster_is_not_ready_until_its_bootstrap_address_leads_to_a_broker(tm
                 (False, ("False", "WaitingForBrokers")),
                 (True, ("True", "Ready")),
             ):
-                demo.made.controller.report_platform("demo:9092", (), bootstrap_ready=has_ready_pod)
+                demo.made.controller.reports.set_platform("demo:9092", (), bootstrap_ready=has_ready_pod)
                 await asyncio.sleep(1)
                 assert await demo.condition(CLUSTER) == expected
 
@@ -380,10 +380,10 @@ def test_live_leases_do_not_make_a_cluster_ready_before_its_pods_are_observed(tm
     async def scenario():
         async with site(tmp_path) as demo:
             controller = demo.made.controller
-            controller.report_platform("demo:9092", (), bootstrap_ready=was_ready)
+            controller.reports.set_platform("demo:9092", (), bootstrap_ready=was_ready)
             await asyncio.sleep(1)
-            controller.report_platform("", ())  # as in a new controller
-            controller.mark_platform_outdated()
+            controller.reports.set_platform("", ())  # as in a new controller
+            controller.reports.mark_platform_outdated()
             await asyncio.sleep(1)
             assert (await demo.condition(CLUSTER))[0] == str(was_ready)
 

@@ -145,7 +145,7 @@ def test_without_continuous_a_hot_partition_is_reported_and_load_moves_nothing(t
                 "True",
                 "False",
             )
-            assert demo.three.made.controller._measurements.overloaded == {0}
+            assert demo.three.made.controller.reports.measurements.overloaded == {0}
             assert demo.rebalances() == []
             assert (await demo.preview())["plan"] == []
             demo.busy = {}

@@ -117,7 +117,7 @@ def test_the_production_cluster_stays_ready_through_a_rolling_update(tmp_path, r
 
 def report_restart(three: Trio, broker_id: int) -> None:
     """Tell the controller what the Kubernetes side reports during a rolling update."""
-    three.made.controller.report_platform(
+    three.made.controller.reports.set_platform(
         "", (Problem(Reason.ROLLING_UPDATE, "restarting", broker=broker_id),)
     )
 

@@ -210,7 +210,7 @@ class Fleet:
     async def look(self) -> None:
         """Report to both controllers which brokers have a process."""
         for controller in self.controllers:
-            controller.report_present(set(range(BROKERS)) - self.removed)
+            controller.reports.set_present(set(range(BROKERS)) - self.removed)
 
     def write(self, part: PartitionSet, state: PartitionState) -> PartitionState:
         """Let the leader acknowledge a record, if it is alive and has not retired."""

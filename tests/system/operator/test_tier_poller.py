@@ -74,6 +74,7 @@ class Brokers:
             leases={},
             rebalances=list,
         )
+        self.reports = self
         self.figures: list[TopicSizes] = []
         self.poller = TierPoller(
             cast("Any", self),
@@ -90,12 +91,12 @@ class Brokers:
     def topics(self) -> tuple[TopicSets, ...]:
         return group_sets([self.part], {})
 
-    def report_sizes(self, figures: TopicSizes, problems: TopicProblems, room: dict[int, int]) -> None:
+    def set_sizes(self, figures: TopicSizes, problems: TopicProblems, room: dict[int, int]) -> None:
         assert not problems
         self.room = room
         self.figures.append(figures)
 
-    def report_measurements(self, measurements: Measurements) -> None:
+    def set_measurements(self, measurements: Measurements) -> None:
         assert measurements == Measurements(), "these brokers report no load"
 
     def answer(self, stored: int, unprotected: int) -> Handler:

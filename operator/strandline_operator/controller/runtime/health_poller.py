@@ -101,7 +101,7 @@ class HealthPoller:
         # Until every broker is accounted for, the statuses keep the problems that the previous operator wrote.
         self._is_known |= view.fresh_since is not None and self._brokers.keys() <= reports.keys() | silent
         if self._is_known:
-            self._controller.report_health(Health.of(reports.values(), silent))
+            self._controller.reports.set_health(Health.of(reports.values(), silent))
 
     async def _poll_broker(self, lease: BrokerLease, path: str) -> None:
         polled, began_at = self._brokers[lease.broker_id], self._monotonic()

@@ -20,8 +20,8 @@ import dataclasses
 import logging
 import random
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
-from typing import Any, NamedTuple
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from typing import Any
 from uuid import UUID
 
 from strandline_cluster import cluster_settings, tenancy
@@ -38,7 +38,6 @@ from strandline_cluster.model import (
     PartitionSet,
     Topic,
 )
-from strandline_cluster.reasons import Effect, Reason
 from strandline_cluster.recovery import is_store_older, recovery_of
 from strandline_cluster.store import ClusterStore, NotFound, StoreError, Unavailable
 from strandline_cluster.view import CONTROLLER_KINDS, ClusterView
@@ -50,26 +49,22 @@ from strandline_operator.controller.brokers.elections import (
     preferred_batch_size,
 )
 from strandline_operator.controller.brokers.liveness import LivenessTracker
-from strandline_operator.controller.brokers.load_history import Measurements
 from strandline_operator.controller.brokers.rebalances import make_plan
 from strandline_operator.controller.bucket.restore import is_restored
 from strandline_operator.controller.decisions import Decision, DecisionCache, decide
 from strandline_operator.controller.runtime.lease_monitor import LeaseMonitor, Observation
 from strandline_operator.controller.runtime.probe_writer import write_probes
+from strandline_operator.controller.runtime.reports import Reports
 from strandline_operator.controller.runtime.tenant_watches import TenantWatches
 from strandline_operator.controller.runtime.work_queue import Key, Result, WorkQueue
 from strandline_operator.controller.runtime.writer import Applied, Writer
-from strandline_operator.controller.status.conditions import Problem, is_rejected_as_outsider
-from strandline_operator.controller.status.crd_gaps import CrdGaps
-from strandline_operator.controller.status.health import Health
-from strandline_operator.controller.status.topic_sizes import TopicProblems, TopicSizes
+from strandline_operator.controller.status.conditions import is_rejected_as_outsider
 from strandline_operator.controller.topics.pending_retention import Delay
 from strandline_operator.controller.topics.undelete import topics_to_replace
 from strandline_operator.controller.users.tenants import confinements, tenant_statuses
 from strandline_operator.controller.world import (
     DEFAULT_GRACE_PERIOD_MS,
     Inventory,
-    RecordCheck,
     TopicSets,
     World,
     group_sets,
@@ -107,17 +102,6 @@ _PASS, _ELECT, _DEADLINE, _PREFERRED_LEADERS, _PLACEMENT, _GATHERING, _EARLY_PUR
     Key(CLUSTER, "", "", task)
     for task in ("pass", "elect", "deadline", "leaders", "placement", "gathering", "purge", "statuses")
 )
-_APPLYING = Problem(Reason.APPLYING, "applying the spec to the brokers", Effect.CHANGING)
-
-
-class _Platform(NamedTuple):
-    """What Kubernetes or `strandline dev` contributes to the Cluster's status. `World` has fields of the same names."""
-
-    bootstrap: str = ""
-    outside: tuple[Problem, ...] = ()
-    listeners: tuple[Mapping[str, Any], ...] = ()
-    image: str = ""
-    bootstrap_ready: bool = True
 
 
 class Controller:
@@ -133,7 +117,7 @@ class Controller:
     tenant. `confine` receives the limits of the tenants' Users in every pass.
 
     `has_volumes` reports whether brokers' volumes exist. It is called only before the ClusterState is created.
-    With `has_users`, a hold does not end by itself before `report_user_differences` is called.
+    With `has_users`, a hold does not end by itself before `reports.set_user_differences` is called.
     """
 
     def __init__(
@@ -177,8 +161,6 @@ class Controller:
         self._confine = confine
         self._has_volumes = has_volumes
         self._has_users = has_users
-        # The last report of the Users' controller, by era.
-        self._user_differences: dict[int, tuple[str, ...] | None] = {}
         self._listed_era = 0
         self._dismiss = dismiss
         self._tenants = TenantWatches(store, open_store, rng, on_topic=self.view.relay, wake=self._enqueue)
@@ -189,14 +171,8 @@ class Controller:
         )
         self._leases = LeaseMonitor(self.view, monotonic, lambda: self._enqueue(_ELECT), observed)
         self._balance = LeaderBalance()
-        self._platform = _Platform()
-        self._present: frozenset[int] | None = None
-        self._tiers: TopicSizes = {}
-        self._tier_problems: TopicProblems = {}
-        self._room: Mapping[int, int] = {}
-        self._measurements = Measurements()
-        self._health, self._crd_gaps = Health(), CrdGaps()
-        self._record_checks: Mapping[UUID, RecordCheck] = {}
+        self.reports = Reports(request_pass=self._enqueue)
+        """Receives the inputs of decisions that are not in the store."""
         self._inventory = Inventory()
         self._cache = DecisionCache()
         # The request for the plan that is being computed.
@@ -222,79 +198,9 @@ class Controller:
         for broker_id, incarnation in incarnations.items():
             self.liveness.process_ended(broker_id, incarnation)
 
-    def report_platform(
-        self,
-        bootstrap: str,
-        problems: tuple[Problem, ...],
-        listeners: tuple[Mapping[str, Any], ...] = (),
-        image: str = "",
-        bootstrap_ready: bool = True,
-    ) -> None:
-        """Set the addresses, the image and the problems of the brokers' processes for the Cluster's status."""
-        if (platform := _Platform(bootstrap, problems, listeners, image, bootstrap_ready)) != self._platform:
-            self._platform = platform
-            self._enqueue()
-
-    def report_platform_error(self, problem: Problem) -> None:
-        """Report why the platform cannot be read. The last known addresses stay."""
-        self.report_platform(*self._platform._replace(outside=(problem,)))
-
-    def mark_platform_outdated(self) -> None:
-        """Show the Cluster as reconciling until the next `report_platform`, because the spec has changed."""
-        if _APPLYING not in self._platform.outside:
-            self.report_platform(*self._platform._replace(outside=(*self._platform.outside, _APPLYING)))
-
-    def report_present(self, broker_ids: Collection[int]) -> None:
-        """Set the brokers that have a process or will get one. The stored state of other removed brokers may be deleted.
-
-        The report expires when the set of leaving brokers changes, because a broker may have been restarted since.
-        """
-        if self._present != frozenset(broker_ids):
-            self._present = frozenset(broker_ids)
-            self._enqueue()
-
-    def report_sizes(
-        self, sizes: TopicSizes, problems: TopicProblems | None = None, room: Mapping[int, int] | None = None
-    ) -> None:
-        """Set the topics' sizes and problems for statuses, and the brokers' free bytes for plans."""
-        self._room = room or {}
-        if (sizes, problems or {}) != (self._tiers, self._tier_problems):
-            self._tiers, self._tier_problems = sizes, problems or {}
-            self._enqueue()
-
-    def report_measurements(self, measurements: Measurements) -> None:
-        """Set the measured loads and sizes for plans, and the findings that need a decision."""
-        if measurements.overloaded or measurements.hot != self._measurements.hot:
-            self._enqueue()
-        self._measurements = measurements
-
-    def report_health(self, health: Health) -> None:
-        """Set the brokers' problems, repairs and scrubs for statuses."""
-        if health != self._health:
-            self._health = health
-            self._enqueue()
-
-    def report_crd_gaps(self, gaps: CrdGaps) -> None:
-        """Set what the API server's CRDs lack."""
-        if gaps != self._crd_gaps:
-            self._crd_gaps = gaps
-            self._enqueue()
-
     def topics_to_replace(self) -> list[TopicSets]:
-        """Return the topics that block an undelete as of the last pass, for `report_record_checks`."""
+        """Return the topics that block an undelete as of the last pass, for `reports.set_record_checks`."""
         return list(topics_to_replace(self._cache.world)) if self._cache.world is not None else []
-
-    def report_record_checks(self, checks: Mapping[UUID, RecordCheck]) -> None:
-        """Set whether the topics that block an undelete have had records."""
-        if checks != self._record_checks:
-            self._record_checks = checks
-            self._enqueue()
-
-    def report_user_differences(self, era: int, differences: tuple[str, ...] | None) -> None:
-        """Set what the Users would change after the hold of an era, or None if that is unknown."""
-        if self._user_differences != {era: differences}:
-            self._user_differences = {era: differences}
-            self._enqueue()
 
     def topics(self) -> tuple[TopicSets, ...]:
         """Return the stored topics as of the last pass."""
@@ -358,7 +264,7 @@ class Controller:
         elif isinstance(new, ClusterState) and new.leaving != (
             old.leaving if isinstance(old, ClusterState) else {}
         ):
-            self._present = None
+            self.reports.forget_present()
         if isinstance(new, ClusterState) and not (isinstance(old, ClusterState) and old.uid == new.uid):
             self.view.forget_lost(PARTITION_SET)  # They belonged to an earlier cluster of this name.
         if isinstance(old, ClusterState) and isinstance(new, ClusterState):
@@ -595,9 +501,13 @@ class Controller:
             state=self.view.state,
             live=live,
             known_brokers=sum(lease.held for lease in leases.values()),
-            **self._platform._asdict(),
+            bootstrap=self.reports.platform.bootstrap,
+            outside=self.reports.platform.problems,
+            listeners=self.reports.platform.listeners,
+            image=self.reports.platform.image,
+            bootstrap_ready=self.reports.platform.bootstrap_ready,
             auto_create_topics=self._auto_create_topics,
-            present=self._present,
+            present=self.reports.present,
             settled=(is_complete or not is_starting) and (is_gathered or not is_first_start),
             alive=frozenset(filter(self.liveness.holds, leases)),
             leases=dict(leases),
@@ -607,15 +517,15 @@ class Controller:
             awaited=frozenset(leases.keys() - self._ever_live if is_starting else ()),
             returning=preferred_batch_size(len(live)) if self._preferred_leaders_wait_s() == 0.0 else 0,
             rejected_writes=dict(self._writer.rejections),
-            tiers=self._tiers,
-            tier_problems=self._tier_problems,
-            room=self._room,
-            measurements=self._measurements,
-            health=self._health,
-            crd_gaps=self._crd_gaps,
+            tiers=self.reports.sizes,
+            tier_problems=self.reports.tier_problems,
+            room=self.reports.free_bytes,
+            measurements=self.reports.measurements,
+            health=self.reports.health,
+            crd_gaps=self.reports.crd_gaps,
             vanished=self.view.provenance.served_slices(),
-            record_checks=self._record_checks,
-            user_differences=self._user_differences.get(self._listed_era) if self._has_users else (),
+            record_checks=self.reports.record_checks,
+            user_differences=self.reports.user_differences(self._listed_era) if self._has_users else (),
             defer_topic_statuses=self._queue.is_delayed(_TOPIC_STATUSES),
             full_brokers=frozenset(() if self._queue.is_delayed(_EARLY_PURGE) else full),
             storage={lease.broker_id: lease.storage for lease in reports},

@@ -74,7 +74,7 @@ def build_controllers(cluster: str, env: Environment) -> tuple[Controller, Tasks
         has_volumes=env.has_volumes,
         has_users=True,
     )
-    users.follow_recoveries(controller.view, controller.report_user_differences)
+    users.follow_recoveries(controller.view, controller.reports.set_user_differences)
     users.follow_brokers(controller.view)
     fetch = BrokerHttp(env.http_endpoint).fetch
     poller = tier_poller.TierPoller(controller, fetch, interval_s=env.poll_interval_s, rng=rng)

@@ -59,7 +59,7 @@ class RecordChecker:
         for topic_id, check in zip(due, checks, strict=True):
             if check is not None:
                 (self._written if check.has_records else empty)[topic_id] = check
-        self._controller.report_record_checks(self._written | empty)
+        self._controller.reports.set_record_checks(self._written | empty)
 
     async def _check(self, sets: TopicSets) -> RecordCheck | None:
         started_at_ms = self._tried_at_ms[sets.topic_id] = self._now_ms()

@@ -164,7 +164,7 @@ class TierPoller:
         self._sizes = combine_sizes(self._sizes, sizes_by_broker, topics)
         self._problems = combine_problems(self._problems, sizes_by_broker, topics)
         self._free_bytes |= {broker_id: report.free_bytes for broker_id, report in reports.items()}
-        self._controller.report_sizes(self._sizes, self._problems, dict(self._free_bytes))
+        self._controller.reports.set_sizes(self._sizes, self._problems, dict(self._free_bytes))
 
     def _track_recovery(self, leases: Iterable[BrokerLease]) -> None:
         """Update `_is_recovering`. Lag without a failure does not set it, because overload can cause lag."""
@@ -186,7 +186,7 @@ class TierPoller:
             now=asyncio.get_running_loop().time(),
             window_s=self._window_s(),
         )
-        self._controller.report_measurements(self._history.measurements)
+        self._controller.reports.set_measurements(self._history.measurements)
 
     def _without_drained(self, loads: Mapping[int, LoadReport]) -> dict[int, LoadReport]:
         """Omit the brokers that must stay empty, because they would make all others look overloaded."""

@@ -27,6 +27,7 @@ class PolledCluster:
         self.leases = {b: BrokerLease(b, "a", 1, {}, state=BrokerPhase.RUNNING) for b in range(len(loads))}
         cluster = cluster_of({"replicas": len(loads), **spec})
         self.view = SimpleNamespace(cluster=cluster, state=None, leases=self.leases, rebalances=tuple)
+        self.reports = self
         self._poller = TierPoller(self, self._fetch, rng=random.Random(0))
 
     def holds(self, broker_id):
@@ -39,10 +40,10 @@ class PolledCluster:
         state = PartitionState((0, 1, 2), tuple(ReplicaRef(b, 1) for b in self.isr), leader=0)
         return group_sets([partition_set(state)], {})
 
-    def report_sizes(self, *_):
+    def set_sizes(self, *_):
         pass
 
-    def report_measurements(self, measurements):
+    def set_measurements(self, measurements):
         self.measurements = measurements
 
     async def _fetch(self, lease, _path):

@@ -414,7 +414,7 @@ def test_bootstrap_and_listeners_are_part_of_the_cluster_status() -> None:
             await b.lease(0, "a")
             problem = Problem(Reason.SCALE_DOWN_REFUSED, "three brokers run", Effect.BLOCKED)
             listeners = ({"name": "PLAIN", "type": "ClusterIP"},)
-            b.controller.report_platform("demo-bootstrap.shop.svc:9092", (problem,), listeners)
+            b.controller.reports.set_platform("demo-bootstrap.shop.svc:9092", (problem,), listeners)
 
             def stalled(_: object) -> bool:
                 cluster = b.controller.view.cluster
@@ -428,7 +428,7 @@ def test_bootstrap_and_listeners_are_part_of_the_cluster_status() -> None:
             assert b.controller.view.cluster.status["bootstrap"] == "demo-bootstrap.shop.svc:9092"
             assert b.controller.view.cluster.status["listeners"] == list(listeners)
             # As after a restart of the operator, before it has looked around.
-            b.controller.report_platform("", ())
+            b.controller.reports.set_platform("", ())
             await b.controller.view.wait_until(lambda view: not stalled(view), DEADLINE_S)
             assert b.controller.view.cluster.status["bootstrap"] == "demo-bootstrap.shop.svc:9092"
             assert b.controller.view.cluster.status["listeners"] == list(listeners)
@@ -442,7 +442,7 @@ def test_presence_must_be_observed_again_when_other_brokers_leave() -> None:
             await b.controller.view.wait_until(
                 lambda view: view.state is not None and b.controller._running is not None
             )
-            b.controller.report_present([0])
+            b.controller.reports.set_present([0])
             assert b.controller._observe().present == {0}
             state = b.controller.view.state
             assert state is not None

@@ -205,7 +205,7 @@ def test_a_pass_that_began_before_the_spec_changed_does_not_call_it_done() -> No
             await b.respec(flush="Replicated")
             await b.until(lambda: b.controller.view.cluster and b.controller.view.cluster.flush_replicated)
             b.loop._report_status(Blueprint(before, "shop", SETTINGS, 2), {}, ())
-            assert "Applying" in [problem.reason for problem in b.controller._platform.outside]
+            assert "Applying" in [problem.reason for problem in b.controller.reports.platform.problems]
 
     virtual_run.run(scenario())
 
