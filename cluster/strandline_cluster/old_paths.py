@@ -55,6 +55,7 @@ MOVED: Final = {
     "strandline_broker.recovery": "strandline_broker.rollback",
     "strandline_broker.api.share_delivery.cache": "strandline_broker.share_delivery.cache",
     "strandline_broker.security.acl": "strandline_cluster.acl",
+    "strandline_broker.server.http": "strandline_broker.monitoring.http",
     "strandline_broker.yaml_text": "strandline_cluster.yaml_text",
     "strandline_operator.validation": "strandline_cluster.validation",
 }

@@ -11,11 +11,8 @@ Shutdown:
     Lease `draining` -> the controller moves leadership, and leaders remove the broker from their ISRs
     -> close listeners and send outstanding responses -> sync and close logs -> release the Lease
 
-Three small components are defined here because they only connect other components:
-
-- `RequestHandlers` builds the Produce and Fetch handlers;
-- `Upkeep` runs the periodic jobs: request timeouts, retention and offset checkpoints;
-- `CleaningService` runs the log cleaner, which uses a child process when the disk is real.
+Each larger part has a module of its own in this package, such as `replication`, `coordinators`, `bucket_services`,
+`upkeep` and `cleaning`. This module creates the parts and connects them with callbacks.
 
 A `Broker` does not need its own process, so tests run several in one event loop.
 """
@@ -25,9 +22,8 @@ from __future__ import annotations
 import asyncio
 import errno
 import logging
-from contextlib import nullcontext
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from strandline_broker.api.append_mirrored import AppendMirroredHandler
 from strandline_broker.api.authorization import Access
@@ -43,17 +39,10 @@ from strandline_broker.config.broker import INT_MAX, RACK_AWARE_REPLICA_SELECTOR
 from strandline_broker.coordinator import groups
 from strandline_broker.coordinator.orphans import ORPHAN_CHECK_INTERVAL_S
 from strandline_broker.coordinator.producer_ids import producer_ids
-from strandline_broker.log.cleaner import CleanerConfig, LogCleaner, RemovalLimit
-from strandline_broker.log.cleaner_worker import ChildWorker, InlineWorker, Worker
 from strandline_broker.log.file_worker import FileWorker, SpareSupply
 from strandline_broker.log.flusher import Flusher
 from strandline_broker.log.manager import LogManager
-from strandline_broker.log.record_times import has_unread_times, is_reading_times
-from strandline_broker.log.retention import load_timestamps
-from strandline_broker.log.verify import verify_range
 from strandline_broker.net.server import Server
-from strandline_broker.problems import Kind
-from strandline_broker.replica.compaction import removal_limit
 from strandline_broker.replica.copy_sizes import CopySize, copy_size
 from strandline_broker.replica.copying import UPDATE_INTERVAL_S
 from strandline_broker.replica.repair import Repairs
@@ -62,19 +51,17 @@ from strandline_broker.rollback.guard import StoreGuard
 from strandline_broker.rollback.guarded_store import GuardedStore
 from strandline_broker.rollback.participant import Participant
 from strandline_broker.rollback.stamp import VolumeStamp
-from strandline_broker.seams.local_disk import LocalDisk
 from strandline_broker.seams.loop_time import LoopTime
 from strandline_broker.server import certificate_watch, log_dirs
+from strandline_broker.server.bucket_services import BucketServices
+from strandline_broker.server.cleaning import CleaningService
 from strandline_broker.server.coordinators import Coordinators
-from strandline_broker.server.disk_deadline import DiskDeadline, most_brokers_unwritable
 from strandline_broker.server.disk_health import (
-    RETENTION_RESERVE_BYTES,
-    TIMED_TRIAL_FILE,
     DiskHealthWatch,
-    write_trial,
 )
 from strandline_broker.server.disk_space import DiskSpace
 from strandline_broker.server.endpoints import Endpoints
+from strandline_broker.server.full_disk import free_full_disk
 from strandline_broker.server.log_failures import RETRY_INTERVAL_S, LogFailures
 from strandline_broker.server.loop_delay import LoopDelay
 from strandline_broker.server.problem_watch import ProblemWatch
@@ -87,24 +74,20 @@ from strandline_broker.server.registration import (
 )
 from strandline_broker.server.replication import Replication
 from strandline_broker.server.scrub import VolumeScrub
+from strandline_broker.server.stall_watch import StallWatch
+from strandline_broker.server.upkeep import Upkeep
 from strandline_broker.server.view_follower import DynamicConfig, ViewFollower
 from strandline_broker.server.volume import Volume, write_incarnation
 from strandline_broker.tasks import OPENING_THREADS, DiskThreads, Tasks
-from strandline_broker.tiering import successor_watch
-from strandline_broker.tiering.bucket import BucketKeeper, Tiering
-from strandline_broker.tiering.bucket_watch import BucketWatch
-from strandline_broker.tiering.flush import FlushService
-from strandline_broker.tiering.points.service import RestorePoints
-from strandline_broker.tiering.stamps import BucketStamps
+from strandline_broker.tiering.bucket import Tiering
 from strandline_broker.wire.apis import ApiKey
-from strandline_cluster.formats import FORMAT_VERSION
 from strandline_cluster.model import BrokerPhase, ReplicaRef
 from strandline_cluster.suspension import suspension_of
 from strandline_cluster.view import ClusterView
 
 if TYPE_CHECKING:
     import random
-    from collections.abc import Awaitable, Callable, Collection, Sequence
+    from collections.abc import Callable, Collection, Sequence
 
     from strandline_broker.api.context import LogDir, TransactionGate
     from strandline_broker.api.error_causes import ErrorCounts
@@ -129,18 +112,13 @@ if TYPE_CHECKING:
     from strandline_broker.seams.threads import Threads
     from strandline_broker.share.failures import FailedRecords
     from strandline_broker.share.state import ShareStateStore
+    from strandline_broker.tiering.bucket import BucketKeeper
+    from strandline_broker.tiering.bucket_watch import BucketWatch
+    from strandline_broker.tiering.points.service import RestorePoints
     from strandline_cluster.store import ClusterStore
     from strandline_tiered.stores.object_store import ObjectStore
 
 logger = logging.getLogger(__name__)
-
-EXPIRY_INTERVAL_S: Final = 0.25
-"""Interval between checks for timed-out requests."""
-_PRODUCERS_INTERVAL_S: Final = 5.0
-_READ_POLLS = 20
-_READ_POLL_S = 0.5
-_LOGS_PER_SWEEP: Final = 16
-_SYNC_PAUSE_S: Final = 0.05
 
 
 class Broker:
@@ -185,46 +163,58 @@ class Broker:
         self._threads = threads
         self._boot_id = boot_id
         self._on_lost = on_lost
-        self._most_connections = connection_limit
+        self._connection_limit = connection_limit
+        self._peers = peers
+        self._bucket = bucket
         self._loop = asyncio.get_running_loop()
         self.disk_threads = DiskThreads(self._loop, threads)
         self.tasks = Tasks(self._loop, rng)
-        self.view = ClusterView(store, config.cluster_name, rng=rng, broker_id=config.broker_id)
-        self.store: ClusterStore = GuardedStore(store, self.view)
-        self.audit = AuditLog(clock, config.broker_id)
-        self.access = Access(self.view, config.authorization, clock.monotonic, self.audit)
-        self.quotas = ClientQuotas(self.view, clock.monotonic)
-        self.logs = self._make_log_manager()
-        self.problems = self.logs.problems
-        self.storage = self._watch_storage()
-        self.disk_threads.on_error = self.storage.out_of_space
-        self.logs.on_write_failed = self.storage.write_failed
+        self._create_view(store)
+        self._create_storage()
         self._connect_log_threads()
         self.loop_delay = LoopDelay()
         self.loop_time = loop_time
         self._producer_ids = producer_ids(rng)
+
+        # `start` creates these parts if the configuration enables them.
         self._inter_broker: InterBroker | None = None
-        self._peers = peers
-        self._bucket = bucket
         self.tiering: Tiering | None = None
-        self._bucket_stamps: BucketStamps | None = None
-        self.keeper: BucketKeeper | None = None
-        self.bucket_watch: BucketWatch | None = None
-        self.points: RestorePoints | None = None
-        self._flushes: FlushService | None = None
+        self._bucket_services: BucketServices | None = None
         self.cleaning: CleaningService | None = None
+
         self.share_delivery: ShareDelivery | None = None
         """None until a share consumer has sent a request to this broker."""
         self.ready = False
+        """True from the end of `start` until the beginning of `stop`."""
 
-    def _make_log_manager(self) -> LogManager:
-        return LogManager(
+    def _create_view(self, store: ClusterStore) -> None:
+        """Create the view of the cluster state, and the ACLs and quotas that are read from it."""
+        config, clock = self.config, self.clock
+        self.view = ClusterView(store, config.cluster_name, rng=self.rng, broker_id=config.broker_id)
+        self.store: ClusterStore = GuardedStore(store, self.view)
+        self.audit = AuditLog(clock, config.broker_id)
+        self.access = Access(self.view, config.authorization, clock.monotonic, self.audit)
+        self.quotas = ClientQuotas(self.view, clock.monotonic)
+
+    def _create_storage(self) -> None:
+        """Create the log manager, and the watch that receives every failed write."""
+        self.logs = LogManager(
             self._disk,
             self.clock,
             max_open_files=self.config.log_open_files_max,
             producer_expiration_ms=self.config.producer_id_expiration_ms,
             in_background=self.disk_threads.removals.submit,
         )
+        self.problems = self.logs.problems
+        self.storage = DiskHealthWatch(
+            self._disk,
+            clock=self.clock,
+            run_blocking=self.disk_threads.run,
+            announce=self._announce_storage,
+            free_space=self._free_space,
+        )
+        self.disk_threads.on_error = self.storage.out_of_space
+        self.logs.on_write_failed = self.storage.write_failed
 
     def _connect_log_threads(self) -> None:
         self.flusher = Flusher(
@@ -239,15 +229,6 @@ class Broker:
         self.logs.cold_reads.start(self.disk_threads.reads)
         self.logs.request_changes = self.file_worker.request
         self._spare_supply = SpareSupply(self._loop, self.disk_threads.spares, self.logs.spares)
-
-    def _watch_storage(self) -> DiskHealthWatch:
-        return DiskHealthWatch(
-            self._disk,
-            clock=self.clock,
-            run_blocking=self.disk_threads.run,
-            announce=self._announce_storage,
-            free_space=self._free_space,
-        )
 
     @property
     def cluster_id(self) -> str:
@@ -278,6 +259,21 @@ class Broker:
     def gate(self) -> CoordinatorGate:
         """Checks with the responsible coordinator, on any broker, that a transaction includes a partition."""
         return self.coordinators.gate
+
+    @property
+    def keeper(self) -> BucketKeeper | None:
+        """See `BucketServices.keeper`. None without a bucket."""
+        return self._bucket_services.keeper if self._bucket_services is not None else None
+
+    @property
+    def bucket_watch(self) -> BucketWatch | None:
+        """See `BucketServices.watch`. None without a bucket."""
+        return self._bucket_services.watch if self._bucket_services is not None else None
+
+    @property
+    def points(self) -> RestorePoints | None:
+        """See `BucketServices.points`. None without a bucket."""
+        return self._bucket_services.points if self._bucket_services is not None else None
 
     @property
     def own_ref(self) -> ReplicaRef:
@@ -312,27 +308,33 @@ class Broker:
             self._boot_id,
             self.clock,
         )
-        if (path := config.termination_message_file) is not None:
+        path = config.termination_message_file
+        if path is not None:
             # Lets the supervisor identify which incarnation has exited.
             await self.disk_threads.run(lambda: write_incarnation(path, self._volume.incarnation))
         self.tasks.keep(self._spare_supply.run)
         await self._open_inter_broker()
         self._create_replication()
-        if has_saved_state := self._volume.load_view(self.view):
+        has_saved_state = self._volume.load_view(self.view)
+        if has_saved_state:
             await self.replicas.recreate_missing_logs()
         self._create_guard()
         self._create_handlers()
+        self._create_server()
+        if self.tiering is not None:
+            self._create_bucket_services(self.tiering)
         dynamic_config = DynamicConfig(
             config,
             self.server,
             self.logs,
             self.replication.throttles,
             self.clock,
-            connection_limit=self._most_connections,
+            connection_limit=self._connection_limit,
         )
         self._view_follower = ViewFollower(
             self.view, dynamic_config=dynamic_config, replicas=self.replicas, storage=self.storage
         )
+
         self.tasks.keep(self.view.run)
         await wait_for_cluster_state(self.view, has_saved_state=has_saved_state)
         if self.view.is_frozen:
@@ -341,11 +343,13 @@ class Broker:
             await wait_for_acls(self.view)
         await self._listen()
         dynamic_config.apply(self.view.state)
+
         self._registration = self._create_registration()
         if lease_thread is not None:
             lease_thread.start(self._registration.keeper)
         await take_lease(self._registration.keeper, self.view, self._apply_roles)
         self._keep_lease()
+
         await self.view.wait_fresh()
         self.replicas.stay_retired(self._registration.keeper.lease.retired)
         await self.replicas.reconcile()
@@ -396,7 +400,7 @@ class Broker:
         )
 
     def _keep_lease(self) -> None:
-        """Start the renewals. A recovery needs them before the view is fresh."""
+        """Start the renewals. After a rollback of the store, the view cannot become fresh without them."""
         participant = Participant(
             cluster_id=self.cluster_id,
             store=self._unguarded_store,
@@ -456,7 +460,7 @@ class Broker:
             open_blocking=self.disk_threads.run_parallel,
         )
         self.replicas = self.replication.replicas
-        self.replicas.damage_watcher = self._repairs = Repairs(
+        self._repairs = Repairs(
             config.broker_id,
             replicas=self.replicas,
             view=self.view,
@@ -465,6 +469,7 @@ class Broker:
             connect=self.replication.fetchers.connect,
             executor=self.disk_threads.verification,
         )
+        self.replicas.damage_watcher = self._repairs
         self.transaction_watch = TransactionWatch(self.clock, self.config.transaction_max_timeout_ms)
         self.disk_watch = DiskSpace(
             config,
@@ -513,7 +518,10 @@ class Broker:
         )
         self.replicas.on_roles = self._roles_changed
         self.replicas.on_recovered = self.replication.keeper.wake
-        handlers = self.handlers
+
+    def _create_server(self) -> None:
+        """Create the network server, which passes requests to the handlers. `_listen` opens its listeners."""
+        config, handlers = self.config, self.handlers
         self._dispatcher = Dispatcher(
             self, handlers.produce, handlers.fetch, handlers.held, self.open_share_delivery
         )
@@ -538,38 +546,24 @@ class Broker:
             self.clock.now_ms,
             self._advertised_hosts,
         )
-        if self.tiering is not None:
-            self._guard_bucket(self.tiering)
-            self._create_points(self.tiering)
 
-    def _guard_bucket(self, tiering: Tiering) -> None:
-        self._bucket_stamps = BucketStamps(
-            tiering,
-            view=self.view,
-            store=self.store,
-            view_applied=lambda: self._view_follower.wait_applied(),  # noqa: PLW0108 - the follower is created later
-            reject_producers=self.disk_watch.pressure.reject_because,
-            clock=self.clock,
-            rng=self.rng,
-        )
-        tiering.store.guard_with(self._bucket_stamps)
-        self.guard.startup_check = self._bucket_stamps.check_at_start
-
-    def _create_points(self, tiering: Tiering) -> None:
-        self.points = RestorePoints(
+    def _create_bucket_services(self, tiering: Tiering) -> None:
+        services = BucketServices(
             self.config,
             tiering,
             view=self.view,
             store=self.store,
-            transactions=self.transactions,
-            offset_slots=self.coordinators.slots_with_offsets,
-            writer_epoch=lambda: self.keeper.record.epoch if self.keeper is not None else None,
-            connect=self.replication.fetchers.connect,
+            coordinators=self.coordinators,
+            replication=self.replication,
+            disk_space=self.disk_watch,
+            view_applied=lambda: self._view_follower.wait_applied(),  # noqa: PLW0108 - the follower is created later
             tasks=self.tasks,
             clock=self.clock,
             rng=self.rng,
         )
-        self._dispatcher.on_restore_point = self.points.handle
+        self._bucket_services = services
+        self.guard.startup_check = services.stamps.check_at_start
+        self._dispatcher.on_restore_point = services.points.handle
 
     def open_share_delivery(self) -> ShareDelivery:
         """Return the handler of share consumers. Its code is loaded on first use."""
@@ -622,53 +616,13 @@ class Broker:
         self.tasks.keep(self._view_follower.run)
         self.tasks.keep(self.replication.admit_copies)
 
-    async def _record_bucket(self) -> None:
-        assert self.tiering is not None
-        await self.tiering.usable.wait()
-        await self.disk_threads.run(lambda: self._volume.record_bucket(self.config))
-
     def _start_upkeep(self) -> None:
         config = self.config
         self.tasks.keep(self._retire)
         self._start_disk_checks()
         self.tasks.keep(self.replication.keeper.run)
-        if self.tiering is not None and self.points is not None and self._bucket_stamps is not None:
-            self._bucket_stamps.start(self.tasks, self._registration.announce_wait_over)
-            self.tasks.keep(self.tiering.run)
-            self.tasks.keep(self._record_bucket)
-            self.keeper = BucketKeeper(
-                config,
-                self.tiering,
-                view=self.view,
-                store=self.store,
-                slots=self.coordinators.slots_with_offsets,
-                clock=self.clock,
-                rng=self.rng,
-            )
-            self.keeper.start(self.tasks)
-            self.points.start()
-            self.tasks.keep(self.disk_watch.run)
-            self.bucket_watch = BucketWatch(
-                self.tiering,
-                config.tiering_max_unuploaded_age_ms,
-                pressure=self.disk_watch.pressure,
-                filled_by=lambda: self.disk_watch.filled_by,
-                lease_keeper=self._registration.keeper,
-                clock=self.clock,
-            )
-            self.tasks.keep(self.bucket_watch.run)
-            self._flushes = FlushService(
-                self.tiering,
-                self.keeper,
-                self.points.writer,
-                replicas=self.replicas,
-                view=self.view,
-                store=self.store,
-                lease_keeper=self._registration.keeper,
-                clock=self.clock,
-                rng=self.rng,
-            )
-            self.tasks.keep(self._flushes.run)
+        if self._bucket_services is not None:
+            self._bucket_services.start(self._registration, self._volume, self.disk_threads)
         upkeep = Upkeep(
             config,
             logs=self.logs,
@@ -714,21 +668,26 @@ class Broker:
             is_writable=lambda: self.storage.health.writable,
             clock=self.clock,
         ).start(self.tasks)
-        if (
-            self.config.ssl_certificate_file
-            or self.config.tiering_ca_file
-            or self.config.sasl_oauthbearer_ca_file
-        ):
+        config = self.config
+        if config.ssl_certificate_file or config.tiering_ca_file or config.sasl_oauthbearer_ca_file:
             self.tasks.every(certificate_watch.CHECK_INTERVAL_S, self.certificates.check)
-        if self.tiering is not None and self.keeper is not None:
-            watch = successor_watch.SuccessorWatch(
-                self.tiering.store, self.keeper.record, self.problems, self.clock
-            )
-            self.tasks.every(successor_watch.POLL_INTERVAL_S, watch.poll)
+        if self._bucket_services is not None:
+            self._bucket_services.watch_for_successor(self.problems)
 
     def _start_disk_checks(self) -> None:
         self.tasks.keep(self.storage.run)
-        self.tasks.keep(self._watch_deadline)
+        stall_watch = StallWatch(
+            self.config,
+            disk=self._disk,
+            threads=self.disk_threads,
+            flusher=self.flusher,
+            file_worker=self.file_worker,
+            logs=self.logs,
+            storage=self.storage,
+            replicas=self.replicas,
+            view=self.view,
+        )
+        self.tasks.keep(stall_watch.run)
         self.tasks.keep(self._repairs.run)
         self.scrub = VolumeScrub(
             self.config.log_scrub_interval_ms / 1000,
@@ -740,32 +699,6 @@ class Broker:
             rng=self.rng,
         )
         self.tasks.keep(self.scrub.run)
-
-    async def _watch_deadline(self) -> None:
-        flusher, steps, threads = self.flusher, self.file_worker, self.disk_threads
-        # With `flush: Replicated`, no producer waits for a sync, and one sync may write a whole segment.
-        awaits_syncs = self.config.flush == "Fsync"
-        deadline = DiskDeadline(
-            awaited=lambda: (
-                steps.awaited() + self.logs.cold_reads.awaited() + (flusher.awaited() if awaits_syncs else [])
-            ),
-            other_jobs=lambda: [*threads.unfinished_jobs(), *flusher.awaited(), *flusher.shared_syncs.copy()],
-            write_trial=lambda: self._loop.run_in_executor(
-                threads.trials, write_trial, self._disk, TIMED_TRIAL_FILE
-            ),
-            is_slowness_shared=lambda: most_brokers_unwritable(self.view, self.config.broker_id),
-        )
-        await deadline.run(lambda: self._note_deadline(is_stalled=deadline.is_stalled))
-
-    def _note_deadline(self, *, is_stalled: bool) -> None:
-        self.logs.cold_reads.advance_tick()
-        self.storage.set_stalled(is_stalled)
-        if is_stalled:
-            self.problems.report(Kind.DISK_STALLED, "a read or write of the volume has missed its deadline")
-            # The cluster state that ends an epoch cannot be saved, and producers would wait for this broker meanwhile.
-            self.replicas.resign_deposed()
-        else:
-            self.problems.clear(Kind.DISK_STALLED)
 
     async def _pace_copying(self) -> None:
         produced = self.server.metrics.durations[ApiKey.PRODUCE].counts
@@ -803,21 +736,18 @@ class Broker:
         await self._registration.announce_storage(writable, full=self.storage.health.full)
 
     async def _free_space(self) -> None:
-        """Apply retention and purges from the newest cluster state, even though a full disk cannot persist that state."""
-        self.replicas.configure()
-        if self.tiering is not None:
-            self.tiering.expire_soon()
-        is_due = self.logs.is_retention_due(self.clock.now_ms(), self.replicas.high_watermark_of)
-        kept_bytes = 0 if is_due else RETENTION_RESERVE_BYTES
-        # Appends would use up the reserve before the threads have written the new log starts.
-        with self.logs.appends_paused() if self.storage.can_release_reserve(kept_bytes) else nullcontext():
-            await self.storage.release_reserve(kept_bytes)
-            self.logs.apply_retention(self.clock.now_ms(), self.replicas.high_watermark_of)
-            await self.file_worker.wait()
-        await self.replicas.purge()
+        await free_full_disk(
+            logs=self.logs,
+            replicas=self.replicas,
+            tiering=self.tiering,
+            storage=self.storage,
+            file_worker=self.file_worker,
+            clock=self.clock,
+        )
 
     def _is_behind_bucket(self) -> bool:
-        return self._bucket_stamps is not None and self._bucket_stamps.rejects_writes
+        """Return whether the logs may lack records that the bucket has."""
+        return self._bucket_services is not None and self._bucket_services.stamps.rejects_writes
 
     def _retention_delay_ms(self, log: Log) -> int:
         """Return the delay of retention after a suspension. Local copies of tiered records need none."""
@@ -841,33 +771,41 @@ class Broker:
 
     async def stop(self) -> None:
         """Stop gracefully: hand over leadership, send outstanding responses, close the logs and release the Lease."""
+        bucket = self._bucket_services
         self.ready = False
         self.replicas.stop_opening_logs()
-        if self.keeper is not None:
+
+        # Hand over to the other brokers.
+        if bucket is not None:
             # Save the group offsets to the bucket before the hand-over too. If the next coordinator is the last broker to
             # stop, its ISR is too small to load them.
-            await self.keeper.before_stop()
+            await bucket.save_offsets()
         await self._registration.drain()
         await self.replication.hand_over()
-        if self.keeper is not None:
-            await self.keeper.before_stop()
-        if self._bucket_stamps is not None:
-            await self._bucket_stamps.check_at_stop()
+        if bucket is not None:
+            await bucket.save_offsets()
+            await bucket.stamps.check_at_stop()
+
+        # Stop serving requests.
         await self.coordinators.close()
         await self.server.close()
         await self._dispatcher.close()
-        if self._flushes is not None:
-            await self._flushes.before_stop()
+        if bucket is not None:
+            await bucket.flush_before_stop()
         self.audit.report_dropped()
+
+        # Stop the background work.
         await self.replication.fetchers.close()
         await self.tasks.cancel()
-        if self.points is not None:
-            self.points.participant.end_attempt()
+        if bucket is not None:
+            bucket.points.participant.end_attempt()
         if self.cleaning is not None:
             await self.cleaning.stop()
         if self.tiering is not None:
             await self.tiering.close()
         self._endpoints.close()
+
+        # Close the logs, and then release the Lease.
         await self.flusher.drain()
         await self.file_worker.drain()
         await self._spare_supply.remove_all()
@@ -882,10 +820,13 @@ class Broker:
         logger.info("broker %d stopped %s", self.config.broker_id, "cleanly" if clean else "with errors")
 
     async def _close_logs(self) -> bool:
+        """Close the logs in several threads, and then the log manager. Return whether the stop was clean."""
         high_watermarks = self.replicas.high_watermarks()
         logs = tuple(self.logs)
-        shares = (logs[first::OPENING_THREADS] for first in range(min(OPENING_THREADS, len(logs))))
-        closings = (self.disk_threads.run_parallel(partial(self.logs.close_logs, share)) for share in shares)
+        closings = []
+        for thread_index in range(min(OPENING_THREADS, len(logs))):
+            logs_of_thread = logs[thread_index::OPENING_THREADS]
+            closings.append(self.disk_threads.run_parallel(partial(self.logs.close_logs, logs_of_thread)))
         closed = all(await asyncio.gather(*closings))
         return bool(await self.disk_threads.run(lambda: self.logs.close(high_watermarks, closed=closed)))
 
@@ -989,133 +930,3 @@ class RequestHandlers:
             max_parked=config.fetch_parked_max,
             rack_aware=config.replica_selector_class == RACK_AWARE_REPLICA_SELECTOR,
         )
-
-
-class Upkeep:
-    """The periodic jobs. `expire` fails timed-out requests, and `run_blocking` runs a job in the disk thread."""
-
-    def __init__(
-        self,
-        config: BrokerConfig,
-        *,
-        logs: LogManager,
-        replicas: ReplicaManager,
-        expire: Callable[[], None],
-        clock: Clock,
-        run_blocking: Callable[[Callable[[], object]], Awaitable[object]],
-    ) -> None:
-        self._retention_interval_s = config.log_retention_check_interval_ms / 1000
-        self._checkpoint_interval_s = config.replica_high_watermark_checkpoint_interval_ms / 1000
-        self._logs = logs
-        self._replicas = replicas
-        self._expire_requests = expire
-        self._clock = clock
-        self._run_blocking = run_blocking
-
-    def start(self, tasks: Tasks) -> None:
-        """Schedule the jobs on `tasks`."""
-        tasks.every(EXPIRY_INTERVAL_S, self._expire)
-        tasks.every(_PRODUCERS_INTERVAL_S, self._bound_producers)
-        tasks.every(self._retention_interval_s, self._sweep)
-        tasks.every(self._checkpoint_interval_s, self._checkpoint)
-
-    async def _expire(self) -> None:
-        self._expire_requests()
-        self._logs.follow_clock()
-
-    async def _bound_producers(self) -> None:
-        self._logs.evict_excess_producers()
-
-    async def _sweep(self) -> None:
-        logs = list(self._logs)
-        unread = [log for log in logs if log.tier is None and log.config.delete and has_unread_times(log)]
-        await self._sweep_logs(logs)
-        # A segment expires only after a thread has read its times. That should not take another check interval.
-        for _ in range(_READ_POLLS):
-            if not any(map(is_reading_times, unread)):
-                break
-            await asyncio.sleep(_READ_POLL_S)
-        await self._sweep_logs(unread)
-
-    async def _sweep_logs(self, logs: list[Log]) -> None:
-        for start in range(0, len(logs), _LOGS_PER_SWEEP):
-            group = logs[start : start + _LOGS_PER_SWEEP]
-            for log in group:
-                await load_timestamps(log, self._clock.now_ms())
-            unsynced = self._logs.sweep(self._clock.now_ms(), self._replicas.high_watermark_of, group)
-            for log in unsynced:
-                log.sync_soon()
-            for log in group:
-                await log.changes.wait()
-            # Partitions that were created together roll together, and keep their files open until they are synced.
-            await asyncio.sleep(_SYNC_PAUSE_S if unsynced else 0)
-
-    async def _checkpoint(self) -> None:
-        await self._run_blocking(self._logs.checkpoint(self._replicas.high_watermarks()).write)
-
-
-class CleaningService:
-    """A log cleaner that runs from its creation until `stop`."""
-
-    def __init__(
-        self,
-        config: BrokerConfig,
-        *,
-        clock: Clock,
-        disk: Disk,
-        threads: Threads,
-        logs: LogManager,
-        replicas: ReplicaManager,
-        view: ClusterView,
-    ) -> None:
-        self._clock = clock
-        self._view = view
-        self._disk = disk
-        self._replicas = replicas
-        self._executor = threads.pool("log-cleaner")
-        self.cleaner = LogCleaner(
-            logs,
-            clock,
-            self._executor,
-            config=CleanerConfig(
-                dedupe_buffer_bytes=config.log_cleaner_dedupe_buffer_size,
-                io_buffer_bytes=config.log_cleaner_io_buffer_size,
-                max_bytes_per_second=config.log_cleaner_io_max_bytes_per_second,
-                backoff_ms=config.log_cleaner_backoff_ms,
-            ),
-            make_worker=self._make_worker,
-            stable_offset_of=self._stable_offset_of,
-            high_watermark_of=replicas.high_watermark_of,
-            removal_limit_of=self._removal_limit_of,
-            verify=lambda log, end_offset: verify_range(log, 0, end_offset, self._executor),
-        )
-        self._task = asyncio.get_running_loop().create_task(self.cleaner.run())
-
-    async def stop(self) -> None:
-        """Stop the cleaner and wait for it. It does not touch any log afterwards."""
-        self.cleaner.stop()
-        await self._task
-        self._executor.shutdown()
-
-    def _make_worker(self) -> Worker:
-        return ChildWorker(self._disk) if isinstance(self._disk, LocalDisk) else InlineWorker(self._disk)
-
-    def _removal_limit_of(self, log: Log) -> RemovalLimit:
-        partition = self._replicas.partition_of(log)
-        if partition is None:
-            return RemovalLimit(0)
-        limit = removal_limit(log, partition.leadership, self._clock.monotonic(), self._format_version_of)
-        if partition.tier is not None and partition.tier.removal_limit is not None:
-            return min(limit, RemovalLimit(partition.tier.removal_limit()))
-        return limit
-
-    def _format_version_of(self, broker_id: int) -> int:
-        lease = self._view.leases.get(broker_id)
-        return lease.format_version if lease is not None else FORMAT_VERSION
-
-    def _stable_offset_of(self, log: Log) -> int:
-        partition = self._replicas.partition_of(log)
-        if partition is None:
-            return log.start_offset
-        frozen_at = partition.tier.frozen_at if partition.tier is not None else None
-        return partition.last_stable_offset if frozen_at is None else frozen_at

@@ -15,7 +15,7 @@ from tests.harness.trio import TOPIC, Trio, trio
 from strandline_broker.api.handlers.fetch_replica import ReplicaFetchHandler
 from strandline_broker.log.cleaner_worker import InlineWorker
 from strandline_broker.replica import compaction
-from strandline_broker.server.broker import CleaningService
+from strandline_broker.server.cleaning import CleaningService
 from strandline_broker.wire.batch import iter_records
 
 CONFIG = {

@@ -1,0 +1,94 @@
+"""Runs the log cleaner, and tells it how far each log may be compacted.
+
+The cleaner (`log.cleaner`) knows only logs. Its limits depend on transactions, on the other replicas and on the bucket, so
+this module looks them up in each log's partition. The cleaner works in a child process if the disk is real.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING
+
+from strandline_broker.log.cleaner import CleanerConfig, LogCleaner, RemovalLimit
+from strandline_broker.log.cleaner_worker import ChildWorker, InlineWorker, Worker
+from strandline_broker.log.verify import verify_range
+from strandline_broker.replica.compaction import removal_limit
+from strandline_broker.seams.local_disk import LocalDisk
+from strandline_cluster.formats import FORMAT_VERSION
+
+if TYPE_CHECKING:
+    from strandline_broker.config.broker import BrokerConfig
+    from strandline_broker.log.log import Log
+    from strandline_broker.log.manager import LogManager
+    from strandline_broker.replica.manager import ReplicaManager
+    from strandline_broker.seams.clock import Clock
+    from strandline_broker.seams.disk import Disk
+    from strandline_broker.seams.threads import Threads
+    from strandline_cluster.view import ClusterView
+
+
+class CleaningService:
+    """A log cleaner that runs from its creation until `stop`."""
+
+    def __init__(
+        self,
+        config: BrokerConfig,
+        *,
+        clock: Clock,
+        disk: Disk,
+        threads: Threads,
+        logs: LogManager,
+        replicas: ReplicaManager,
+        view: ClusterView,
+    ) -> None:
+        self._clock = clock
+        self._view = view
+        self._disk = disk
+        self._replicas = replicas
+        self._executor = threads.pool("log-cleaner")
+        self.cleaner = LogCleaner(
+            logs,
+            clock,
+            self._executor,
+            config=CleanerConfig(
+                dedupe_buffer_bytes=config.log_cleaner_dedupe_buffer_size,
+                io_buffer_bytes=config.log_cleaner_io_buffer_size,
+                max_bytes_per_second=config.log_cleaner_io_max_bytes_per_second,
+                backoff_ms=config.log_cleaner_backoff_ms,
+            ),
+            make_worker=self._make_worker,
+            stable_offset_of=self._stable_offset_of,
+            high_watermark_of=replicas.high_watermark_of,
+            removal_limit_of=self._removal_limit_of,
+            verify=lambda log, end_offset: verify_range(log, 0, end_offset, self._executor),
+        )
+        self._task = asyncio.get_running_loop().create_task(self.cleaner.run())
+
+    async def stop(self) -> None:
+        """Stop the cleaner and wait for it. It does not touch any log afterwards."""
+        self.cleaner.stop()
+        await self._task
+        self._executor.shutdown()
+
+    def _make_worker(self) -> Worker:
+        return ChildWorker(self._disk) if isinstance(self._disk, LocalDisk) else InlineWorker(self._disk)
+
+    def _removal_limit_of(self, log: Log) -> RemovalLimit:
+        partition = self._replicas.partition_of(log)
+        if partition is None:
+            return RemovalLimit(0)
+        limit = removal_limit(log, partition.leadership, self._clock.monotonic(), self._format_version_of)
+        if partition.tier is not None and partition.tier.removal_limit is not None:
+            return min(limit, RemovalLimit(partition.tier.removal_limit()))
+        return limit
+
+    def _format_version_of(self, broker_id: int) -> int:
+        lease = self._view.leases.get(broker_id)
+        return lease.format_version if lease is not None else FORMAT_VERSION
+
+    def _stable_offset_of(self, log: Log) -> int:
+        partition = self._replicas.partition_of(log)
+        if partition is None:
+            return log.start_offset
+        frozen_at = partition.tier.frozen_at if partition.tier is not None else None
+        return partition.last_stable_offset if frozen_at is None else frozen_at
