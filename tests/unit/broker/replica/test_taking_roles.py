@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from types import FrameType, SimpleNamespace
 from typing import Any
+from uuid import UUID
 
 import pytest
 from tests.harness.doubles.sim_disk import SimDisk
@@ -302,3 +303,48 @@ def test_a_broker_that_stops_opens_no_more_logs() -> None:
     assert broker.opened == ["old"]
     assert not broker.is_led("old"), "what is open is handed over"
     assert not broker.replicas.is_about_to_lead("new", 0), "nobody waits for what will not come"
+
+
+def collections_that_mention(replicas: ReplicaManager, topic_id: UUID) -> set[str]:
+    """Return the names of all dicts and sets of the manager and its parts that have a key with this topic id."""
+    names = set()
+    for owner in (replicas, replicas._assignments, replicas.old_logs):
+        for name, collection in vars(owner).items():
+            if not isinstance(collection, dict | set):
+                continue
+            first_parts = [key[0] if isinstance(key, tuple) else key for key in collection]
+            if topic_id in first_parts or topic_id.bytes in first_parts:
+                names.add(name)
+    return names
+
+
+@pytest.mark.parametrize("is_absent_first", [False, True])
+def test_a_purge_leaves_no_key_behind(is_absent_first: bool) -> None:
+    async def main() -> None:
+        broker, topic_id = Broker(), derive_topic_id("u", "t")
+        replicas = broker.replicas
+        idle = replace(LED, leader_incarnation="an earlier one")
+        broker.set("t", LED, FOLLOWED, idle, replace(FOLLOWED, leader=0, leader_epoch=0))
+        await replicas.reconcile()
+        await replicas.overrule(truncate=[(topic_id, 1)], set_aside=[])
+        assert replicas._replicas[topic_id, 1].overruled_epoch == FOLLOWED.leader_epoch
+        assert replicas._replicas[topic_id, 2].has_logged_idle
+        assert replicas.followed_by(1) == 1
+        assert {"_replicas", "_open", "by_key", "_by_key"} <= collections_that_mention(replicas, topic_id)
+
+        if is_absent_first:
+            broker.view.replace(PARTITION_SET, [])
+            await replicas.reconcile()
+            assert list(replicas._replicas) == [(topic_id, 1)], (
+                "the PartitionSet may return in the same epoch"
+            )
+        broker.view.replace(CLUSTER_STATE, [ClusterState("dev", purged_topic_ids=(topic_id,)).to_object()])
+        await replicas.reconcile()
+
+        assert collections_that_mention(replicas, topic_id) == set()
+        assert not replicas.by_key
+        assert not replicas._partition_of
+        assert not replicas._assignments._by_name
+        assert replicas.followed_by(1) == 0
+
+    asyncio.run(main())

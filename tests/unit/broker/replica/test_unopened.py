@@ -18,7 +18,8 @@ from strandline_broker.errors import ErrorCode
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.manager import LogManager
 from strandline_broker.replica.former_copies import FormerCopies
-from strandline_broker.replica.manager import RETRY_FIRST_S, RETRY_MAX_S, ReplicaManager, UnopenedLogs
+from strandline_broker.replica.manager import ReplicaManager
+from strandline_broker.replica.opening import RETRY_FIRST_S, RETRY_MAX_S, UnopenedLogs
 from strandline_broker.replica.partition import FlushMode
 from strandline_broker.seams.clock import ManualClock
 from strandline_broker.seams.local_disk import LocalDisk
@@ -38,17 +39,17 @@ def test_attempts_come_later_and_later() -> None:
     for attempt in range(9):
         assert not logs.waits(KEY, now)
         assert logs.any_due(now) is (attempt > 0)
-        delays.append(logs.failed(KEY, f"reason {attempt}", now))
+        delays.append(logs.record_failure(KEY, f"reason {attempt}", now))
         assert logs.waits(KEY, now + delays[-1] - 0.1)
         assert not logs.any_due(now + delays[-1] - 0.1)
         now += delays[-1]
     assert delays == [min(RETRY_FIRST_S * 2**n, RETRY_MAX_S) for n in range(9)]
     assert logs.reason(KEY) == "reason 8"
     assert list(logs) == [KEY]
-    assert logs.opened(KEY)
-    assert not logs.opened(KEY)
+    logs.discard(KEY)
+    logs.discard(KEY)
     assert KEY not in logs
-    assert logs.failed(KEY, "anew", now) == RETRY_FIRST_S
+    assert logs.record_failure(KEY, "anew", now) == RETRY_FIRST_S
 
 
 class Start:

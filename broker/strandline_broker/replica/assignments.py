@@ -1,0 +1,195 @@
+"""Tracks which partitions the persisted cluster state assigns to this broker.
+
+A broker may have thousands of partitions, and most changes of the cluster state affect one topic. The assignments are
+therefore kept by topic name, and only the names that have changed are examined. One name can stand for several topics: a
+visible one, and *hidden* ones that are deleted but not yet purged.
+
+An update has two steps, because a cluster state must be on disk before it takes effect. `Assignments.find_changed` reads
+the view and changes nothing. After the replica manager has persisted the view, it passes each result to
+`Assignments.replace`.
+"""
+
+from __future__ import annotations
+
+import operator
+from itertools import chain
+from typing import TYPE_CHECKING, NamedTuple
+
+from strandline_broker.log.names import hidden_log_key
+from strandline_cluster.model import CLUSTER_STATE
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterable, Iterator
+
+    from strandline_broker.log.checkpoints import TopicPartition
+    from strandline_broker.replica.former_copies import FormerCopies
+    from strandline_broker.replica.isr_keeper import TopicIdPartition
+    from strandline_cluster.cache import TopicView
+    from strandline_cluster.model import PartitionState
+    from strandline_cluster.view import ClusterView
+
+
+class AssignedPartition(NamedTuple):
+    """A partition that a cluster state assigns to this broker, with its topic and its state at that time."""
+
+    topic: TopicView
+    partition: int
+    state: PartitionState
+
+
+class Scope(NamedTuple):
+    """Which kinds of partitions this broker serves, and how. All topics are examined again when the scope changes."""
+
+    has_retired: bool
+    """Whether the broker is leaving the cluster, and so serves no partitions at all."""
+    serves_hidden: bool
+    protects_compacted: bool
+    """See `ReplicaManager.protects_compacted`."""
+
+
+class TopicAssignment(NamedTuple):
+    """The visible and hidden topics of one name, and their partitions that a cluster state assigns to this broker."""
+
+    topics: tuple[TopicView, ...]
+    partitions: dict[TopicIdPartition, AssignedPartition]
+
+    def changed_since(self, former: TopicAssignment) -> Collection[TopicIdPartition]:
+        """Return the partitions that are new or have changed, or all of them if the topic's settings have changed."""
+        if _settings(former.topics) != _settings(self.topics):
+            return self.partitions
+        changed = []
+        for key, assigned in self.partitions.items():
+            before = former.partitions.get(key)
+            # Equal states are nearly always the same object. Otherwise the partition is merely re-evaluated once more.
+            if before is None or before.state is not assigned.state:
+                changed.append(key)
+        return changed
+
+    def has_same_topics(self, topics: tuple[TopicView, ...]) -> bool:
+        """Whether none of these topics has changed in the view."""
+        return len(topics) == len(self.topics) and all(map(operator.is_, topics, self.topics))
+
+
+class AssignmentChange(NamedTuple):
+    """How the assignment of one topic name differs from the one that it has replaced."""
+
+    removed: Collection[TopicIdPartition]
+    changed: Collection[TopicIdPartition]
+    """The partitions that are new, or whose roles must be chosen again."""
+
+
+class Assignments:
+    """The partitions that the persisted cluster state assigns to this broker."""
+
+    def __init__(self, broker_id: int, view: ClusterView, former_copies: FormerCopies) -> None:
+        self._broker_id = broker_id
+        self._view = view
+        self._former_copies = former_copies
+        self._by_name: dict[str, TopicAssignment] = {}
+        # An index of the partitions in `_by_name`.
+        self._by_key: dict[TopicIdPartition, AssignedPartition] = {}
+
+    def __contains__(self, key: TopicIdPartition) -> bool:
+        return key in self._by_key
+
+    def __getitem__(self, key: TopicIdPartition) -> AssignedPartition:
+        return self._by_key[key]
+
+    def __iter__(self) -> Iterator[TopicIdPartition]:
+        return iter(self._by_key)
+
+    def __len__(self) -> int:
+        return len(self._by_key)
+
+    def find_changed(self, scope: Scope, since_version: int | None) -> dict[str, TopicAssignment]:
+        """Return the newest assignments of the names that may have changed since a version of the view.
+
+        If `since_version` is None, all names are examined.
+        """
+        return {name: self._find_assignment(name, scope) for name in self._changed_names(since_version)}
+
+    def replace(self, name: str, assignment: TopicAssignment, *, reevaluate_all: bool) -> AssignmentChange:
+        """Adopt the persisted assignment of one name.
+
+        With `reevaluate_all`, any difference from the former assignment marks all of the name's partitions as changed.
+        """
+        former = self._by_name.pop(name, None)
+        if assignment.partitions:
+            self._by_name[name] = assignment
+        if former is None:
+            self._by_key.update(assignment.partitions)
+            return AssignmentChange(removed=(), changed=assignment.partitions)
+        if former.has_same_topics(assignment.topics) and former.partitions == assignment.partitions:
+            return AssignmentChange(removed=(), changed=())
+
+        removed = [key for key in former.partitions if key not in assignment.partitions]
+        for key in removed:
+            self._by_key.pop(key, None)
+        self._by_key.update(assignment.partitions)
+        changed = assignment.partitions if reevaluate_all else assignment.changed_since(former)
+        return AssignmentChange(removed, changed)
+
+    def _changed_names(self, since_version: int | None) -> Iterable[str]:
+        """Return each name that may have changed once. Their logs are opened in this order."""
+        view = self._view
+        changes = view.changed_since(since_version) if since_version is not None else None
+        if changes is None:
+            hidden_names = [topic.topic_name for topic in view.hidden_topics.values()]
+            return dict.fromkeys((*view.topics, *self._by_name, *hidden_names))
+
+        names: list[str] = []
+        for change in reversed(changes):  # the oldest change first
+            names.extend(change.topics)
+        if any(change.kind == CLUSTER_STATE for change in changes):
+            names.extend(self._purged_names())
+        return dict.fromkeys(names)
+
+    def _purged_names(self) -> Iterator[str]:
+        """Yield the names of the topics that the ClusterState lists as purged, but that are still in the view."""
+        view = self._view
+        for topic_id, hidden in view.hidden_topics.items():
+            if topic_id in view.purged_ids:
+                yield hidden.topic_name
+        for topic_id in view.purged_ids:
+            visible = view.topic_by_id(topic_id)
+            if visible is not None:
+                yield visible.topic_name
+
+    def _find_assignment(self, name: str, scope: Scope) -> TopicAssignment:
+        """Return the partitions of all topics with this name that the newest cluster state assigns to this broker."""
+        if scope.has_retired:
+            return TopicAssignment((), {})
+        topics = self._served_topics(name, scope)
+        former = self._by_name.get(name)
+        if former is not None and former.has_same_topics(topics) and not self._former_copies:
+            return former
+        partitions = {}
+        for topic in topics:
+            for index, state in topic.partitions_on(self._broker_id):
+                key = (topic.topic_id, index)
+                if not self._former_copies.is_older(key, state):
+                    partitions[key] = AssignedPartition(topic, index, state)
+        return TopicAssignment(topics, partitions)
+
+    def _served_topics(self, name: str, scope: Scope) -> tuple[TopicView, ...]:
+        """Return the visible topic with this name, if there is one, and then the hidden ones."""
+        visible = self._view.topic_by_name(name)
+        hidden = self._view.hidden_named(name) if scope.serves_hidden else []
+        # The watch of PartitionSets may lag behind the ClusterState, so a purged topic can still be visible. A partition
+        # that stayed open while its log is deleted would look like a log that has failed and lost records.
+        if visible is None or visible.topic_id in self._view.purged_ids:
+            return tuple(hidden)
+        return (visible, *hidden)
+
+
+def assigned_log_key(topic: TopicView, index: int) -> TopicPartition:
+    """Return the key in the `LogManager` that a partition's log should have."""
+    if topic.deleting:
+        return hidden_log_key(topic.topic_name, index, topic.topic_id)
+    return topic.topic_name, index
+
+
+def _settings(topics: Iterable[TopicView]) -> list[object]:
+    """Return a value that differs if anything but the partitions' states has changed in these topics."""
+    slices = chain.from_iterable(topic.slices for topic in topics)
+    return [(slice_.uid, slice_.topic_epoch, slice_.deleting, slice_.config) for slice_ in slices]
