@@ -15,9 +15,11 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
 
+# A line that begins with `##@` is a heading in this list.
 .PHONY: help
 help: ## list the targets
-	@awk 'BEGIN {FS = ":.*## "} /^[a-z0-9-]+:.*## / {printf "  %-17s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+	@awk 'BEGIN {FS = ":.*## "} /^##@ / {printf "%s%s:\n", gap, substr($$0, 5); gap = "\n"} \
+	  gap && /^[a-z0-9-]+:.*## / {printf "  %-17s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 # Install this directory with the extras in $(1). Prints each package's name as pip reaches it, and any errors.
 # Compiling every module would take most of the time, and few of them are ever imported.
@@ -44,27 +46,11 @@ $(PRODUCT): pyproject.toml $(SCANNER)
 $(STAMP): pyproject.toml $(SCANNER)
 	$(call install,[dev])
 
-.PHONY: setup
-setup: $(STAMP) ## create .venv with everything that run, test and lint need
-
-.PHONY: scanner
-scanner: $(STAMP) ## compile the record scanner, or show why that fails [a C compiler, Python's headers]
-	$(BIN)/python -m strandline_broker.wire.scanner_build
+##@ Every day
 
 .PHONY: run
 run: $(if $(wildcard $(STAMP)),$(STAMP),$(PRODUCT)) ## start three brokers on localhost:9092-9094 with the topics of examples/; PORT=19092 OPTIONS="--flush Replicated"
 	@$(BIN)/strandline dev --manifests examples $(if $(PORT),--port $(PORT)) $(OPTIONS)
-
-.PHONY: kind kind-check kind-down
-kind: kind-check $(if $(wildcard $(STAMP)),$(STAMP),$(PRODUCT)) ## three brokers and MinIO on kind, at localhost:9092; PORT=19092 S3_IMAGE=name:tag NODE_IMAGE=name:tag [docker, kind, kubectl, helm]
-	@$(BIN)/python -m e2e.kind up $(if $(PORT),--port $(PORT))
-
-# Reports a missing program or a busy port before .venv is created.
-kind-check:
-	@$(PYTHON) -m e2e.kind check $(if $(PORT),--port $(PORT))
-
-kind-down: ## delete the cluster of `make kind` with all its records [docker, kind]
-	@$(PYTHON) -m e2e.kind down
 
 CORES = $$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
 # Number of parallel test workers.
@@ -74,56 +60,6 @@ WAITING_WORKERS = $(if $(filter auto,$(WORKERS)),$$((2 * $(CORES))),$(WORKERS))
 .PHONY: test
 test: $(STAMP) ## unit tests, replays, clusters on virtual time and a smoke test; WORKERS=0 runs them serially
 	PYTHONHASHSEED=0 $(BIN)/python -m pytest tests/unit tests/replay tests/cluster tests/smoke --numprocesses $(WORKERS) --maxprocesses 8 --dist worksteal
-
-.PHONY: test-portable
-test-portable: $(STAMP) ## the types as on macOS, then `run` and `test` without the calls that only Linux has [ps]
-	$(BIN)/mypy --platform darwin --cache-dir .cache/mypy-darwin
-	PYTHONPATH='$(CURDIR)/tests/portable' $(BIN)/python -m pytest tests/portable
-	PYTHONPATH='$(CURDIR)/tests/portable' $(MAKE) test
-
-.PHONY: test-system
-test-system: $(STAMP) ## real processes, sockets, TLS, clients and commands
-	$(BIN)/python -m pytest tests/system --numprocesses $(WAITING_WORKERS) --maxprocesses 8 --dist loadfile --no-loadscope-reorder
-
-# The slice is for CI, so its seed is fixed. Otherwise each run searches from a new seed.
-SEED ?= $(if $(SLICE),1,$(shell $(PYTHON) -c 'import random; print(random.randrange(2, 1_000_000))'))
-.PHONY: test-deep
-test-deep: $(STAMP) ## randomized and exhaustive tests: Hypothesis, simulator, model checker, mutants; SEED=n repeats a run, SLICE=1 runs a part
-	seed=$(SEED); STRANDLINE_DEPTH=$(if $(SLICE),slice,full) STRANDLINE_SEED=$$seed PYTHONHASHSEED=$$seed \
-	  $(BIN)/python -m pytest tests/deep $(if $(SLICE),,tests/unit) -m 'deep or hypothesis' --numprocesses $(WORKERS) --maxprocesses 8 --dist worksteal
-
-.PHONY: test-package
-test-package: $(STAMP) ## build a wheel, and run its commands with the newest and the lowest allowed dependencies [a package index]
-	$(BIN)/python -m pytest tests/packaging -m package
-
-.PHONY: test-kubernetes
-test-kubernetes: $(STAMP) ## tests against a real API server [micromamba; or KUBECONFIG]
-	$(BIN)/python -m e2e.lab.with_server kubernetes $(BIN)/python -m pytest tests/kubernetes -m kubernetes
-
-.PHONY: test-s3
-test-s3: $(STAMP) ## the object store against a real S3 server [micromamba; or AWS_ENDPOINT_URL_S3 and AWS credentials]
-	$(BIN)/python -m e2e.lab.with_server s3 $(BIN)/python -m pytest tests/s3 -m s3
-
-.PHONY: test-azure
-test-azure: $(STAMP) ## the object store and the restore of a lost cluster on Azurite [azurite-blob, from npm's azurite]
-	$(BIN)/python -m pytest tests/azure -m azure
-
-.PHONY: test-alerts
-test-alerts: $(STAMP) ## fire the shipped alerts in a real Prometheus, in five minutes [prometheus, promtool, cc]
-	$(BIN)/python -m pytest tests/alerts -m alerts
-
-.PHONY: test-browser
-test-browser: $(STAMP) ## test the cluster's web page in a browser [chromium; a package index]
-	@$(BIN)/pip install --quiet --disable-pip-version-check '$(shell grep -o 'playwright>=[0-9.]*' pyproject.toml)'
-	$(BIN)/python -m pytest tests/browser -m browser
-
-.PHONY: e2e-lab
-e2e-lab: $(STAMP) ## install, failures and outages on a real control plane and three nodes [root; K8S_LAB and KUBE_ASSETS]
-	PYTHON=$(BIN)/python e2e/lab/run
-
-.PHONY: e2e-kind
-e2e-kind: $(STAMP) ## the same on kind, with a bucket; E2E_WORKERS=0 uses one node [docker, kind, kubectl, helm]
-	PYTHON=$(BIN)/python e2e/kind/run $(if $(PORT),--port $(PORT))
 
 .PHONY: lint
 lint: $(STAMP) ## ruff, mypy --strict, import contracts, and the rules in tests/lint
@@ -138,124 +74,9 @@ format: $(STAMP) ## format the code and apply ruff's fixes
 	$(BIN)/ruff check --fix .
 	$(BIN)/ruff format .
 
-.PHONY: bench bench-kafka bench-partitions
-bench: $(STAMP) ## measure Strandline and rewrite docs/benchmarks.md [Linux, an idle machine, 30 GB of disk]
-	$(BIN)/python -m benchmarks.run
-	$(BIN)/python -m docs.generate
-
-bench-kafka: $(STAMP) ## the same beside a warmed-up Apache Kafka [java, mvn]
-	$(BIN)/python -m benchmarks.run --suite kafka
-	$(BIN)/python -m docs.generate
-
-bench-partitions: $(STAMP) ## the cost of 10,000 partitions
-	$(BIN)/python -m benchmarks.run --suite partitions
-	$(BIN)/python -m docs.generate
-
-.PHONY: foreign
-foreign: $(STAMP) ## third-party clients: kcat, Kafka's Java tools, Debezium; FACTOR=3 [kcat, java, mvn, postgres]
-	FOREIGN_FACTOR=$(FACTOR) $(BIN)/python -m pytest tests/foreign -m foreign --numprocesses $(WAITING_WORKERS) --maxprocesses 4 --dist worksteal
-
-.PHONY: conformance
-conformance: $(STAMP) ## third-party test suites, each with its allow-list; FACTOR=3 [openssl; kcat, node, npm, go]
-	$(BIN)/python -m tests.conformance.run --factor $(FACTOR)
-
-.PHONY: crash
-crash: $(STAMP) ## 100 kill -9 under load, and 1,000 seeds of power loss
-	$(BIN)/python -m tests.crash.kill_harness --kills 100
-	STRANDLINE_DEPTH=full STRANDLINE_SEEDS=1000 $(BIN)/python -m pytest tests/deep/test_power_loss.py
-
-.PHONY: loop-syscalls
-loop-syscalls: $(STAMP) ## strace of three brokers: their event loops never wait for the disk
-	strace -V >/dev/null
-	STRANDLINE_DEPTH=full $(BIN)/python -m pytest -s tests/deep/test_event_loop_syscalls.py
-
-.PHONY: transactions
-transactions: $(STAMP) ## 5 minutes of transactions on three brokers, while brokers and clients are killed and paused
-	$(BIN)/python -m tests.crash.transactions --minutes 5
-
-.PHONY: dead-letters
-dead-letters: $(STAMP) ## 2,000 jobs with crashing workers, leader kills and a restore; each is accepted or has a letter
-	$(BIN)/python -m tests.crash.dead_letter_run
-
-.PHONY: failure-causes
-failure-causes: $(STAMP) ## every cause of failing clients shows in the status and clears, and strangers raise no false alarm
-	$(BIN)/python -m tests.crash.failure_causes_run
-
-.PHONY: restore-gaps
-restore-gaps: $(STAMP) ## 50 times: copy a bucket in random order, cut the copy off, and restore it with gaps
-	$(BIN)/python -m tests.crash.lagging_bucket_run
-
-.PHONY: restore-points
-restore-points: $(STAMP) ## 20 times: kill three brokers under transactions and Kafka Streams, and restore the last point [java, mvn]
-	$(BIN)/python -m tests.crash.point_run
-
-.PHONY: restore-as-of
-restore-as-of: $(STAMP) ## empty a versioned bucket on MinIO, and restore it to ten earlier times [micromamba]
-	$(BIN)/python -m e2e.lab.with_server s3 $(BIN)/python -m tests.crash.as_of_run
-
-MB ?= 300
-.PHONY: tiering
-tiering: $(STAMP) ## MB=300 of records through both tiers of three brokers, every byte compared
-	$(BIN)/python -m tests.crash.tiering_run --mb $(MB)
-
-.PHONY: small-volume
-small-volume: $(STAMP) ## five times a small volume at half the upload rate, on one and three brokers, without a rejection [root: tmpfs]
-	$(BIN)/python -m tests.crash.small_volume_run --brokers 1
-	$(BIN)/python -m tests.crash.small_volume_run --brokers 3
-
-SEEDS ?= 0:200
-MODE ?= replication
-.PHONY: simulate
-simulate: $(STAMP) ## clusters on virtual time under faults drawn from SEEDS=first:end; MODE=tiering, scaling, transactions, combined, rollbacks or mirrors
-	$(BIN)/python -m tests.simulation.run --$(MODE) --seeds $(SEEDS) --jobs $(CORES) $(if $(RECORD),--record $(RECORD))
-
-COMMIT ?= 0d5488c8
-.PHONY: upgrade
-upgrade: $(STAMP) ## a rolling upgrade from COMMIT=0d5488c8 under load, a rollback and a restore [git, the repository's history]
-	$(BIN)/python -m tests.crash.upgrade_run --commit $(COMMIT)
-
-.PHONY: upgrade-records
-upgrade-records: $(STAMP) ## Sarama's records and a malformed batch through a rolling upgrade [go, git, the repository's history]
-	$(BIN)/python -m tests.crash.upgrade_records_run
-
-.PHONY: storm
-storm: $(STAMP) ## 200 consumers join, leave and crash for 10 minutes while the broker is killed
-	$(BIN)/python -m tests.crash.rebalance_storm --minutes 10 --consumers 200 --kills 3
-
-MINUTES ?= 30
-.PHONY: ageing
-ageing: $(STAMP) ## MINUTES=30 of short-lived topics, producers and groups; memory, files, objects and the store must level off
-	$(BIN)/python -m tests.crash.ageing --minutes $(MINUTES)
-
-.PHONY: neighbours
-neighbours: $(STAMP) ## an ordinary producer and consumer, 30 s alone and 30 s alongside abusive clients
-	$(BIN)/python -m tests.crash.neighbours --seconds 30
-
-.PHONY: nemesis
-nemesis: $(STAMP) ## 10 minutes of random faults against three brokers [root: full disks, cut networks]
-	$(BIN)/python -m tests.crash.nemesis --minutes 7
-	$(BIN)/python -m tests.crash.netns_cluster --minutes 3
-
-.PHONY: scaling
-scaling: $(STAMP) ## 3, 5, 3, 2 and 3 brokers under load, while a leader, the bucket and the controller fail
-	$(BIN)/python -m tests.crash.scaling_run
-
-.PHONY: model
-model: $(STAMP) ## model-check every schedule of small clusters, with all rules and then without each rule [25 minutes]
-	$(BIN)/python -m tests.model.run
-
-.PHONY: fuzz
-fuzz: $(STAMP) ## coverage-guided fuzzing of every decoder, 60 s each [installs atheris]
-	$(BIN)/pip install --quiet --disable-pip-version-check atheris
-	$(BIN)/python -m tests.fuzz.run --seconds 60
-
 .PHONY: docs
 docs: $(STAMP) ## regenerate the generated documentation pages
 	$(BIN)/python -m docs.generate
-
-.PHONY: site
-site: $(STAMP) ## build the searchable manual in .cache/site/site, and check its links
-	$(BIN)/python -m docs.build_site
 
 HELM ?= helm
 .PHONY: manifests
@@ -267,6 +88,30 @@ manifests: $(STAMP) ## regenerate the config rules in crds/, the chart's CRDs an
 	  'metadata:' '  name: strandline-system' > manifests/install.yaml
 	$(HELM) template strandline charts/strandline --namespace strandline-system --include-crds --kube-version 1.34.0 \
 	  >> manifests/install.yaml
+
+.PHONY: clean
+clean: ## remove the files that `run` and the tools created
+	rm -rf .strandline .cache .mypy_cache .ruff_cache .pytest_cache .hypothesis
+
+##@ Set-up, images and a cluster on kind
+
+.PHONY: setup
+setup: $(STAMP) ## create .venv with everything that run, test and lint need
+
+.PHONY: scanner
+scanner: $(STAMP) ## compile the record scanner, or show why that fails [a C compiler, Python's headers]
+	$(BIN)/python -m strandline_broker.wire.scanner_build
+
+.PHONY: kind kind-check kind-down
+kind: kind-check $(if $(wildcard $(STAMP)),$(STAMP),$(PRODUCT)) ## three brokers and MinIO on kind, at localhost:9092; PORT=19092 S3_IMAGE=name:tag NODE_IMAGE=name:tag [docker, kind, kubectl, helm]
+	@$(BIN)/python -m e2e.kind up $(if $(PORT),--port $(PORT))
+
+# Reports a missing program or a busy port before .venv is created.
+kind-check:
+	@$(PYTHON) -m e2e.kind check $(if $(PORT),--port $(PORT))
+
+kind-down: ## delete the cluster of `make kind` with all its records [docker, kind]
+	@$(PYTHON) -m e2e.kind down
 
 IMAGE ?= $(shell awk '$$1 == "repository:" {print $$2}' charts/strandline/values.yaml):$(shell awk \
   '$$1 == "appVersion:" {print $$2}' charts/strandline/Chart.yaml)
@@ -287,6 +132,179 @@ lock: ## pin the images' dependencies in requirements*.lock; OPTIONS=--upgrade t
 	$(LOCK) --output-file requirements.lock
 	$(LOCK) --extra iceberg --output-file requirements-iceberg.lock
 
-.PHONY: clean
-clean: ## remove the files that `run` and the tools created
-	rm -rf .strandline .cache .mypy_cache .ruff_cache .pytest_cache .hypothesis
+.PHONY: site
+site: $(STAMP) ## build the searchable manual in .cache/site/site, and check its links
+	$(BIN)/python -m docs.build_site
+
+##@ Further tiers of tests
+
+.PHONY: test-system
+test-system: $(STAMP) ## real processes, sockets, TLS, clients and commands
+	$(BIN)/python -m pytest tests/system --numprocesses $(WAITING_WORKERS) --maxprocesses 8 --dist loadfile --no-loadscope-reorder
+
+# The slice is for CI, so its seed is fixed. Otherwise each run searches from a new seed.
+SEED ?= $(if $(SLICE),1,$(shell $(PYTHON) -c 'import random; print(random.randrange(2, 1_000_000))'))
+.PHONY: test-deep
+test-deep: $(STAMP) ## randomized and exhaustive tests: Hypothesis, simulator, model checker, mutants; SEED=n repeats a run, SLICE=1 runs a part
+	seed=$(SEED); STRANDLINE_DEPTH=$(if $(SLICE),slice,full) STRANDLINE_SEED=$$seed PYTHONHASHSEED=$$seed \
+	  $(BIN)/python -m pytest tests/deep $(if $(SLICE),,tests/unit) -m 'deep or hypothesis' --numprocesses $(WORKERS) --maxprocesses 8 --dist worksteal
+
+.PHONY: test-portable
+test-portable: $(STAMP) ## the types as on macOS, then `run` and `test` without the calls that only Linux has [ps]
+	$(BIN)/mypy --platform darwin --cache-dir .cache/mypy-darwin
+	PYTHONPATH='$(CURDIR)/tests/portable' $(BIN)/python -m pytest tests/portable
+	PYTHONPATH='$(CURDIR)/tests/portable' $(MAKE) test
+
+.PHONY: test-package
+test-package: $(STAMP) ## build a wheel, and run its commands with the newest and the lowest allowed dependencies [a package index]
+	$(BIN)/python -m pytest tests/packaging -m package
+
+.PHONY: test-browser
+test-browser: $(STAMP) ## test the cluster's web page in a browser [chromium; a package index]
+	@$(BIN)/pip install --quiet --disable-pip-version-check '$(shell grep -o 'playwright>=[0-9.]*' pyproject.toml)'
+	$(BIN)/python -m pytest tests/browser -m browser
+
+##@ Tests with other programs
+
+.PHONY: test-kubernetes
+test-kubernetes: $(STAMP) ## tests against a real API server [micromamba; or KUBECONFIG]
+	$(BIN)/python -m e2e.lab.with_server kubernetes $(BIN)/python -m pytest tests/kubernetes -m kubernetes
+
+.PHONY: test-s3
+test-s3: $(STAMP) ## the object store against a real S3 server [micromamba; or AWS_ENDPOINT_URL_S3 and AWS credentials]
+	$(BIN)/python -m e2e.lab.with_server s3 $(BIN)/python -m pytest tests/s3 -m s3
+
+.PHONY: test-azure
+test-azure: $(STAMP) ## the object store and the restore of a lost cluster on Azurite [azurite-blob, from npm's azurite]
+	$(BIN)/python -m pytest tests/azure -m azure
+
+.PHONY: test-alerts
+test-alerts: $(STAMP) ## fire the shipped alerts in a real Prometheus, in five minutes [prometheus, promtool, cc]
+	$(BIN)/python -m pytest tests/alerts -m alerts
+
+.PHONY: foreign
+foreign: $(STAMP) ## third-party clients: kcat, Kafka's Java tools, Debezium; FACTOR=3 [kcat, java, mvn, postgres]
+	FOREIGN_FACTOR=$(FACTOR) $(BIN)/python -m pytest tests/foreign -m foreign --numprocesses $(WAITING_WORKERS) --maxprocesses 4 --dist worksteal
+
+.PHONY: conformance
+conformance: $(STAMP) ## third-party test suites, each with its allow-list; FACTOR=3 [openssl; kcat, node, npm, go]
+	$(BIN)/python -m tests.conformance.run --factor $(FACTOR)
+
+.PHONY: e2e-lab
+e2e-lab: $(STAMP) ## install, failures and outages on a real control plane and three nodes [root; K8S_LAB and KUBE_ASSETS]
+	PYTHON=$(BIN)/python e2e/lab/run
+
+.PHONY: e2e-kind
+e2e-kind: $(STAMP) ## the same on kind, with a bucket; E2E_WORKERS=0 uses one node [docker, kind, kubectl, helm]
+	PYTHON=$(BIN)/python e2e/kind/run $(if $(PORT),--port $(PORT))
+
+##@ Searches
+
+SEEDS ?= 0:200
+MODE ?= replication
+.PHONY: simulate
+simulate: $(STAMP) ## clusters on virtual time under faults drawn from SEEDS=first:end; MODE=tiering, scaling, transactions, combined, rollbacks or mirrors
+	$(BIN)/python -m tests.simulation.run --$(MODE) --seeds $(SEEDS) --jobs $(CORES) $(if $(RECORD),--record $(RECORD))
+
+.PHONY: model
+model: $(STAMP) ## model-check every schedule of small clusters, with all rules and then without each rule [25 minutes]
+	$(BIN)/python -m tests.model.run
+
+.PHONY: fuzz
+fuzz: $(STAMP) ## coverage-guided fuzzing of every decoder, 60 s each [installs atheris]
+	$(BIN)/pip install --quiet --disable-pip-version-check atheris
+	$(BIN)/python -m tests.fuzz.run --seconds 60
+
+##@ Failures and load on real processes
+
+.PHONY: crash
+crash: $(STAMP) ## 100 kill -9 under load, and 1,000 seeds of power loss
+	$(BIN)/python -m tests.crash.kill_harness --kills 100
+	STRANDLINE_DEPTH=full STRANDLINE_SEEDS=1000 $(BIN)/python -m pytest tests/deep/test_power_loss.py
+
+.PHONY: nemesis
+nemesis: $(STAMP) ## 10 minutes of random faults against three brokers [root: full disks, cut networks]
+	$(BIN)/python -m tests.crash.nemesis --minutes 7
+	$(BIN)/python -m tests.crash.netns_cluster --minutes 3
+
+.PHONY: transactions
+transactions: $(STAMP) ## 5 minutes of transactions on three brokers, while brokers and clients are killed and paused
+	$(BIN)/python -m tests.crash.transactions --minutes 5
+
+.PHONY: dead-letters
+dead-letters: $(STAMP) ## 2,000 jobs with crashing workers, leader kills and a restore; each is accepted or has a letter
+	$(BIN)/python -m tests.crash.dead_letter_run
+
+.PHONY: failure-causes
+failure-causes: $(STAMP) ## every cause of failing clients shows in the status and clears, and strangers raise no false alarm
+	$(BIN)/python -m tests.crash.failure_causes_run
+
+.PHONY: storm
+storm: $(STAMP) ## 200 consumers join, leave and crash for 10 minutes while the broker is killed
+	$(BIN)/python -m tests.crash.rebalance_storm --minutes 10 --consumers 200 --kills 3
+
+.PHONY: neighbours
+neighbours: $(STAMP) ## an ordinary producer and consumer, 30 s alone and 30 s alongside abusive clients
+	$(BIN)/python -m tests.crash.neighbours --seconds 30
+
+MINUTES ?= 30
+.PHONY: ageing
+ageing: $(STAMP) ## MINUTES=30 of short-lived topics, producers and groups; memory, files, objects and the store must level off
+	$(BIN)/python -m tests.crash.ageing --minutes $(MINUTES)
+
+.PHONY: scaling
+scaling: $(STAMP) ## 3, 5, 3, 2 and 3 brokers under load, while a leader, the bucket and the controller fail
+	$(BIN)/python -m tests.crash.scaling_run
+
+MB ?= 300
+.PHONY: tiering
+tiering: $(STAMP) ## MB=300 of records through both tiers of three brokers, every byte compared
+	$(BIN)/python -m tests.crash.tiering_run --mb $(MB)
+
+.PHONY: small-volume
+small-volume: $(STAMP) ## five times a small volume at half the upload rate, on one and three brokers, without a rejection [root: tmpfs]
+	$(BIN)/python -m tests.crash.small_volume_run --brokers 1
+	$(BIN)/python -m tests.crash.small_volume_run --brokers 3
+
+.PHONY: loop-syscalls
+loop-syscalls: $(STAMP) ## strace of three brokers: their event loops never wait for the disk
+	strace -V >/dev/null
+	STRANDLINE_DEPTH=full $(BIN)/python -m pytest -s tests/deep/test_event_loop_syscalls.py
+
+##@ Restores and upgrades
+
+.PHONY: restore-gaps
+restore-gaps: $(STAMP) ## 50 times: copy a bucket in random order, cut the copy off, and restore it with gaps
+	$(BIN)/python -m tests.crash.lagging_bucket_run
+
+.PHONY: restore-points
+restore-points: $(STAMP) ## 20 times: kill three brokers under transactions and Kafka Streams, and restore the last point [java, mvn]
+	$(BIN)/python -m tests.crash.point_run
+
+.PHONY: restore-as-of
+restore-as-of: $(STAMP) ## empty a versioned bucket on MinIO, and restore it to ten earlier times [micromamba]
+	$(BIN)/python -m e2e.lab.with_server s3 $(BIN)/python -m tests.crash.as_of_run
+
+COMMIT ?= 0d5488c8
+.PHONY: upgrade
+upgrade: $(STAMP) ## a rolling upgrade from COMMIT=0d5488c8 under load, a rollback and a restore [git, the repository's history]
+	$(BIN)/python -m tests.crash.upgrade_run --commit $(COMMIT)
+
+.PHONY: upgrade-records
+upgrade-records: $(STAMP) ## Sarama's records and a malformed batch through a rolling upgrade [go, git, the repository's history]
+	$(BIN)/python -m tests.crash.upgrade_records_run
+
+##@ Benchmarks
+
+.PHONY: bench bench-kafka bench-partitions
+bench: $(STAMP) ## measure Strandline and rewrite docs/benchmarks.md [Linux, an idle machine, 30 GB of disk]
+	$(BIN)/python -m benchmarks.run
+	$(BIN)/python -m docs.generate
+
+bench-kafka: $(STAMP) ## the same beside a warmed-up Apache Kafka [java, mvn]
+	$(BIN)/python -m benchmarks.run --suite kafka
+	$(BIN)/python -m docs.generate
+
+bench-partitions: $(STAMP) ## the cost of 10,000 partitions
+	$(BIN)/python -m benchmarks.run --suite partitions
+	$(BIN)/python -m docs.generate
