@@ -82,6 +82,7 @@ class Application:
         self._tables = Tables(self._client, partial(KubernetesStore, self._api), settings, self._rng)
         self.metrics.track_tables(self._tables.observed)
         self._crds = CrdCheck(self._client)
+        # Set when this process has acquired the operator's Lease.
         self._active = asyncio.Event()
         self._stopping = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
@@ -126,7 +127,8 @@ class Application:
         self.metrics.leader.set(0)
         deployment_name = os.environ.get(DEPLOYMENT_VARIABLE)
         if deployment_name and self._active.is_set():
-            open_store, now_ms = partial(KubernetesStore, self._api), time.time_ns() // 1_000_000
+            open_store = partial(KubernetesStore, self._api)
+            now_ms = time.time_ns() // 1_000_000
             await report_uninstall(self._client, open_store, self.settings, deployment_name, now_ms)
         await self._lock.release()
         await self._standby_api.close()
@@ -136,7 +138,8 @@ class Application:
         self, namespace: str, name: str, stopped: Callable[[], Awaitable[object]], *, is_deleted: bool = False
     ) -> None:
         """Run one Cluster until `stopped()` returns. With `is_deleted`, its objects are created despite its deletion."""
-        ended = self._ended[namespace, name] = asyncio.Event()
+        ended = asyncio.Event()
+        self._ended[namespace, name] = ended
         # Each Cluster has its own connections, so that its watches cannot exhaust those of other Clusters.
         api = KubernetesApi(self._access, ApiLimits(watches=_WATCHES))
         self.metrics.add_cluster(namespace, name)
@@ -157,6 +160,7 @@ class Application:
             await operation.run(stopped)
         finally:
             ended.set()
+            # A newer daemon for the same name may have replaced the entry. The entry and the series are then its own.
             if self._ended.get((namespace, name)) is ended:
                 del self._ended[namespace, name]
                 self.metrics.remove_cluster(namespace, name)
@@ -186,7 +190,9 @@ class Application:
 
     def report_member(self, namespace: str, cluster_namespace: str, cluster_name: str) -> None:
         """Hand a Topic or User to `Orphans` if its Cluster may be missing, or is in a namespace that may not allow it."""
-        if namespace != cluster_namespace or (namespace, cluster_name) not in self._ended:
+        is_foreign = namespace != cluster_namespace
+        has_daemon = (cluster_namespace, cluster_name) in self._ended
+        if is_foreign or not has_daemon:
             self.orphans.enqueue(namespace, cluster_namespace, cluster_name)
 
     async def _wait_for_crds(self) -> None:
@@ -212,6 +218,7 @@ class Application:
         await asyncio.Event().wait()
 
     async def _hold_lock(self) -> None:
+        """Renew the operator's Lease, and stop this process if another process takes it."""
         while True:
             try:
                 await self._lock.hold()
@@ -248,7 +255,11 @@ class ClusterOperation:
         observed: Observation | None,
         is_deleted: bool = False,
     ) -> None:
-        """`enqueue` enqueues in `Orphans`. Only the first controller resumes from `observed` (see `Standby`)."""
+        """`enqueue` is `Orphans.enqueue`.
+
+        `observed` is what this process saw of the brokers' Leases while it was a standby. Only the first controller
+        resumes from it. A controller that is restarted after a failure starts without it.
+        """
         self._metrics = metrics
         self._crds = crds
         self._observed = observed
@@ -272,6 +283,8 @@ class ClusterOperation:
             await self._api.close()
 
     async def _work(self) -> None:
+        """Build the Cluster's controllers and its resource loop, and run them until one of them ends."""
+        # The callbacks below refer to these two, which can only be built from the callbacks.
         controller: Controller
         resources: ResourceLoop
         observed, self._observed = self._observed, None

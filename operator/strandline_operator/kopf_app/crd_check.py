@@ -29,6 +29,7 @@ class CrdCheck:
     def __init__(self, client: KubernetesClient) -> None:
         self.gaps = CrdGaps()
         self._client = client
+        # Whether the last check failed. Only the first failure in a row is logged.
         self._is_unreadable = False
         # Set and replaced whenever `gaps` changes.
         self._changed = asyncio.Event()
@@ -46,7 +47,8 @@ class CrdCheck:
         self._is_unreadable = False
         if gaps == self.gaps:
             return
-        if description := gaps.describe():
+        description = gaps.describe()
+        if description:
             logger.warning("%s", description)
         else:
             logger.info("the installed CRDs are current")
@@ -69,13 +71,15 @@ class CrdCheck:
 
 def find_gaps(schemas: Mapping[str, Schema], plurals: Collection[str]) -> CrdGaps:
     """Return what the API server lacks, given its schemas by kind and the plural names of its resources."""
-    kinds, fields = [], {}
+    missing_kinds = []
+    missing_fields_by_kind = {}
     for kind, definition in definitions().items():
         if definition.plural not in plurals:
-            kinds.append(kind)
+            missing_kinds.append(kind)
             continue
         if kind not in schemas:
             continue  # The API server publishes a new CRD's schema with a delay.
-        if paths := tuple(missing_fields(definition.schema, schemas[kind])):
-            fields[kind] = paths
-    return CrdGaps(tuple(kinds), fields)
+        paths = tuple(missing_fields(definition.schema, schemas[kind]))
+        if paths:
+            missing_fields_by_kind[kind] = paths
+    return CrdGaps(tuple(missing_kinds), missing_fields_by_kind)

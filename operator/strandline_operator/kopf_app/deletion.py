@@ -8,8 +8,8 @@ The brokers run until the finalizer is released. If the Cluster has a bucket, th
 cluster as deleted in the bucket for `Delete` (design 7.6). A suspended Cluster is not woken for that.
 A foreground deletion stops the brokers early, so they are started again for the flush (see `foreground`).
 
-The deletion or its policy may come from an old backup, and no recovery can bring a volume back. So nothing is deleted if a
-broker finds that the store is older.
+The deletion or its policy may come from an old backup of etcd, and no recovery can bring a volume back. So nothing is
+deleted if a broker finds that the state in Kubernetes is older than the state that the broker has seen.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ import contextlib
 import logging
 import secrets
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from typing import Final
 
 from strandline_cluster.flush import ANNOTATION_DELETION_MARKED, describe_exceptions
@@ -71,6 +72,25 @@ Operate = Callable[[Callable[[], Awaitable[object]]], Awaitable[None]]
 """Runs the deleted Cluster's daemon again, until the given function returns."""
 
 
+@dataclass(frozen=True, slots=True)
+class _ClusterEvents:
+    """Posts Events about the deleted Cluster."""
+
+    poster: EventPoster
+    namespace: str
+    name: str
+    uid: str
+
+    def post(self, notice: Notice) -> None:
+        self.poster.post(self.namespace, notice, self.uid)
+
+    def inform(self, reason: str, message: str) -> None:
+        self.post(Notice(CLUSTER, self.name, reason, message))
+
+    def warn(self, reason: str, message: str) -> None:
+        self.post(Notice(CLUSTER, self.name, reason, message, warning=True))
+
+
 async def delete_cluster(
     client: KubernetesClient,
     store: ClusterStore,
@@ -81,29 +101,56 @@ async def delete_cluster(
     """Apply the Cluster's deletionPolicy after its daemon has ended. Never raises because of the API server."""
     metadata = cluster["metadata"]
     namespace, name, uid = metadata["namespace"], metadata["name"], metadata["uid"]
+    cluster_events = _ClusterEvents(events, namespace, name, uid)
     state = await _read_state(store, name)
     # A Cluster that waits for a restore has no brokers and no data of its own.
-    has_bucket = bool(cluster["spec"].get("tiering")) and not (state is not None and state.restoring)
+    awaits_restore = state is not None and state.restoring
+    has_bucket = bool(cluster["spec"].get("tiering")) and not awaits_restore
     is_stopped = suspension_of(state).is_stopped
-    if cluster["spec"].get("deletionPolicy", "Retain") != "Delete":
-        if has_bucket and is_stopped:
-            events.post(namespace, _flush_of_suspension(state, name), uid)
-        elif has_bucket:
-            await _flush(client, store, cluster, events, operate)
-        if await _is_namespace_deleted(client, namespace):
-            message = (
-                "the namespace is being deleted, and with it the PersistentVolumeClaims and the cluster's state, "
-                "regardless of deletionPolicy Retain"
-            )
-            message += "; the bucket stays, and spec.bootstrap restores from it" if has_bucket else ""
-            events.post(namespace, Notice(CLUSTER, name, "NamespaceDeleted", message, warning=True), uid)
-            return
-        message = (
-            "volumes, partitions and their records stay while the namespace exists (deletionPolicy Retain); "
-            f"{_advice_for_retained(name)}"
+
+    if cluster["spec"].get("deletionPolicy", "Retain") == "Delete":
+        await _apply_delete_policy(
+            client, store, cluster, cluster_events, has_bucket=has_bucket, is_stopped=is_stopped
         )
-        events.post(namespace, Notice(CLUSTER, name, "Retained", message), uid)
         return
+
+    if has_bucket and is_stopped:
+        cluster_events.post(_flush_of_suspension(state, name))
+    elif has_bucket:
+        await _flush(client, store, cluster, cluster_events, operate)
+    await _report_retained(client, cluster_events, has_bucket=has_bucket)
+
+
+async def _report_retained(client: KubernetesClient, events: _ClusterEvents, *, has_bucket: bool) -> None:
+    """Post what deletionPolicy Retain has left."""
+    if await _is_namespace_deleted(client, events.namespace):
+        message = (
+            "the namespace is being deleted, and with it the PersistentVolumeClaims and the cluster's state, "
+            "regardless of deletionPolicy Retain"
+        )
+        if has_bucket:
+            message += "; the bucket stays, and spec.bootstrap restores from it"
+        events.warn("NamespaceDeleted", message)
+        return
+    message = (
+        "volumes, partitions and their records stay while the namespace exists (deletionPolicy Retain); "
+        f"{_advice_for_retained(events.name)}"
+    )
+    events.inform("Retained", message)
+
+
+async def _apply_delete_policy(
+    client: KubernetesClient,
+    store: ClusterStore,
+    cluster: Object,
+    events: _ClusterEvents,
+    *,
+    has_bucket: bool,
+    is_stopped: bool,
+) -> None:
+    """Remove the Cluster's volumes and state within `DEADLINE_S`, and post the result."""
+    metadata = cluster["metadata"]
+    namespace, name, uid = metadata["namespace"], metadata["name"], metadata["uid"]
     try:
         async with asyncio.timeout(DEADLINE_S):
             if await _may_be_outdated(store, name):
@@ -111,48 +158,55 @@ async def delete_cluster(
                     "nothing is deleted despite deletionPolicy Delete, because the Cluster may come from an old backup; "
                     f"{_advice_for_retained(name)}"
                 )
-                events.post(namespace, Notice(CLUSTER, name, "Retained", message, warning=True), uid)
+                events.warn("Retained", message)
                 return
-            if has_bucket and (is_stopped or not await wait_for_deletion_mark(store, name, uid)):
-                when = "while it was suspended" if is_stopped else f"within {MARK_TIMEOUT_S:.0f} s"
-                message = (
-                    f"no broker marked the cluster as deleted in the bucket {when}, so a new "
-                    "Cluster of this name with bootstrap.fromBucket may restore it"
-                )
-                events.post(namespace, Notice(CLUSTER, name, "DeletionNotMarked", message, warning=True), uid)
+            if has_bucket and is_stopped:
+                _warn_of_missing_mark(events, "while it was suspended")
+            elif has_bucket:
+                is_marked = await wait_for_deletion_mark(store, name, uid)
+                if not is_marked:
+                    _warn_of_missing_mark(events, f"within {MARK_TIMEOUT_S:.0f} s")
             await _purge(client, namespace, name, uid)
     except TimeoutError:
         message = (
             f"not everything was removed within {DEADLINE_S:.0f} s; look for PersistentVolumeClaims, PartitionSets and "
             f"Leases labelled {LABEL_CLUSTER}={name}"
         )
-        events.post(namespace, Notice(CLUSTER, name, "ErasedInPart", message, warning=True), uid)
+        events.warn("ErasedInPart", message)
     else:
-        message = "volumes, partitions and their records are deleted (deletionPolicy Delete)"
-        events.post(namespace, Notice(CLUSTER, name, "Erased", message), uid)
+        events.inform("Erased", "volumes, partitions and their records are deleted (deletionPolicy Delete)")
+
+
+def _warn_of_missing_mark(events: _ClusterEvents, when: str) -> None:
+    message = (
+        f"no broker marked the cluster as deleted in the bucket {when}, so a new "
+        "Cluster of this name with bootstrap.fromBucket may restore it"
+    )
+    events.warn("DeletionNotMarked", message)
 
 
 async def _flush(
-    client: KubernetesClient, store: ClusterStore, cluster: Object, events: EventPoster, operate: Operate
+    client: KubernetesClient, store: ClusterStore, cluster: Object, events: _ClusterEvents, operate: Operate
 ) -> None:
     """Flush the Cluster and post the result. Start its brokers again if the deletion has already stopped them."""
-    metadata = cluster["metadata"]
-    namespace, name, uid = metadata["namespace"], metadata["name"], metadata["uid"]
+    namespace, name = cluster["metadata"]["namespace"], cluster["metadata"]["name"]
     result = await flush_before_deletion(store, name)
-    is_interrupted = result.warning and await needs_restart_to_flush(client, cluster)
+    is_incomplete = result.warning
+    is_interrupted = is_incomplete and await needs_restart_to_flush(client, cluster)
+    # Kubernetes creates no pods in a namespace that is being deleted.
     if is_interrupted and not await _is_namespace_deleted(client, namespace):
         message = (
             "a foreground deletion has stopped the brokers, so they start once more to flush; the deletion finishes "
             f"within {RESTART_TIMEOUT_S:.0f} s"
         )
-        events.post(namespace, Notice(CLUSTER, name, "RestartingToFlush", message), uid)
+        events.inform("RestartingToFlush", message)
 
         async def flush_again() -> None:
             nonlocal result
             result = await flush_before_deletion(store, name, RESTART_TIMEOUT_S, RESTART_TIMEOUT_S)
 
         await operate(flush_again)
-    events.post(namespace, result, uid)
+    events.post(result)
 
 
 def _advice_for_retained(name: str) -> str:
@@ -181,8 +235,8 @@ async def _is_namespace_deleted(client: KubernetesClient, namespace: str) -> boo
     """Whether the namespace is known to be terminating. An operator for one namespace may lack the permission to know."""
     with contextlib.suppress(ApiRejection, StoreError, TimeoutError):
         async with asyncio.timeout(_READ_TIMEOUT_S):
-            found, _ = await client.list(NAMESPACE, None, fields={"metadata.name": namespace})
-            return any(obj["metadata"].get("deletionTimestamp") for obj in found)
+            namespaces, _ = await client.list(NAMESPACE, None, fields={"metadata.name": namespace})
+            return any(obj["metadata"].get("deletionTimestamp") for obj in namespaces)
     return False
 
 
@@ -242,6 +296,7 @@ async def wait_for_deletion_mark(store: ClusterStore, name: str, uid: str) -> bo
 
 
 async def _purge(client: KubernetesClient, namespace: str, name: str, uid: str) -> None:
+    """Delete the Cluster's objects, and repeat until its pods are gone. The caller limits the time."""
     while True:
         try:
             if not await _is_being_deleted(client, namespace, name, uid):
@@ -273,12 +328,21 @@ async def _disown_credentials(client: KubernetesClient, namespace: str, name: st
         try:
             await client.merge("Secret", namespace, secret, {"metadata": {"ownerReferences": [owner]}})
         except Denied:
-            stored = await client.get("Secret", namespace, secret) or {}
-            data = dict.fromkeys(stored.get("data") or ()) | new_credentials_secret(name)["data"]
-            await client.merge("Secret", namespace, secret, {"data": data})
+            await _empty_credentials(client, namespace, name)
     except (ApiRejection, Denied) as error:
-        if not (isinstance(error, ApiRejection) and error.code == 404):
+        is_absent = isinstance(error, ApiRejection) and error.code == 404
+        if not is_absent:
             logger.warning("the credentials of users of Cluster %s/%s stay: %s", namespace, name, error)
+
+
+async def _empty_credentials(client: KubernetesClient, namespace: str, name: str) -> None:
+    """Reset the credentials Secret to the content of a new one."""
+    secret = credentials_secret_name(name)
+    stored = await client.get("Secret", namespace, secret) or {}
+    # In a merge patch, the value None removes a key.
+    removed_keys = dict.fromkeys(stored.get("data") or ())
+    data = removed_keys | new_credentials_secret(name)["data"]
+    await client.merge("Secret", namespace, secret, {"data": data})
 
 
 async def _is_being_deleted(client: KubernetesClient, namespace: str, name: str, uid: str) -> bool:

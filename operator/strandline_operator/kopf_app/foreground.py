@@ -42,4 +42,7 @@ def _has_survived(stateful_set: Object, cluster: ObjectMeta) -> bool:
     A StatefulSet that is newer than the deletion belongs to a restart which an earlier operator began.
     """
     meta = ObjectMeta.from_object(stateful_set)
-    return meta.deletion_timestamp is None and meta.creation_timestamp <= (cluster.deletion_timestamp or "")
+    if meta.deletion_timestamp is not None:
+        return False
+    # The API server's timestamps sort as text.
+    return meta.creation_timestamp <= (cluster.deletion_timestamp or "")

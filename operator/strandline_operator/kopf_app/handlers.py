@@ -31,7 +31,9 @@ from strandline_operator.kubernetes.blueprint import OperatorSettings
 
 VERSION = "v1alpha1"
 FINALIZER = "strandline.io/cluster"
+# Kopf gives a daemon this long to stop by itself, and then cancels it.
 _GRACEFUL_S = 10.0
+# Kopf waits this long for a cancelled daemon.
 _FORCED_S = 5.0
 # The delay after a handler's error. Kopf's default is a minute.
 _RETRY_S = 1.0
@@ -150,10 +152,9 @@ async def cluster_event(
     if event["type"] == "DELETED":
         _gone(memo).set()
         application: Application = memo.application
-        tenants = [tenant["namespace"] for tenant in body.status.get("tenants") or ()]
-        application.gone(
-            str(namespace), name, str(uid), [*(body.spec.get("allowedNamespaces") or ()), *tenants]
-        )
+        tenant_namespaces = [tenant["namespace"] for tenant in body.status.get("tenants") or ()]
+        allowed_namespaces = body.spec.get("allowedNamespaces") or ()
+        application.gone(str(namespace), name, str(uid), [*allowed_namespaces, *tenant_namespaces])
 
 
 @kopf.on.event(GROUP, VERSION, "users")
@@ -162,12 +163,12 @@ async def member_event(
     event: kopf.RawEvent, namespace: str | None, body: kopf.Body, memo: kopf.Memo, **_: Any
 ) -> None:
     """Report Topics and Users to the application, because their Cluster may be missing."""
-    cluster = body.spec.get("clusterRef") or {}
-    if event["type"] != "DELETED" and cluster.get("name"):
-        application: Application = memo.application
-        application.report_member(
-            str(namespace), str(cluster.get("namespace") or namespace), str(cluster["name"])
-        )
+    reference = body.spec.get("clusterRef") or {}
+    if event["type"] == "DELETED" or not reference.get("name"):
+        return
+    application: Application = memo.application
+    cluster_namespace = reference.get("namespace") or namespace
+    application.report_member(str(namespace), str(cluster_namespace), str(reference["name"]))
 
 
 def demote_retries(record: logging.LogRecord) -> bool:

@@ -39,12 +39,10 @@ async def serve(
         elif request.path == "/metrics":
             body = await asyncio.to_thread(generate_latest, _Snapshot(registry))
             response = web.Response(body=body, headers={"Content-Type": CONTENT_TYPE_LATEST})
-        elif request.path != "/readyz":
-            response = web.Response(status=404, text="not found\n")
-        elif is_ready():
-            response = web.Response(text="ready\n")
+        elif request.path == "/readyz":
+            response = _readiness_response(is_ready())
         else:
-            response = web.Response(status=503, text="cannot read the operator's Lease yet; see the log\n")
+            response = web.Response(status=404, text="not found\n")
         # At shutdown Kopf waits 5 s for tasks that it does not know, such as those of idle connections.
         response.force_close()
         return response
@@ -54,7 +52,15 @@ async def serve(
     runner = web.AppRunner(application, handle_signals=False, access_log=None, shutdown_timeout=1.0)
     await runner.setup()
     try:
-        await web.TCPSite(runner, url.hostname or "localhost", 80 if url.port is None else url.port).start()
-        yield runner.addresses[0][1]
+        port = 80 if url.port is None else url.port
+        await web.TCPSite(runner, url.hostname or "localhost", port).start()
+        bound_port = runner.addresses[0][1]  # The system chooses it if `port` is 0.
+        yield bound_port
     finally:
         await runner.cleanup()
+
+
+def _readiness_response(is_ready: bool) -> web.Response:
+    if is_ready:
+        return web.Response(text="ready\n")
+    return web.Response(status=503, text="cannot read the operator's Lease yet; see the log\n")

@@ -32,11 +32,13 @@ _DENIED: Final = Problem(
 
 @dataclass(frozen=True, slots=True)
 class Issuance:
-    """The result of a pass. `expiries` has the time for each Secret, and `due` is when the next pass is needed."""
+    """The result of a pass."""
 
     problems: Sequence[Problem] = ()
     expiries: Mapping[str, datetime] = field(default_factory=dict)
+    """When each certificate expires, by the name of its Secret."""
     due: datetime | None = None
+    """When the next pass is needed, for a renewal or a retry."""
 
 
 async def issue_certificates(
@@ -55,29 +57,42 @@ async def issue_certificates(
         return Issuance([_DENIED])
     plan = plan_certificates(blueprint, hosts, stored, now)
     due = min(plan.renewals, default=None)
+    are_all_written = True
     for secret in plan.secrets:
-        if not await _write(client, secret):
+        is_written = await _write(client, secret)
+        if not is_written:
+            # Another writer came first, so the rest of the plan is outdated.
+            are_all_written = False
             due = now + _RETRY
             break
         stored[key_of(secret)] = secret
-        name = secret["metadata"]["name"]
-        content = "a new CA" if name == blueprint.ca_secret else "a certificate"
-        message = f"wrote Secret {name} with {content} that is valid until {expiry_of(secret):%FT%TZ}"
-        notify(Notice(CLUSTER, blueprint.name, "CertificateIssued", message))
-    else:
-        if plan.config_map is not None:
-            await client.apply(plan.config_map)
-    expiries = {name: expiry for name in hosts if (expiry := expiry_of(stored.get(("Secret", name))))}
+        notify(_issued_notice(blueprint, secret))
+    if are_all_written and plan.config_map is not None:
+        await client.apply(plan.config_map)
+
+    expiries = {}
+    for name in hosts:
+        expiry = expiry_of(stored.get(("Secret", name)))
+        if expiry is not None:
+            expiries[name] = expiry
     # None of these problems stops a running broker.
     problems = [Problem(problem.reason, problem.message, Effect.NEEDS_ACTION) for problem in plan.problems]
     return Issuance(problems, expiries, due)
+
+
+def _issued_notice(blueprint: Blueprint, secret: Object) -> Notice:
+    name = secret["metadata"]["name"]
+    content = "a new CA" if name == blueprint.ca_secret else "a certificate"
+    message = f"wrote Secret {name} with {content} that is valid until {expiry_of(secret):%FT%TZ}"
+    return Notice(CLUSTER, blueprint.name, "CertificateIssued", message)
 
 
 async def _read(client: KubernetesClient, blueprint: Blueprint, secrets: Iterable[str]) -> dict[Key, Object]:
     # The CA is written first and read last. Otherwise another operator's new certificate could seem to have lost its CA.
     keys = [
         ("ConfigMap", blueprint.ca_config_map),
-        *(("Secret", name) for name in (*secrets, blueprint.ca_secret)),
+        *(("Secret", name) for name in secrets),
+        ("Secret", blueprint.ca_secret),
     ]
     stored = {}
     for kind, name in keys:

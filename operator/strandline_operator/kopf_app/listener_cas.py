@@ -1,8 +1,10 @@
 """Warns before the CA expires with which clients verify a listener.
 
-Kafka clients read their CAs only at startup. If cert-manager renews a CA of 90 days after 60 days, the listener's chain
-is always valid, but a running client fails when its own copy expires. So the warning period does not shrink with the
-CA's validity, as that of the brokers does. Brokers also cannot see this CA if it is only in the Secret's `ca.crt`.
+Kafka clients read their CAs only at startup. For example, cert-manager renews a CA of 90 days after 60 days. The
+listener's chain is then always valid, but a running client fails when its own copy of the old CA expires.
+
+The brokers' own warning about certificates does not cover this. Its warning period shrinks with a certificate's validity,
+and brokers cannot see a CA that is only in the Secret's `ca.crt`. The period here is fixed.
 """
 
 from __future__ import annotations
@@ -18,20 +20,21 @@ from strandline_operator.kubernetes.authority import trust_anchor
 from strandline_operator.kubernetes.blueprint import Blueprint
 from strandline_operator.kubernetes.client import KubernetesClient
 
-_NOTICE: Final = timedelta(days=90)
+_WARNING_PERIOD: Final = timedelta(days=90)
 
 
 async def expiring_cas(client: KubernetesClient, blueprint: Blueprint, now: datetime) -> list[Problem]:
     """Return a problem for each listener Secret whose CA expires soon. Raises Unavailable."""
     problems = []
-    for name in sorted({listener.tls_secret for listener in blueprint.listeners if listener.tls_secret}):
+    secret_names = {listener.tls_secret for listener in blueprint.listeners if listener.tls_secret}
+    for name in sorted(secret_names):
         try:
             secret = await client.get("Secret", blueprint.namespace, name)
         except (Denied, ApiRejection):
             continue  # An operator may run without the permission to read Secrets.
         data = (secret or {}).get("data") or {}
         ca = trust_anchor({key: base64.b64decode(text) for key, text in data.items()})
-        if ca is None or ca.not_valid_after_utc - now > _NOTICE:
+        if ca is None or ca.not_valid_after_utc - now > _WARNING_PERIOD:
             continue
         expiry = ca.not_valid_after_utc
         verb = "expires" if now < expiry else "expired"

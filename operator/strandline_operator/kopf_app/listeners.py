@@ -27,10 +27,12 @@ _NO_SERVICE: Final = "BackendNotFound"
 
 
 class Routes(NamedTuple):
-    """The TLSRoutes with a Cluster's label. `obstacle` is why the operator cannot manage routes, with the remedy."""
+    """The result of reading a Cluster's TLSRoutes."""
 
-    found: dict[Key, Object]
+    existing: dict[Key, Object]
+    """The routes that have the Cluster's label."""
     obstacle: str = ""
+    """Why the operator cannot manage routes, with the remedy. Empty if it can."""
 
 
 async def read_routes(client: KubernetesClient, blueprint: Blueprint) -> Routes:
@@ -39,13 +41,13 @@ async def read_routes(client: KubernetesClient, blueprint: Blueprint) -> Routes:
         cause = "the operator has no permission for TLSRoutes, so existing routes stay but lead to no broker"
         return Routes({}, f"{cause}; set the chart value brokers.tlsRoutes")
     try:
-        found, _ = await client.list(TLS_ROUTE, blueprint.namespace, {LABEL_CLUSTER: blueprint.name})
+        routes, _ = await client.list(TLS_ROUTE, blueprint.namespace, {LABEL_CLUSTER: blueprint.name})
     except NotServed:
         cause = f"the API server has no TLSRoute in {GATEWAY_API_VERSION}"
         return Routes({}, f"{cause}; install the CRDs of Gateway API 1.5 or newer")
     except Denied as error:
         return Routes({}, f"{error.message[:_MAX_REASON]}; grant the operator the permissions of its chart")
-    return Routes({key_of(route): route for route in found})
+    return Routes({key_of(route): route for route in routes})
 
 
 def authentication_problems(blueprint: Blueprint, observed: Mapping[Key, Object]) -> Iterator[Problem]:
@@ -69,14 +71,16 @@ def authentication_problems(blueprint: Blueprint, observed: Mapping[Key, Object]
 def closed_listener_problems(blueprint: Blueprint) -> Iterator[Problem]:
     """Yield a warning if the NetworkPolicy admits no client of an external listener."""
     clients = (blueprint.cluster.spec.get("networkPolicy") or {}).get("clients")
-    if clients is None or not blueprint.settings.network_policy or any("ipBlock" in peer for peer in clients):
-        return
-    # Clients of a TLSRoute arrive from the gateway's pods, which any selector may match.
-    names = [
-        f"{listener.name} ({listener.type})"
-        for listener in blueprint.listeners
-        if listener.external and not (listener.type == TLS_ROUTE and clients)
-    ]
+    if clients is None or not blueprint.settings.network_policy:
+        return  # Clients are not restricted.
+    if any("ipBlock" in peer for peer in clients):
+        return  # The block may contain external addresses.
+    names = []
+    for listener in blueprint.listeners:
+        # Clients of a TLSRoute arrive from the gateway's pods, which any selector may match.
+        may_admit_gateway = listener.type == TLS_ROUTE and bool(clients)
+        if listener.external and not may_admit_gateway:
+            names.append(f"{listener.name} ({listener.type})")
     if names:
         message = (
             f"the NetworkPolicy admits no client outside the Kubernetes cluster to listener {', '.join(names)}; add "
@@ -101,7 +105,8 @@ def route_problems(blueprint: Blueprint, observed: Mapping[Key, Object], obstacl
     """Yield why clients cannot connect through a gateway. The Cluster stays ready, because its brokers work."""
     waiting = []
     for wanted in tls_routes(blueprint):
-        name, route = wanted["metadata"]["name"], observed.get(key_of(wanted))
+        name = wanted["metadata"]["name"]
+        route = observed.get(key_of(wanted))
         if obstacle:
             yield Problem(Reason.ROUTES_NOT_READY, f"TLSRoute {name} cannot be created: {obstacle}")
             return
@@ -109,20 +114,14 @@ def route_problems(blueprint: Blueprint, observed: Mapping[Key, Object], obstacl
             continue  # The route waits for a broker's restart, or its write was rejected. Both are reported.
         conditions = _current_conditions(route)
         for condition in conditions:
-            is_false = condition["type"] in ("Accepted", "ResolvedRefs") and condition["status"] == "False"
-            if is_false and condition["reason"] not in (_NO_ENDPOINTS, _PENDING, _NO_SERVICE):
+            if _is_rejection(condition):
                 reason = f"{condition['reason']}: {condition['message']}"[:_MAX_REASON]
                 advice = "correct the listener's parentRefs and host names, or the Gateway"
                 yield Problem(
                     Reason.ROUTES_NOT_READY, f"the gateway rejects TLSRoute {name} ({reason}); {advice}"
                 )
                 return
-        accepted = sum(
-            condition["type"] == "Accepted" and condition["status"] == "True" for condition in conditions
-        )
-        # The operator creates the Services, so a gateway that lacks one has only not seen it yet.
-        lacks_service = any(condition.get("reason") == _NO_SERVICE for condition in conditions)
-        if lacks_service or accepted < len(wanted["spec"]["parentRefs"]):
+        if _awaits_gateway(conditions, gateway_count=len(wanted["spec"]["parentRefs"])):
             waiting.append(name)
     if waiting:
         message = f"waiting for the gateway to accept TLSRoute {first_names(waiting)}"
@@ -133,12 +132,31 @@ def route_problems(blueprint: Blueprint, observed: Mapping[Key, Object], obstacl
         )
 
 
+def _is_rejection(condition: Object) -> bool:
+    """Return whether a route's condition reports a mistake, and not a state that passes by itself."""
+    if condition["type"] not in ("Accepted", "ResolvedRefs") or condition["status"] != "False":
+        return False
+    return condition["reason"] not in (_NO_ENDPOINTS, _PENDING, _NO_SERVICE)
+
+
+def _awaits_gateway(conditions: list[Object], gateway_count: int) -> bool:
+    """Return whether some gateway has yet to accept a route, or to see its Service."""
+    accepted_count = sum(
+        condition["type"] == "Accepted" and condition["status"] == "True" for condition in conditions
+    )
+    # The operator creates the Services, so a gateway that lacks one has only not seen it yet.
+    lacks_service = any(condition.get("reason") == _NO_SERVICE for condition in conditions)
+    return lacks_service or accepted_count < gateway_count
+
+
 def _current_conditions(route: Object) -> list[Object]:
     """Return the conditions that gateways have written for the route's current spec."""
     generation = route["metadata"].get("generation")
-    return [
-        condition
-        for parent in (route.get("status") or {}).get("parents") or ()
-        for condition in parent.get("conditions") or ()
-        if condition.get("observedGeneration", generation) == generation
-    ]
+    status = route.get("status") or {}
+    current = []
+    for parent in status.get("parents") or ():
+        for condition in parent.get("conditions") or ():
+            observed_generation = condition.get("observedGeneration", generation)
+            if observed_generation == generation:
+                current.append(condition)
+    return current

@@ -31,15 +31,19 @@ _POLL_INTERVAL_S: Final = 1.0
 
 
 class Waiter:
-    """Decides whether the Lease may be taken. Pure; times are monotonic seconds."""
+    """Decides whether the Lease may be taken. It makes no requests, and its times are monotonic seconds."""
 
     def __init__(self, identity: str) -> None:
         self._identity = identity
+        # The Lease's last resourceVersion, and when this process first saw that version.
         self._version = ""
         self._changed_at = 0.0
 
     def may_take(self, lease: Object | None, now: float) -> bool:
-        """Return whether the Lease is free, is held by an earlier process of this pod, or has expired."""
+        """Return whether the Lease is free, is held by an earlier process of this pod, or has expired.
+
+        Call this after every read of the Lease, because it also records when the Lease last changed.
+        """
         if lease is None:
             return True
         holder = lease["spec"].get("holderIdentity") or ""
@@ -71,10 +75,12 @@ class OperatorLock:
         while True:
             try:
                 lease = await self._client.get("Lease", self._namespace, LEASE_NAME)
-                if waiter.may_take(lease, self._monotonic()) and await self._take(lease):
-                    self.joined = True
-                    logger.info("this process is the active operator")
-                    return
+                if waiter.may_take(lease, self._monotonic()):
+                    is_taken = await self._take(lease)
+                    if is_taken:
+                        self.joined = True
+                        logger.info("this process is the active operator")
+                        return
                 if not self.joined:
                     holder = lease["spec"].get("holderIdentity") if lease else ""
                     logger.info("standing by: %s is the active operator", holder)
@@ -91,11 +97,8 @@ class OperatorLock:
             await asyncio.sleep(RENEW_INTERVAL_S)
             try:
                 lease = await self._client.get("Lease", self._namespace, LEASE_NAME)
-                if lease is not None and lease["spec"].get("holderIdentity") not in (
-                    self._identity,
-                    "",
-                    None,
-                ):
+                holder = lease["spec"].get("holderIdentity") if lease is not None else None
+                if holder and holder != self._identity:
                     return
                 await self._take(lease)
             except (ApiRejection, Unavailable) as error:
@@ -111,6 +114,7 @@ class OperatorLock:
             logger.warning("the operator's Lease was not released: %s", error)
 
     async def _take(self, lease: Object | None) -> bool:
+        """Create, take over or renew the Lease. Return False if another process has changed it since it was read."""
         if lease is None:
             new = {
                 "apiVersion": "coordination.k8s.io/v1",

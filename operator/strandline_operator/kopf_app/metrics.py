@@ -1,4 +1,8 @@
-"""The operator's Prometheus metrics. The alerts in the chart's `files/alerts.yaml` use them."""
+"""The operator's Prometheus metrics. The alerts in the chart's `files/alerts.yaml` use them.
+
+There are two sorts. The loops record their durations and errors after each pass. Everything that describes an object, such
+as its conditions or its lag, is read from the controllers' caches at every scrape, so it disappears with the object.
+"""
 
 from __future__ import annotations
 
@@ -25,29 +29,8 @@ RESOURCE_LOOP: Final = "resources"
 _BUCKETS_S: Final = (0.001, 0.005, 0.025, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0)
 
 
-class _TenantCollector(Collector):
-    """Reads the usage and limits of tenants from the controllers at every scrape."""
-
-    def __init__(self) -> None:
-        self.controllers: dict[tuple[str, str], Controller] = {}
-
-    def collect(self) -> Iterator[GaugeMetricFamily]:
-        """Yield one family for usage and one for limits."""
-        labels = (*_CLUSTER_LABELS, "tenant", "resource")
-        for field, name, text in (
-            ("usage", "strandline_operator_tenant_usage", "Topics and partitions that a tenant has."),
-            (
-                "limits",
-                "strandline_operator_tenant_limit",
-                "A tenant's limits, by their names in spec.tenants.",
-            ),
-        ):
-            family = GaugeMetricFamily(name, text, labels=labels)
-            for cluster, controller in list(self.controllers.items()):
-                for tenant in controller.tenant_statuses:
-                    for resource, value in tenant[field].items():
-                        family.add_metric((*cluster, tenant["namespace"], resource), value)
-            yield family
+_ClusterKey = tuple[str, str]
+"""A Cluster's namespace and name, which are the values of `_CLUSTER_LABELS`."""
 
 
 class Observed(NamedTuple):
@@ -58,55 +41,20 @@ class Observed(NamedTuple):
     status: Mapping[str, Any]
 
 
-ObservedByCluster = Iterable[tuple[tuple[str, str], Iterable[Observed]]]
+ObservedByCluster = Iterable[tuple[_ClusterKey, Iterable[Observed]]]
 """The objects that refer to each Cluster, by its namespace and name."""
-
-
-class _ConditionCollector(Collector):
-    """Reads the conditions of all objects from the controllers' caches at every scrape."""
-
-    def __init__(self, controllers: Mapping[tuple[str, str], Controller]) -> None:
-        self._controllers = controllers
-        self.users: dict[tuple[str, str], UserController] = {}
-        self.orphans: Callable[[], ObservedByCluster] = tuple
-        self.mirrors: Callable[[], ObservedByCluster] = tuple
-        self.tables: Callable[[], ObservedByCluster] = tuple
-
-    def collect(self) -> Iterator[GaugeMetricFamily]:
-        """Yield one family. It has no series for the statuses that a condition does not have."""
-        family = GaugeMetricFamily(
-            "strandline_operator_condition",
-            "1 for each condition of each Cluster, Topic, User, Rebalance, Mirror and Table, with its status and reason.",
-            labels=(*_CLUSTER_LABELS, "kind", "object_namespace", "name", "type", "status", "reason"),
-        )
-        managed = ((cluster, self._objects_of(cluster)) for cluster in self._controllers)
-        seen = set()
-        for cluster, objects in (*managed, *self.orphans(), *self.mirrors(), *self.tables()):
-            for kind, meta, status in objects:
-                identity = (kind, meta.namespace or cluster[0], meta.name)
-                # An orphan that a controller has just adopted is in both lists.
-                for condition in status.get("conditions") or () if identity not in seen else ():
-                    values = (str(condition.get(key, "")) for key in ("type", "status", "reason"))
-                    family.add_metric((*cluster, *identity, *values), 1)
-                seen.add(identity)
-        yield family
-
-    def _objects_of(self, cluster: tuple[str, str]) -> Iterator[Observed]:
-        controller, users = self._controllers[cluster], self.users.get(cluster)
-        if (own := controller.view.cluster) is not None:
-            yield Observed(CLUSTER, own.meta, own.status)
-        yield from (Observed(TOPIC, topic.meta, topic.status) for topic in controller.topic_objects())
-        yield from (Observed(REBALANCE, plan.meta, plan.status) for plan in controller.view.rebalances())
-        yield from (Observed(USER, user.meta, user.status) for user in (users.objects() if users else ()))
 
 
 class _StatusGauge(NamedTuple):
     """A gauge that shows one field of a status."""
 
     name: str
+    """The metric's name after `strandline_operator_`."""
     field: str
     text: str
+    """The metric's help text."""
     convert: Callable[[Any], float] = float
+    """Turns the field's value into the metric's value."""
 
 
 _MIRROR_GAUGES: Final = (
@@ -130,23 +78,117 @@ _TABLE_GAUGES: Final = (
 )
 
 
-class _StatusCollector(Collector):
-    """Reads the statuses of one kind at every scrape. An unknown value has no series."""
+def _no_objects() -> ObservedByCluster:
+    """Stand in for the reader of a kind that is not tracked."""
+    return ()
 
-    def __init__(self, gauges: Iterable[_StatusGauge]) -> None:
-        self._gauges = gauges
-        self.read: Callable[[], ObservedByCluster] = tuple
+
+class _ObjectCollector(Collector):
+    """Knows which controllers are running, and reads their objects at every scrape."""
+
+    def __init__(self) -> None:
+        self._controllers: dict[_ClusterKey, Controller] = {}
+        self._user_controllers: dict[_ClusterKey, UserController] = {}
+        self._read_orphans: Callable[[], ObservedByCluster] = _no_objects
+        self._read_mirrors: Callable[[], ObservedByCluster] = _no_objects
+        self._read_tables: Callable[[], ObservedByCluster] = _no_objects
+
+    def track_cluster(self, cluster: _ClusterKey, controller: Controller) -> None:
+        self._controllers[cluster] = controller
+
+    def track_users(self, cluster: _ClusterKey, controller: UserController) -> None:
+        self._user_controllers[cluster] = controller
+
+    def forget_cluster(self, cluster: _ClusterKey) -> None:
+        self._controllers.pop(cluster, None)
+        self._user_controllers.pop(cluster, None)
+
+    def track_orphans(self, read: Callable[[], ObservedByCluster]) -> None:
+        self._read_orphans = read
+
+    def track_mirrors(self, read: Callable[[], ObservedByCluster]) -> None:
+        self._read_mirrors = read
+
+    def track_tables(self, read: Callable[[], ObservedByCluster]) -> None:
+        self._read_tables = read
 
     def collect(self) -> Iterator[GaugeMetricFamily]:
-        """Yield one family for each gauge."""
-        for gauge in self._gauges:
-            name, text = f"strandline_operator_{gauge.name}", f"{gauge.text} Absent while unknown."
-            family = GaugeMetricFamily(name, text, labels=(*_CLUSTER_LABELS, "name"))
-            for cluster, objects in self.read():
-                for _, meta, status in objects:
-                    if gauge.field in status:
-                        family.add_metric((*cluster, meta.name), gauge.convert(status[gauge.field]))
-            yield family
+        """Yield the families of all metrics that describe objects."""
+        yield self._tenant_family(
+            "usage", "strandline_operator_tenant_usage", "Topics and partitions that a tenant has."
+        )
+        yield self._tenant_family(
+            "limits", "strandline_operator_tenant_limit", "A tenant's limits, by their names in spec.tenants."
+        )
+        yield _condition_family(self._all_objects())
+        yield from RetentionCollector(self._controllers, _CLUSTER_LABELS).collect()
+        for gauge in _MIRROR_GAUGES:
+            yield _status_family(gauge, self._read_mirrors())
+        for gauge in _TABLE_GAUGES:
+            yield _status_family(gauge, self._read_tables())
+
+    def _tenant_family(self, field: str, name: str, text: str) -> GaugeMetricFamily:
+        """Return a series for each entry of `field` in each tenant's status."""
+        family = GaugeMetricFamily(name, text, labels=(*_CLUSTER_LABELS, "tenant", "resource"))
+        for cluster, controller in list(self._controllers.items()):
+            for tenant in controller.tenant_statuses:
+                for resource, value in tenant[field].items():
+                    family.add_metric((*cluster, tenant["namespace"], resource), value)
+        return family
+
+    def _all_objects(self) -> ObservedByCluster:
+        managed = [(cluster, self._objects_of(cluster)) for cluster in self._controllers]
+        return [*managed, *self._read_orphans(), *self._read_mirrors(), *self._read_tables()]
+
+    def _objects_of(self, cluster: _ClusterKey) -> Iterator[Observed]:
+        """Yield the Cluster itself, and its Topics, Rebalances and Users."""
+        controller = self._controllers[cluster]
+        user_controller = self._user_controllers.get(cluster)
+        cluster_object = controller.view.cluster
+        if cluster_object is not None:
+            yield Observed(CLUSTER, cluster_object.meta, cluster_object.status)
+        for topic in controller.topic_objects():
+            yield Observed(TOPIC, topic.meta, topic.status)
+        for rebalance in controller.view.rebalances():
+            yield Observed(REBALANCE, rebalance.meta, rebalance.status)
+        if user_controller is not None:
+            for user in user_controller.objects():
+                yield Observed(USER, user.meta, user.status)
+
+
+def _condition_family(objects_by_cluster: ObservedByCluster) -> GaugeMetricFamily:
+    """Return one series for each condition. There are no series for the statuses that a condition does not have."""
+    family = GaugeMetricFamily(
+        "strandline_operator_condition",
+        "1 for each condition of each Cluster, Topic, User, Rebalance, Mirror and Table, with its status and reason.",
+        labels=(*_CLUSTER_LABELS, "kind", "object_namespace", "name", "type", "status", "reason"),
+    )
+    reported = set()
+    for cluster, objects in objects_by_cluster:
+        cluster_namespace, _ = cluster
+        for kind, meta, status in objects:
+            identity = (kind, meta.namespace or cluster_namespace, meta.name)
+            if identity in reported:
+                continue  # An orphan that a controller has just adopted is listed twice.
+            reported.add(identity)
+            for condition in status.get("conditions") or ():
+                values = [str(condition.get(key, "")) for key in ("type", "status", "reason")]
+                family.add_metric((*cluster, *identity, *values), 1)
+    return family
+
+
+def _status_family(gauge: _StatusGauge, objects_by_cluster: ObservedByCluster) -> GaugeMetricFamily:
+    """Return one series for each object whose status has the gauge's field."""
+    family = GaugeMetricFamily(
+        f"strandline_operator_{gauge.name}",
+        f"{gauge.text} Absent while unknown.",
+        labels=(*_CLUSTER_LABELS, "name"),
+    )
+    for cluster, objects in objects_by_cluster:
+        for _, meta, status in objects:
+            if gauge.field in status:
+                family.add_metric((*cluster, meta.name), gauge.convert(status[gauge.field]))
+    return family
 
 
 class OperatorMetrics:
@@ -155,15 +197,8 @@ class OperatorMetrics:
     def __init__(self) -> None:
         self.registry = registry = CollectorRegistry()
         ProcessCollector(registry=registry)
-        self._tenants = _TenantCollector()
-        registry.register(self._tenants)
-        self._conditions = _ConditionCollector(self._tenants.controllers)
-        registry.register(self._conditions)
-        registry.register(RetentionCollector(self._tenants.controllers, _CLUSTER_LABELS))
-        self._mirrors = _StatusCollector(_MIRROR_GAUGES)
-        registry.register(self._mirrors)
-        self._tables = _StatusCollector(_TABLE_GAUGES)
-        registry.register(self._tables)
+        self._objects = _ObjectCollector()
+        registry.register(self._objects)
         self.leader = Gauge(
             "strandline_operator_leader", "1 in the active operator, 0 in a standby.", registry=registry
         )
@@ -200,7 +235,7 @@ class OperatorMetrics:
 
     def track_brokers(self, namespace: str, name: str, controller: Controller) -> None:
         """Read the Cluster's numbers of brokers, its tenants and its conditions from this controller at every scrape."""
-        self._tenants.controllers[namespace, name] = controller
+        self._objects.track_cluster((namespace, name), controller)
         view = controller.view
         self._desired_brokers.labels(namespace, name).set_function(
             lambda: view.cluster.replicas if view.cluster is not None else 0
@@ -209,19 +244,19 @@ class OperatorMetrics:
 
     def track_users(self, namespace: str, name: str, users: UserController) -> None:
         """Read the conditions of the Cluster's Users from this controller at every scrape."""
-        self._conditions.users[namespace, name] = users
+        self._objects.track_users((namespace, name), users)
 
     def track_orphans(self, read: Callable[[], ObservedByCluster]) -> None:
         """Read the conditions of the objects that no Cluster's controller watches at every scrape."""
-        self._conditions.orphans = read
+        self._objects.track_orphans(read)
 
     def track_mirrors(self, read: Callable[[], ObservedByCluster]) -> None:
         """Read the conditions and the lag of Mirrors at every scrape."""
-        self._conditions.mirrors = self._mirrors.read = read
+        self._objects.track_mirrors(read)
 
     def track_tables(self, read: Callable[[], ObservedByCluster]) -> None:
         """Read the conditions and the progress of Tables at every scrape."""
-        self._conditions.tables = self._tables.read = read
+        self._objects.track_tables(read)
 
     def add_cluster(self, namespace: str, name: str) -> None:
         """Create a Cluster's series with the value 0, so that rate() counts their first increase."""
@@ -230,14 +265,14 @@ class OperatorMetrics:
 
     def remove_cluster(self, namespace: str, name: str) -> None:
         """Remove a Cluster's series, so that a deleted Cluster raises no alert."""
-        self._tenants.controllers.pop((namespace, name), None)
-        self._conditions.users.pop((namespace, name), None)
+        self._objects.forget_cluster((namespace, name))
         for metric, labels in self._series(namespace, name):
             metric.remove(*labels)
 
     def _series(
         self, namespace: str, name: str
     ) -> Iterator[tuple[Counter | Gauge | Histogram, tuple[str, ...]]]:
+        """Yield each metric that keeps a series for the Cluster, with the label values of that series."""
         yield self._desired_brokers, (namespace, name)
         yield self._live_brokers, (namespace, name)
         for loop in (CONTROLLER_LOOP, RESOURCE_LOOP):

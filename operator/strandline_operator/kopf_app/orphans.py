@@ -1,7 +1,11 @@
 """Reconciles Topics and Users whose Cluster does not exist or does not allow their namespace.
 
-A deleted Topic must not keep its finalizer forever, so the controller's decision runs over a world without a Cluster and
-releases it with an Event. Deleted Users lose their credentials and ACLs. All other objects get a condition.
+No Cluster's controller watches these *orphans*, but they still need three things:
+
+- A deleted Topic must not keep its finalizer forever. The controller's `decide` runs over a world without a Cluster, and
+  releases the Topic with an Event.
+- A deleted User must lose its credentials and ACLs.
+- Every other orphan gets a condition that says why it is rejected.
 """
 
 from __future__ import annotations
@@ -22,6 +26,7 @@ from strandline_cluster.model import (
     USER,
     Cluster,
     ClusterState,
+    Object,
     ObjectMeta,
     Topic,
     cluster_state_name,
@@ -51,8 +56,43 @@ RECHECK_S = 60.0
 _REJECTIONS = (Reason.CLUSTER_NOT_FOUND, Reason.NAMESPACE_NOT_ALLOWED, Reason.TENANCY_SUSPENDED)
 
 
+def _cluster_of(key: Key) -> ClusterKey:
+    """Return the Cluster of a key. A key has only one namespace, so its `task` holds the Cluster's namespace."""
+    return key.task, key.name
+
+
+def _refers_to_cluster(obj: Object, key: Key) -> bool:
+    reference = (obj.get("spec") or {}).get("clusterRef") or {}
+    cluster_namespace = reference.get("namespace") or key.namespace
+    return (cluster_namespace, reference.get("name")) == _cluster_of(key)
+
+
+def _is_rejected(status: Object) -> bool:
+    if is_rejected_as_outsider(status):
+        return True
+    return any(condition.get("reason") in _REJECTIONS for condition in status.get("conditions") or ())
+
+
+async def _read_topics(store: ClusterStore, cluster_name: str) -> list[Topic]:
+    """Return the readable Topics that refer to a Cluster."""
+    objects, _ = await store.list(TOPIC)
+    topics = []
+    for obj in objects:
+        try:
+            topic = Topic.from_object(obj)
+        except MALFORMED as error:
+            logger.error("Topic %s cannot be read: %r", obj["metadata"]["name"], error)
+            continue
+        if topic.cluster == cluster_name:
+            topics.append(topic)
+    return topics
+
+
 class Orphans:
-    """A controller with one key per namespace and referenced Cluster. The key's task is the Cluster's namespace."""
+    """A controller with one key for each namespace and each Cluster that its objects refer to.
+
+    `key.namespace` is the namespace of the objects, and `_cluster_of(key)` is the Cluster.
+    """
 
     def __init__(
         self,
@@ -69,7 +109,7 @@ class Orphans:
 
     def rejected(self) -> ObservedByCluster:
         """Return the objects that no Cluster's controller watches."""
-        return [((key.task, key.name), objects) for key, objects in self._rejected.items()]
+        return [(_cluster_of(key), objects) for key, objects in self._rejected.items()]
 
     def enqueue(self, namespace: str, cluster_namespace: str, cluster_name: str) -> None:
         """Enqueue the objects in `namespace` that refer to a Cluster which may be missing or may not allow them."""
@@ -81,33 +121,30 @@ class Orphans:
 
     async def _reconcile(self, key: Key) -> Result:
         try:
-            is_local = key.namespace == key.task
-            is_done = await (self._reconcile_local(key) if is_local else self._reconcile_foreign(key))
-            return Result(not is_done, RECHECK_S if key in self._rejected else None)
+            cluster_namespace, _ = _cluster_of(key)
+            if key.namespace == cluster_namespace:
+                is_done = await self._reconcile_local(key)
+            else:
+                is_done = await self._reconcile_foreign(key)
+            return Result(retry=not is_done, requeue_after_s=RECHECK_S if key in self._rejected else None)
         except (ApiRejection, StoreError) as error:
             logger.warning(
                 "cannot check namespace %s for objects without a Cluster; retrying: %s", key.namespace, error
             )
             return Result(retry=True)
 
-    async def _list_rejected(self, key: Key) -> None:
-        """Remember the objects of a key that have been rejected."""
-        found = []
+    async def _record_rejected(self, key: Key) -> None:
+        """List the objects of a key, and keep the rejected ones for the metrics."""
+        rejected = []
         for kind in (TOPIC, USER):
-            for obj in (await self._open_store(key.namespace).list(kind))[0]:
-                reference, status = (obj.get("spec") or {}).get("clusterRef") or {}, obj.get("status") or {}
-                belongs = (reference.get("namespace") or key.namespace, reference.get("name")) == (
-                    key.task,
-                    key.name,
-                )
-                is_rejected = is_rejected_as_outsider(status) or any(
-                    entry.get("reason") in _REJECTIONS for entry in status.get("conditions") or ()
-                )
-                if belongs and is_rejected:
-                    found.append(Observed(kind, ObjectMeta.from_object(obj), status))
+            objects, _ = await self._open_store(key.namespace).list(kind)
+            for obj in objects:
+                status = obj.get("status") or {}
+                if _refers_to_cluster(obj, key) and _is_rejected(status):
+                    rejected.append(Observed(kind, ObjectMeta.from_object(obj), status))
         self._rejected.pop(key, None)
-        if found:
-            self._rejected[key] = found
+        if rejected:
+            self._rejected[key] = rejected
 
     async def _reconcile_local(self, key: Key) -> bool:
         """Reconcile the objects in a missing Cluster's own namespace. Return whether all writes succeeded."""
@@ -116,70 +153,78 @@ class Orphans:
             self._rejected.pop(key, None)
             return True  # The Cluster's controller reconciles them.
         store = self._open_store(namespace)
-        objects, _ = await store.list(TOPIC)
-        topics = []
-        for obj in objects:
-            try:
-                topic = Topic.from_object(obj)
-            except MALFORMED as error:
-                logger.error("Topic %s cannot be read: %r", obj["metadata"]["name"], error)
-                continue
-            if topic.cluster == cluster_name:
-                topics.append(topic)
+        topics = await _read_topics(store, cluster_name)
         decision = decide(World(cluster_name, now_ms=time.time_ns() // 1_000_000, topics=tuple(topics)))
         message = f"there is no Cluster {cluster_name} in this namespace; create it, or recreate this User"
         problem = Problem(Reason.CLUSTER_NOT_FOUND, message)
-        clean = await self._revoke_deleted_users(namespace, (namespace, cluster_name))
+        is_done = await self._revoke_deleted_users(namespace, (namespace, cluster_name))
         await report_to_users(
             store, namespace, (namespace, cluster_name), problem, time.time_ns() // 1_000_000
         )
         uids = {topic.name: topic.uid for topic in topics}
         for action in (*decision.actions, *(status.patch for status in decision.statuses)):
             assert isinstance(action, Patch), "without a Cluster nothing is made or deleted"
-            clean &= await self._write(store, namespace, action, uids.get(action.name, ""))
-        await self._list_rejected(key)
-        return clean
+            is_done &= await self._write(store, namespace, action, uids.get(action.name, ""))
+        await self._record_rejected(key)
+        return is_done
 
     async def _reconcile_foreign(self, key: Key) -> bool:
         """Reconcile the objects that refer to a Cluster in another namespace. Return whether all writes succeeded."""
-        namespace, reference = key.namespace, (key.task, key.name)
-        found = await self._client.get(CLUSTER, *reference)
-        clean = found is not None or await self._revoke_deleted_users(namespace, reference)
-        stored = (
-            await self._client.get(CLUSTER_STATE, key.task, cluster_state_name(key.name)) if found else None
-        )
-        cluster = Cluster.from_object(found) if found is not None else None
-        state = ClusterState.from_object(stored) if stored is not None else None
-        tenant = recorded_tenants(state).get(namespace) if cluster is not None else None
-        labels = await self._labels_of(namespace) if tenant is None and uses_selectors(cluster) else None
+        namespace, reference = key.namespace, _cluster_of(key)
+        cluster_namespace, cluster_name = reference
+        cluster_object = await self._client.get(CLUSTER, cluster_namespace, cluster_name)
+        cluster = None
+        state = None
+        tenant = None
+        if cluster_object is None:
+            are_revoked = await self._revoke_deleted_users(namespace, reference)
+        else:
+            are_revoked = True  # That is not this controller's job while the Cluster exists.
+            state_object = await self._client.get(
+                CLUSTER_STATE, cluster_namespace, cluster_state_name(cluster_name)
+            )
+            cluster = Cluster.from_object(cluster_object)
+            state = ClusterState.from_object(state_object) if state_object is not None else None
+            tenant = recorded_tenants(state).get(namespace)
+
+        labels = None
+        if tenant is None and uses_selectors(cluster):
+            labels = await self._labels_of(namespace)
         now_ms = time.time_ns() // 1_000_000
-        is_done = await reject_outsiders(
+        are_reported = await reject_outsiders(
             self._open_store(namespace), namespace, reference, cluster, state, now_ms, labels
         )
         if tenant is not None and tenant.prefix:
             self._rejected.pop(key, None)
         else:
-            await self._list_rejected(key)
-        return clean and is_done
+            await self._record_rejected(key)
+        return are_revoked and are_reported
 
     async def _labels_of(self, namespace: str) -> Labels | None:
         """Return a Namespace's labels, or None if they are unknown. The operator may list Namespaces, but not get one."""
         try:
-            found, _ = await self._client.list(NAMESPACE, None, fields={"metadata.name": namespace})
+            matches, _ = await self._client.list(NAMESPACE, None, fields={"metadata.name": namespace})
         except (ApiRejection, Denied):
             return None
-        return found[0]["metadata"].get("labels") or {} if found else None
+        if not matches:
+            return None
+        return matches[0]["metadata"].get("labels") or {}
 
     async def _revoke_deleted_users(self, namespace: str, cluster: ClusterKey) -> bool:
         """Revoke the deleted Users of a namespace, because brokers may outlive their Cluster. Return whether it is done."""
-        users = ClusterCache(cluster[1])
-        users.replace(USER, (await self._open_store(namespace).list(USER))[0])
-        views = {"" if namespace == cluster[0] else namespace: users}
-        enforcement = Enforcement(self._open_store(cluster[0]), cluster[1])
-        await enforcement.run(declared_users(views, cluster[0], all_namespaces=False), revoke_only=True)
+        cluster_namespace, cluster_name = cluster
+        cache = ClusterCache(cluster_name)
+        users, _ = await self._open_store(namespace).list(USER)
+        cache.replace(USER, users)
+        # `declared_users` expects the Cluster's own namespace under the empty name.
+        view_name = "" if namespace == cluster_namespace else namespace
+        enforcement = Enforcement(self._open_store(cluster_namespace), cluster_name)
+        declared = declared_users({view_name: cache}, cluster_namespace, all_namespaces=False)
+        await enforcement.run(declared, revoke_only=True)
         return not enforcement.needs_retry
 
     async def _write(self, store: ClusterStore, namespace: str, patch: Patch, uid: str) -> bool:
+        """Write a patch and post its Events. Return whether the write succeeded."""
         try:
             await write(store, patch)
         except StoreError as error:

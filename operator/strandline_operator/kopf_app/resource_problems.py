@@ -9,21 +9,14 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
-from strandline_cluster.model import (
-    ClusterState,
-    Object,
-)
+from strandline_cluster.model import ClusterState, Object
 from strandline_cluster.reasons import Effect, Reason
 from strandline_cluster.validation.quantity import parse_time_ms
 from strandline_operator.controller.brokers.scaling import may_remove
 from strandline_operator.controller.status.conditions import NEVER, Problem
 from strandline_operator.kopf_app.rolling import is_settled
-from strandline_operator.kubernetes.addresses import (
-    disallowed_rack_key,
-)
-from strandline_operator.kubernetes.blueprint import (
-    Blueprint,
-)
+from strandline_operator.kubernetes.addresses import disallowed_rack_key
+from strandline_operator.kubernetes.blueprint import Blueprint
 from strandline_operator.kubernetes.chosen_settings import chosen_settings
 from strandline_operator.kubernetes.plan import Blocked
 from strandline_operator.kubernetes.pod_overlay import MergedTemplate
@@ -49,9 +42,9 @@ def outside_problems(blueprint: Blueprint, blocked: Sequence[Blocked]) -> Iterat
             "brokers.rackKeys, or use another label"
         )
         yield Problem(Reason.TOPOLOGY_KEY_REFUSED, message)
-    problems = chosen_settings(blueprint.cluster.spec).problems
-    if problems:
-        message = f"spec.brokerConfig: {'; '.join(problems)} (brokers run without these settings)"
+    config_mistakes = chosen_settings(blueprint.cluster.spec).problems
+    if config_mistakes:
+        message = f"spec.brokerConfig: {'; '.join(config_mistakes)} (brokers run without these settings)"
         yield Problem(Reason.INVALID_CONFIG, message, Effect.CHANGE_BLOCKED)
     for conflict in blocked:
         if conflict.leaving:
@@ -68,41 +61,44 @@ def outside_problems(blueprint: Blueprint, blocked: Sequence[Blocked]) -> Iterat
 
 def template_problems(template: MergedTemplate, *, serving: bool) -> Iterator[Problem]:
     """Yield the fields of `spec.pod` that are rejected or ignored."""
-
-    def listed(fields: Sequence[str]) -> str:
-        more = f"; and {len(fields) - _MAX_FIELDS} more" if len(fields) > _MAX_FIELDS else ""
-        return "; ".join(field[:_MAX_REASON] for field in fields[:_MAX_FIELDS]) + more
-
     if template.rejected:
-        effect = "The brokers keep their current spec" if serving else "No broker starts"
-        message = f"spec.pod is rejected: {listed(template.rejected)}. {effect} until this is corrected"
-        yield Problem(
-            Reason.POD_TEMPLATE_REJECTED, message, Effect.NEEDS_ACTION if serving else Effect.BLOCKED
+        consequence = "The brokers keep their current spec" if serving else "No broker starts"
+        effect = Effect.NEEDS_ACTION if serving else Effect.BLOCKED
+        message = (
+            f"spec.pod is rejected: {_list_fields(template.rejected)}. {consequence} until this is corrected"
         )
+        yield Problem(Reason.POD_TEMPLATE_REJECTED, message, effect)
     if template.ignored:
-        message = f"ignored in spec.pod: {listed(template.ignored)}"
+        message = f"ignored in spec.pod: {_list_fields(template.ignored)}"
         yield Problem(Reason.POD_FIELDS_IGNORED, message)
 
 
-def removing(state: ClusterState | None) -> list[int]:
+def _list_fields(fields: Sequence[str]) -> str:
+    text = "; ".join(field[:_MAX_REASON] for field in fields[:_MAX_FIELDS])
+    if len(fields) > _MAX_FIELDS:
+        text += f"; and {len(fields) - _MAX_FIELDS} more"
+    return text
+
+
+def removed_broker_ids(state: ClusterState | None) -> list[int]:
     """Return the brokers that are being removed or are already gone."""
-    return (
-        [broker_id for broker_id in state.leaving if may_remove(state, broker_id)]
-        if state is not None
-        else []
-    )
+    if state is None:
+        return []
+    return [broker_id for broker_id in state.leaving if may_remove(state, broker_id)]
 
 
 def removals(
     blueprint: Blueprint, state: ClusterState | None, pods: Collection[Object], *, now_ms: int
 ) -> Iterator[Problem]:
     """Yield the removed brokers whose pods still exist."""
-    ids = set(removing(state)).intersection(map(broker_id_of, pods))
-    if not ids:
+    lingering_ids = set(removed_broker_ids(state)).intersection(map(broker_id_of, pods))
+    if not lingering_ids:
         return
     for pod in pods:
         deadline = pod["metadata"].get("deletionTimestamp")
-        if broker_id_of(pod) in ids and deadline and now_ms > parse_time_ms(deadline) + _OVERDUE_MS:
+        if broker_id_of(pod) not in lingering_ids or not deadline:
+            continue
+        if now_ms > parse_time_ms(deadline) + _OVERDUE_MS:
             node = (pod.get("spec") or {}).get("nodeName", "")
             message = (
                 f"the scale-down is stuck: pod {pod['metadata']['name']} on node {node} should have terminated by "
@@ -110,9 +106,9 @@ def removals(
                 "node.kubernetes.io/out-of-service=nodeshutdown:NoExecute"
             )
             yield Problem(Reason.REBALANCING, message, Effect.NEEDS_ACTION)
-    names = ", ".join(map(blueprint.pod_name, sorted(ids)))
+    names = ", ".join(map(blueprint.pod_name, sorted(lingering_ids)))
     message = f"waiting for the pods of removed brokers to terminate: {names}"
-    if ids.intersection(range(blueprint.cluster.replicas)):
+    if lingering_ids.intersection(range(blueprint.cluster.replicas)):
         message += "; they will be recreated, because spec.replicas was raised again"
     yield Problem(Reason.REBALANCING, message)
 
@@ -147,9 +143,12 @@ def pod_problems(
             continue
         if broker_id is None or now_ms < stalls_at_ms:
             continue
-        if reason := silent_failure(pod, now_ms, holds_lease=holds_lease(broker_id)):
+        # The pod has had its time to start, and neither its status nor an Event reports a failure.
+        reason = silent_failure(pod, now_ms, holds_lease=holds_lease(broker_id))
+        if reason:
             # The controller knows whether the broker serves, so this does not decide about `Ready`.
             problems[name] = _not_running(name, reason, Effect.DEGRADED, stalls_at_ms)
+    # The problems that make the Cluster unready come first.
     for name in sorted(problems, key=lambda name: (not problems[name].effect.is_unready, name)):
         yield problems[name]
 
@@ -158,8 +157,8 @@ def _not_running(
     pod_name: str, reason: str, effect: Effect = Effect.WAITING, stalls_at_ms: float | None = None
 ) -> Problem:
     message = f"pod {pod_name} is not running: {reason[:_MAX_REASON]}"
-    index = pod_name.rpartition("-")[2]
-    broker = int(index) if index.isdecimal() else None
+    _, _, ordinal = pod_name.rpartition("-")
+    broker = int(ordinal) if ordinal.isdecimal() else None
     return Problem(Reason.PODS_NOT_RUNNING, message, effect, broker=broker, stalls_at_ms=stalls_at_ms)
 
 
@@ -197,9 +196,14 @@ def missing_secrets(blueprint: Blueprint, names: Sequence[str], *, serving: bool
     }
     secrets = ", ".join(f"{name} ({listener_by_secret[name]})" for name in names)
     consequence = "brokers keep their current spec until then" if serving else "no broker starts until then"
-    message = f"there is no Secret {secrets}: create it in this namespace, or name another one in the spec; {consequence}"
-    if set(names) <= {listener.tls_secret for listener in blueprint.listeners if listener.operator_issues}:
+    issued_by_operator = {listener.tls_secret for listener in blueprint.listeners if listener.operator_issues}
+    if issued_by_operator.issuperset(names):
         message = (
             f"waiting for the operator to issue Secret {secrets}, see the condition Stalled; {consequence}"
+        )
+    else:
+        message = (
+            f"there is no Secret {secrets}: create it in this namespace, or name another one in the spec; "
+            f"{consequence}"
         )
     return Problem(Reason.SECRET_NOT_FOUND, message, Effect.CHANGING if serving else Effect.WAITING)

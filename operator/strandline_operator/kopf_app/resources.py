@@ -61,7 +61,7 @@ from strandline_operator.kopf_app.resource_problems import (
     outside_problems,
     pod_problems,
     removals,
-    removing,
+    removed_broker_ids,
     template_problems,
 )
 from strandline_operator.kopf_app.restore import (
@@ -163,7 +163,7 @@ class _Obstacles:
     """Why the TLSRoutes cannot be applied."""
 
     @property
-    def freeze_stateful_set(self) -> bool:
+    def keep_stateful_set_unchanged(self) -> bool:
         """Whether the StatefulSet had to stay unchanged."""
         return bool(self.missing_secrets or self.exposure.too_wide or self.unapplied)
 
@@ -209,8 +209,10 @@ class ResourceLoop:
         self._notify = notify
         self._rng = rng
         self._wake = asyncio.Event()
+        # Whether the loop has tried to create the inter-broker Secret.
         self._token_tried = False
-        self._credentials_tried = False
+        # Whether the Secret for the credentials of users existed at the last check.
+        self._credentials_exist = False
         # The namespace is being deleted. That cannot be undone, so the loop only waits for the Cluster's deletion.
         self._namespace_terminating = False
         # The requests that the API server rejected in this pass.
@@ -249,22 +251,21 @@ class ResourceLoop:
             self._rolling.close()
 
     def _on_change(self, change: Change) -> None:
-        # Changes of the status are ignored.
-        if change.kind == CLUSTER and (
-            change.old is None or _spec_version(change.old) != _spec_version(change.new)
-        ):
+        if change.kind == CLUSTER and _changes_spec(change):
             self._wake.set()
             # Otherwise the status would report a spec as applied that no pass has seen.
             self._controller.reports.mark_platform_outdated()
         if isinstance(change.new, ClusterState) and change.substantial:
             self._wake.set()  # A broker may have to be removed or restored.
         if isinstance(change.new, BrokerLease) and change.new.frozen is not None and change.substantial:
-            self._wake.set()  # Its view may name brokers that must be started.
+            self._wake.set()  # The view of a frozen broker may name other brokers that must be started.
 
     async def _try_pass(self, backoff: Backoff) -> float:
         """Run one pass, and return the delay until the next."""
         clock = asyncio.get_running_loop().time
-        started_at, delay_s, failed = clock(), 0.0, True
+        started_at = clock()
+        delay_s = 0.0
+        failed = True
         try:
             delay_s = await self._pass()
             failed = bool(self._rejected)
@@ -278,16 +279,23 @@ class ResourceLoop:
         except Exception:
             logger.exception("reconciling the objects of Cluster %s failed", self._cluster_name)
         self._on_pass(clock() - started_at, failed)
-        if not failed:
-            backoff.reset()
-            if self._issuance.due is not None:
-                return min(delay_s, max(_FAST_POLL_S, self._issuance.due.timestamp() - time.time()))
+        if failed:
+            return await self._back_off(backoff)
+        backoff.reset()
+        if self._issuance.due is None:
             return delay_s
-        # The minimum delay keeps constant changes from turning a failure into a busy loop.
+        until_certificates_due_s = max(_FAST_POLL_S, self._issuance.due.timestamp() - time.time())
+        return min(delay_s, until_certificates_due_s)
+
+    async def _back_off(self, backoff: Backoff) -> float:
+        """Sleep for the minimum delay after a failed pass, and return the rest of the backoff.
+
+        A change cuts only that rest short. Otherwise constant changes would turn a failure into a busy loop.
+        """
         delay_s = backoff.next_s()
-        floor_s = _MIN_REJECTION_DELAY_S if self._rejected else min(delay_s, _MIN_REJECTION_DELAY_S)
-        await asyncio.sleep(floor_s)
-        return max(0.0, delay_s - floor_s)
+        minimum_s = _MIN_REJECTION_DELAY_S if self._rejected else min(delay_s, _MIN_REJECTION_DELAY_S)
+        await asyncio.sleep(minimum_s)
+        return max(0.0, delay_s - minimum_s)
 
     async def _pass(self) -> float:
         """Reconcile once, and return the seconds until the next pass unless a watch reports a change."""
@@ -310,9 +318,8 @@ class ResourceLoop:
         if blueprint.has_users:
             what = "the Secret for the credentials of users"
             await self._attempt(what, self._ensure_credentials(blueprint), default=None)
-        if (state.restoring and not blueprint.writes_back) or authorization_problems(
-            blueprint, observed, state
-        ):
+        awaits_restore = state.restoring and not blueprint.writes_back
+        if awaits_restore or authorization_problems(blueprint, observed, state):
             return await self._restore_pass(blueprint, observed, state)
         return await self._normal_pass(blueprint, observed, state)
 
@@ -322,7 +329,7 @@ class ResourceLoop:
         """Apply the spec, update pods and volumes, and report the result. Return the seconds until the next pass."""
         template = merged_template(blueprint)
         obstacles = await self._apply_spec(blueprint, template, observed)
-        if obstacles.freeze_stateful_set or self._rejected:
+        if obstacles.keep_stateful_set_unchanged or self._rejected:
             await self._follow_suspension(blueprint, observed, state)
         all_placed = await self._attempt(
             "the placement annotation of a pod", self._place(blueprint, observed), default=True
@@ -334,10 +341,12 @@ class ResourceLoop:
         claims = await self._attempt(
             "a read of the claims", read_claims(self._client, blueprint), default=None
         )
-        own_claims = () if obstacles.has_foreign_stateful_set else claims or ()
+        known_claims: Sequence[Object] = claims or ()
+        own_claims = () if obstacles.has_foreign_stateful_set else known_claims
         expansion = grow_volumes(self._client, blueprint, own_claims, self._notify)
         expansion_problems = await self._attempt("the expansion of volumes", expansion, default=())
-        running_set = None if blueprint.cluster.suspended or not blueprint.replicas else stateful_set
+        is_stopping = blueprint.cluster.suspended or not blueprint.replicas
+        running_set = None if is_stopping else stateful_set
         wait_until = _restart_condition(obstacles, claims)
         restart = self._rolling.step(running_set, self.pods.pods.values(), wait_until=wait_until)
         rollout = await self._attempt("the restart of a broker", restart, default=Progress(done=True))
@@ -351,7 +360,7 @@ class ResourceLoop:
             *image_problems(blueprint),
             *outside_problems(blueprint, obstacles.conflicts),
             *template_problems(template, serving=serving),
-            *deletion_problems(claims or ()),
+            *deletion_problems(known_claims),
             *expansion_problems,
             *rollout.problems,
             *routing_problems,
@@ -392,15 +401,7 @@ class ResourceLoop:
         ]
         conflicts = [step for step in steps if isinstance(step, Blocked)]
         if template.rejected:
-            # The pods keep their former spec, so the objects that they use must not change either. The Role is
-            # the exception: it keeps what the pods need, and must follow `kafkaAdmin` and recoveries.
-            steps = [
-                step
-                for step in steps
-                if isinstance(step, Apply)
-                and step.object["kind"] != "ConfigMap"
-                and (key_of(step.object) not in observed or step.object["kind"] == "Role")
-            ]
+            steps = [step for step in steps if _is_safe_for_former_pods(step, observed)]
         absent_secrets = await self._missing_secrets(blueprint)
         stateful_set = observed.get(("StatefulSet", blueprint.set_name))
         mounted = set() if stateful_set is None else mounted_secrets(stateful_set["spec"]["template"])
@@ -447,9 +448,8 @@ class ResourceLoop:
         # A running cluster whose ClusterState was deleted must not be advised to delete its volumes.
         if state.restoring and ("StatefulSet", blueprint.set_name) not in observed:
             problems += await volume_problems(self._client, blueprint)
-        with_pod = bool(blueprint.cluster.spec.get("tiering")) and not any(
-            problem.effect.is_stalled for problem in problems
-        )
+        has_bucket = bool(blueprint.cluster.spec.get("tiering"))
+        with_pod = has_bucket and not any(problem.effect.is_stalled for problem in problems)
         desired, _ = await self._observe_desired(
             blueprint, restore_children(blueprint, with_pod=with_pod), observed
         )
@@ -469,19 +469,19 @@ class ResourceLoop:
         """Stop or wake the brokers although the StatefulSet must keep its template. The controller relies on this."""
         key = ("StatefulSet", blueprint.set_name)
         stateful_set = observed.get(key)
-        if (
-            stateful_set is None
-            or not suspension_of(state).brokers
-            or not is_owned(stateful_set, blueprint.cluster.uid)
-        ):
+        if stateful_set is None or not suspension_of(state).brokers:
             return
-        if bool(stateful_set["spec"]["replicas"]) != bool(blueprint.replicas):
-            version = {"resourceVersion": stateful_set["metadata"]["resourceVersion"]}
-            patch = {"metadata": version, "spec": {"replicas": blueprint.replicas}}
-            resize = self._client.merge(key[0], self._namespace, key[1], patch)
-            observed[key] = await self._attempt(" ".join(key), resize, default=stateful_set) | {
-                "kind": key[0]
-            }
+        if not is_owned(stateful_set, blueprint.cluster.uid):
+            return
+        runs_brokers = bool(stateful_set["spec"]["replicas"])
+        should_run_brokers = bool(blueprint.replicas)
+        if runs_brokers == should_run_brokers:
+            return
+        version = stateful_set["metadata"]["resourceVersion"]
+        patch = {"metadata": {"resourceVersion": version}, "spec": {"replicas": blueprint.replicas}}
+        resize = self._client.merge("StatefulSet", self._namespace, blueprint.set_name, patch)
+        stored = await self._attempt(f"StatefulSet {blueprint.set_name}", resize, default=stateful_set)
+        observed[key] = {**stored, "kind": "StatefulSet"}
 
     async def _attempt(self, what: str, work: Awaitable[T], *, default: T) -> T:
         """Run one step of a pass. A rejection by the API server becomes a problem, and later steps still run."""
@@ -507,14 +507,20 @@ class ResourceLoop:
             rejections_before = len(self._rejected)
             await self._attempt(f"{kind} {name}", self._execute(step, observed), default=None)
             has_failed = isinstance(step, Blocked) or len(self._rejected) > rejections_before
-            if has_failed and kind in _NEEDED_BY_PODS and not isinstance(step, Remove):
-                unapplied = unapplied or f"{kind} {name}"
+            is_needed_by_pods = kind in _NEEDED_BY_PODS and not isinstance(step, Remove)
+            if has_failed and is_needed_by_pods and not unapplied:
+                unapplied = f"{kind} {name}"
         return unapplied
 
     async def _missing_secrets(self, blueprint: Blueprint) -> list[str]:
         """Return the listeners' Secrets that do not exist. No pod can start without them."""
         names = dict.fromkeys(chain.from_iterable(listener.secrets for listener in blueprint.listeners))
-        return [name for name in names if await self._client.is_missing("Secret", self._namespace, name)]
+        missing = []
+        for name in names:
+            is_missing = await self._client.is_missing("Secret", self._namespace, name)
+            if is_missing:
+                missing.append(name)
+        return missing
 
     async def _read_pod_warnings(self, blueprint: Blueprint) -> dict[str, str]:
         """Return the newest warning Event, by pod, for the first brokers whose pods are missing or do not start."""
@@ -522,17 +528,20 @@ class ResourceLoop:
         unexplained = [name for name in pod_names if _needs_explanation(self.pods.pods.get(name))]
         warnings = {}
         for name in unexplained[:_MAX_EXPLAINED_PODS]:
-            if (pod := self.pods.pods.get(name)) is None:
+            pod = self.pods.pods.get(name)
+            if pod is None:
+                # The StatefulSet's Events say why it cannot create a pod.
                 warning = await self._newest_warning(
                     "StatefulSet", blueprint.set_name, since=self.pods.newest, naming=f"Pod {name} "
                 )
             else:
-                warning = await self._newest_warning("Pod", name, since=waiting_since(pod), naming="")
+                warning = await self._newest_warning("Pod", name, since=waiting_since(pod))
             if warning:
                 warnings[name] = warning
         return warnings
 
-    async def _newest_warning(self, kind: str, name: str, *, since: str, naming: str) -> str:
+    async def _newest_warning(self, kind: str, name: str, *, since: str, naming: str = "") -> str:
+        """Return the message of an object's newest warning Event that contains `naming`, or an empty string."""
         fields = {"involvedObject.kind": kind, "involvedObject.name": name, "type": "Warning"}
         try:
             events, _ = await self._client.list("Event", self._namespace, fields=fields)
@@ -548,38 +557,39 @@ class ResourceLoop:
         so this pass's write of a stale StatefulSet fails.
         """
         view = self._controller.view
-        is_shrinking = removing(view.state) or suspension_of(view.state).is_stopped
-        if is_shrinking and not await view.refresh(CLUSTER_STATE):
-            raise Unavailable("the ClusterState cannot be read")
+        is_shrinking = removed_broker_ids(view.state) or suspension_of(view.state).is_stopped
+        if is_shrinking:
+            is_refreshed = await view.refresh(CLUSTER_STATE)
+            if not is_refreshed:
+                raise Unavailable("the ClusterState cannot be read")
         return view.state
 
     async def _report_present(self, stateful_set: Object | None, state: ClusterState | None) -> bool:
-        """Report the brokers that have an ordinal or a pod. Return whether no broker is being removed.
+        """Report the brokers that have an ordinal or a pod. Return whether no broker is being removed."""
+        if not removed_broker_ids(state):
+            if stateful_set is not None:
+                self._controller.reports.set_present(
+                    _present_broker_ids(stateful_set, self.pods.pods.values())
+                )
+            return True
+        if state is not None and stateful_set is not None:
+            await self._report_present_during_removal(stateful_set["metadata"]["name"], state)
+        return False
 
-        During a removal the StatefulSet and the pods are read again, because only data newer than `state` proves that the
-        broker has ended.
-        """
-        pods, removed_ids = list(self.pods.pods.values()), removing(state)
-        if removed_ids and stateful_set is not None:
-            stateful_set = await self._client.get(
-                "StatefulSet", self._namespace, stateful_set["metadata"]["name"]
-            )
-            pods, _ = await self._client.list("Pod", self._namespace, {LABEL_CLUSTER: self._cluster_name})
+    async def _report_present_during_removal(self, set_name: str, state: ClusterState) -> None:
+        """Report from fresh reads, because only data newer than `state` proves that a removed broker has ended."""
+        stateful_set = await self._client.get("StatefulSet", self._namespace, set_name)
+        pods, _ = await self._client.list("Pod", self._namespace, {LABEL_CLUSTER: self._cluster_name})
         if stateful_set is None:
-            return not removed_ids
-        status, latest_state = stateful_set.get("status") or {}, self._controller.view.state
-        # Until then, pods may still be created from the previous spec.
-        settled = (status.get("observedGeneration") or 0) >= stateful_set["metadata"].get("generation", 0)
-        if not removed_ids or (
-            settled
-            and latest_state is not None
-            and state is not None
-            and latest_state.leaving == state.leaving
-        ):
-            ordinals = range(max(stateful_set["spec"]["replicas"], status.get("replicas") or 0))
-            ids_with_pods = {broker_id for pod in pods if (broker_id := broker_id_of(pod)) is not None}
-            self._controller.reports.set_present(ids_with_pods.union(ordinals))
-        return not removed_ids
+            return
+        status = stateful_set.get("status") or {}
+        observed_generation = status.get("observedGeneration") or 0
+        if observed_generation < stateful_set["metadata"].get("generation", 0):
+            return  # Pods may still be created from the previous spec.
+        latest_state = self._controller.view.state
+        if latest_state is None or latest_state.leaving != state.leaving:
+            return  # The reads may be older than the present removals.
+        self._controller.reports.set_present(_present_broker_ids(stateful_set, pods))
 
     async def _observe(self, owner_uid: str) -> dict[Key, Object]:
         labels = {LABEL_CLUSTER: self._cluster_name}
@@ -593,7 +603,8 @@ class ResourceLoop:
         for outcome in lists:
             if isinstance(outcome, BaseException):
                 raise outcome  # The failures usually have one cause.
-            observed |= {key_of(obj): obj for obj in outcome[0]}
+            objects, _ = outcome
+            observed |= {key_of(obj): obj for obj in objects}
         # The StatefulSet holds the number of brokers, so it must be found even if its label was removed.
         name = f"{self._cluster_name}-broker"
         if ("StatefulSet", name) not in observed:
@@ -610,7 +621,7 @@ class ResourceLoop:
         Returns the desired objects that can be applied, and why routes cannot be applied, or an empty string.
         """
         routes = await read_routes(self._client, blueprint)
-        observed |= routes.found
+        observed |= routes.existing
         if routes.obstacle:
             desired = [obj for obj in desired if obj["kind"] != TLS_ROUTE]
         for obj in desired:
@@ -637,15 +648,15 @@ class ResourceLoop:
     async def _ensure_credentials(self, blueprint: Blueprint) -> None:
         """Create the Secret for user credentials if it is missing, because brokers may only update it."""
         secret = credentials_secret(blueprint)
-        if self._credentials_tried:
+        if self._credentials_exist:
             # A deleted Secret waits for the next pass, so that the users controller can create it with its entries first.
             with contextlib.suppress(Denied):  # An installation may deny all reads of Secrets.
                 stored = await self._client.metadata("Secret", self._namespace, secret["metadata"]["name"])
-                self._credentials_tried = stored is not None
+                self._credentials_exist = stored is not None
             return
         if await self._client.create(secret) is not None:
             logger.info("created the Secret for the credentials of users of %s", blueprint.name)
-        self._credentials_tried = True
+        self._credentials_exist = True
 
     async def _execute(self, step: Step, observed: dict[Key, Object]) -> None:
         match step:
@@ -667,6 +678,7 @@ class ResourceLoop:
     async def _apply_stateful_set(self, obj: Object, observed: dict[Key, Object], reason: str) -> None:
         """Apply the StatefulSet unless it changed after this pass read it. A stale write could remove brokers."""
         key = key_of(obj)
+        _, name = key
         before = observed.get(key)
         version = before["metadata"]["resourceVersion"] if before is not None else NO_VERSION
         try:
@@ -676,12 +688,13 @@ class ResourceLoop:
         except ApiRejection as rejection:
             if rejection.code != 409:
                 raise
-            logger.info("StatefulSet %s/%s changed concurrently; retrying", self._namespace, key[1])
+            logger.info("StatefulSet %s/%s changed concurrently; retrying", self._namespace, name)
             self._wake.set()
             return
         observed[key] = {**stored, "kind": "StatefulSet"}
-        logger.info("applied StatefulSet %s/%s (%s)", self._namespace, key[1], reason)
-        if notice := _scaling_notice(self._cluster_name, before, obj):
+        logger.info("applied StatefulSet %s/%s (%s)", self._namespace, name, reason)
+        notice = _scaling_notice(self._cluster_name, before, obj)
+        if notice is not None:
             self._notify(notice)
 
     async def _place(self, blueprint: Blueprint, observed: dict[Key, Object]) -> bool:
@@ -696,13 +709,12 @@ class ResourceLoop:
             if needs_node(blueprint) and node_name not in nodes:
                 nodes[node_name] = await self._client.get("Node", "", node_name)
             placement_json = placement(blueprint, broker_id, nodes.get(node_name), services)
-            if placement_json is None or placement_json.count('"host"') < sum(
-                listener.external for listener in blueprint.listeners
-            ):
+            if placement_json is None or not _has_all_addresses(blueprint, placement_json):
                 complete = False
             if placement_json is not None:
                 placement_json = with_former_addresses(blueprint, pod, placement_json)
-            if changes := _annotation_changes(pod, placement_json):
+            changes = _annotation_changes(pod, placement_json)
+            if changes:
                 await self._annotate(pod, changes)
         return complete
 
@@ -721,8 +733,13 @@ class ResourceLoop:
         self, blueprint: Blueprint, observed: dict[Key, Object], problems: tuple[Problem, ...]
     ) -> None:
         services = _services_by_name(observed)
-        problems += (*authentication_problems(blueprint, observed), *closed_listener_problems(blueprint))
-        problems = (*self._issuance.problems, *problems, *self._expiring_cas)
+        problems = (
+            *self._issuance.problems,
+            *problems,
+            *authentication_problems(blueprint, observed),
+            *closed_listener_problems(blueprint),
+            *self._expiring_cas,
+        )
         listeners = listener_statuses(blueprint, services, self.pods.pods.values(), self._issuance.expiries)
         has_ready_pod = any(is_ready(pod) for pod in self.pods.pods.values() if broker_id_of(pod) is not None)
         self._controller.reports.set_platform(
@@ -731,6 +748,27 @@ class ResourceLoop:
         newest = self._controller.view.cluster
         if newest is not None and _spec_version(newest) != _spec_version(blueprint.cluster):
             self._controller.reports.mark_platform_outdated()  # The spec changed during this pass.
+
+
+def _is_safe_for_former_pods(step: Step, observed: Mapping[Key, Object]) -> bool:
+    """Return whether a step may run while the pods keep their former spec, because `spec.pod` is rejected.
+
+    The objects that those pods use must not change either, so only missing objects are created.
+    """
+    if not isinstance(step, Apply):
+        return False
+    kind = step.object["kind"]
+    if kind == "ConfigMap":
+        return False
+    if kind == "Role":
+        return True  # The Role keeps what the pods need, and must follow `kafkaAdmin` and recoveries.
+    return key_of(step.object) not in observed
+
+
+def _has_all_addresses(blueprint: Blueprint, placement_json: str) -> bool:
+    """Return whether a pod's placement has a host for every external listener."""
+    external_listener_count = sum(listener.external for listener in blueprint.listeners)
+    return placement_json.count('"host"') >= external_listener_count
 
 
 def _restart_condition(obstacles: _Obstacles, claims: Sequence[Object] | None) -> str:
@@ -743,6 +781,14 @@ def _restart_condition(obstacles: _Obstacles, claims: Sequence[Object] | None) -
     if obstacles.deleted_secrets:
         return f"Secret {obstacles.deleted_secrets[0]} exists"
     return f"{obstacles.unapplied} can be applied" if obstacles.unapplied else ""
+
+
+def _present_broker_ids(stateful_set: Object, pods: Iterable[Object]) -> set[int]:
+    """Return the brokers that have a pod, or an ordinal in the StatefulSet."""
+    status = stateful_set.get("status") or {}
+    ordinals = range(max(stateful_set["spec"]["replicas"], status.get("replicas") or 0))
+    ids_with_pods = {broker_id for broker_id in map(broker_id_of, pods) if broker_id is not None}
+    return ids_with_pods.union(ordinals)
 
 
 def _services_by_name(observed: Mapping[Key, Object]) -> dict[str, Object]:
@@ -801,5 +847,11 @@ def _time_of(event: Object) -> str:
     )
 
 
+def _changes_spec(change: Change) -> bool:
+    """Return whether a change of the Cluster needs a pass. A change of only its status does not."""
+    return change.old is None or _spec_version(change.old) != _spec_version(change.new)
+
+
 def _spec_version(obj: object) -> tuple[int, bool] | None:
+    """Return a value that changes with a Cluster's spec and with its pause annotation, which has no generation."""
     return (obj.meta.generation, is_paused(obj.meta)) if isinstance(obj, Cluster) else None

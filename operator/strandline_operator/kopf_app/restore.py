@@ -25,7 +25,7 @@ def authorization_problems(
     if state is None or not state.needs_authorization or blueprint.cluster.authorization is not None:
         return []
     if ("StatefulSet", blueprint.set_name) in observed:
-        return []
+        return []  # The brokers exist already.
     message = (
         "the restored cluster had authorization enabled. Add spec.authorization, or allow every client everything by "
         f"removing the annotation {ANNOTATION_NEEDS_AUTHORIZATION} from the ClusterState"
@@ -64,14 +64,17 @@ async def restore_pod_problems(
 ) -> list[Problem]:
     """Return why the restore pod is not running. `newest_warning` reads the Events of an object."""
     set_name = restore_set_name(blueprint.name)
-    name, since = f"{set_name}-0", blueprint.cluster.meta.creation_timestamp
+    name = f"{set_name}-0"
+    since = blueprint.cluster.meta.creation_timestamp
     pod = await client.get("Pod", blueprint.namespace, name)
     if pod is None:
-        reason = await newest_warning("StatefulSet", set_name, since=since, naming="")
+        reason = await newest_warning("StatefulSet", set_name, since=since)
     else:
         reason = waiting_reason(pod)
         if not reason and never_ran(pod):
-            reason = await newest_warning("Pod", name, since=since, naming="")
+            reason = await newest_warning("Pod", name, since=since)
+    if not reason:
+        return []
     message = f"the restore pod {name} is not running: {reason[:_MAX_REASON]}"
     stalls_at_ms = stall_time_of(pod) if pod is not None else None
-    return [Problem(Reason.PODS_NOT_RUNNING, message, stalls_at_ms=stalls_at_ms)] if reason else []
+    return [Problem(Reason.PODS_NOT_RUNNING, message, stalls_at_ms=stalls_at_ms)]

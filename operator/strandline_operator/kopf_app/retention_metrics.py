@@ -42,8 +42,13 @@ class RetentionCollector(Collector):
 
 
 def _delays_of(controller: Controller) -> Iterator[tuple[str, Delay]]:
-    delays = controller.retention_delays().items()
-    yield from heapq.nsmallest(MAX_TOPICS, delays, key=lambda item: (item[1].until_ms, item[0]))
+    """Yield the delays that end first, with their topics. A shorter grace period has the empty topic name."""
+
+    def by_end_and_topic(entry: tuple[str, Delay]) -> tuple[int, str]:
+        topic, delay = entry
+        return delay.until_ms, topic
+
+    yield from heapq.nsmallest(MAX_TOPICS, controller.retention_delays().items(), key=by_end_and_topic)
     state = controller.view.state
     period = RecordedPeriod.parse(state.retention_period if state is not None else "")
     if period.until_ms is not None:

@@ -25,7 +25,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from strandline_cluster.model import (
     CLUSTER,
@@ -54,7 +54,7 @@ from strandline_operator.kubernetes.pods import (
 )
 from strandline_operator.kubernetes.revisions import REVISION_LABEL
 
-_NAMED: Final = 3
+_MAX_NAMES: Final = 3
 # The Cluster stays Ready for this long while a restarted broker is unavailable.
 RESTART_ALLOWANCE_S: Final = 300.0
 # Smaller clusters restart one broker at a time.
@@ -100,48 +100,56 @@ class RollingUpdate:
             self._restarting.clear()
             self.close()
             return Progress(done=True)
-        known = _broker_pods(stateful_set, pods)
+        brokers = _broker_pods(stateful_set, pods)
         # A restore of etcd can bring a replaced pod back, even before the watch has shown its deletion.
-        self._replaced &= {broker.pod["metadata"]["uid"] for broker in known}
+        self._replaced &= {broker.pod["metadata"]["uid"] for broker in brokers}
         if asyncio.get_running_loop().time() > self._restart_deadline:
             self._replaced.clear()
         self._restarting = {
             broker_id
             for broker_id in self._restarting
-            if not self._restart_is_over(broker_id, stateful_set, known)
+            if not self._restart_is_over(broker_id, stateful_set, brokers)
         }
-        progress = await self._advance(stateful_set, known, wait_until)
+        progress = await self._advance(stateful_set, brokers, wait_until)
         if not self._restarting:
             return progress
         problems = list(progress.problems)
         # The last broker's pod is up to date before the broker is ready, so `_advance` no longer reports it.
-        if all(one.reason is not Reason.ROLLING_UPDATE for one in problems):
+        if all(problem.reason is not Reason.ROLLING_UPDATE for problem in problems):
             problems.append(_problem(f"waiting for {name_brokers(sorted(self._restarting))} to be ready"))
-        each = (replace(one, broker=broker_id) for one in problems for broker_id in sorted(self._restarting))
-        return Progress(done=False, problems=tuple(each))
+        restarting_ids = sorted(self._restarting)
+        problems_by_broker: list[Problem] = []
+        for problem in problems:
+            problems_by_broker += [replace(problem, broker=broker_id) for broker_id in restarting_ids]
+        return Progress(done=False, problems=tuple(problems_by_broker))
 
     def _restart_is_over(self, broker_id: int, stateful_set: Object, pods: Sequence[BrokerPod]) -> bool:
         """Return whether a restarted broker is back, has failed to start, was removed, or has taken too long."""
         if broker_id >= stateful_set["spec"]["replicas"]:
             return True
-        for one in pods:
-            if one.broker_id != broker_id or one.pod["metadata"]["uid"] in self._replaced:
+        for broker in pods:
+            if broker.broker_id != broker_id or broker.pod["metadata"]["uid"] in self._replaced:
                 continue
-            if (one.ready and one.broker_id in self._controller.live()) or container_failure(one.pod):
+            is_back = broker.ready and broker_id in self._controller.live()
+            if is_back or container_failure(broker.pod):
                 return True
         return asyncio.get_running_loop().time() > self._restart_deadline
 
-    async def _advance(self, stateful_set: Object, known: Sequence[BrokerPod], wait_until: str) -> Progress:
+    async def _advance(self, stateful_set: Object, brokers: Sequence[BrokerPod], wait_until: str) -> Progress:
+        """Restart the next broker if that is safe and this Cluster's turn. Otherwise report what the update waits for."""
         if not is_settled(stateful_set):
             message = "Kubernetes has not acted on the last change of the StatefulSet yet"
             return Progress(done=False, problems=(Problem(Reason.APPLYING, message, Effect.CHANGING),))
-        if any(one.pod["metadata"]["uid"] in self._replaced and not one.ending for one in known):
+        if any(broker.pod["metadata"]["uid"] in self._replaced and not broker.ending for broker in brokers):
+            # The watch has not shown the last restart yet.
             return Progress(done=False, problems=self._problems)
         view = self._controller.view
         expected = expected_brokers(stateful_set["spec"]["replicas"], view.leases, view.state)
-        outcome = next_restart(stateful_set, known, view.partition_sets(), self._controller.live(), expected)
+        outcome = next_restart(
+            stateful_set, brokers, view.partition_sets(), self._controller.live(), expected
+        )
         cluster = f"{self._namespace}/{self._cluster_name}"
-        if is_in_turn(stateful_set, known):
+        if is_in_turn(stateful_set, brokers):
             self._turns.resume(cluster)
         if wait_until and isinstance(outcome, Restart):
             outcome = Wait(f"brokers are not restarted until {wait_until}")
@@ -150,16 +158,17 @@ class RollingUpdate:
             outcome = Wait("brokers are not restarted until the cluster's state is recovered")
         match outcome:
             case Restart():
-                first = await self._take_turn(cluster) if changed_by_operator(stateful_set) else ""
-                if first:
-                    reason = f"brokers restart when Cluster {first} has applied the operator's last change"
-                    return Progress(done=False, problems=(_problem(reason),))
+                if changed_by_operator(stateful_set):
+                    turn_holder = await self._take_turn(cluster)
+                    if turn_holder:
+                        reason = f"brokers restart when Cluster {turn_holder} has applied the operator's last change"
+                        return Progress(done=False, problems=(_problem(reason),))
                 return await self._restart(outcome)
             case Wait(reason):
                 return Progress(done=False, problems=(_problem(reason),))
             case None:
                 # The last broker may be the only one, so the change is unproven until some broker is ready with it.
-                if not expected or any(broker.ready for broker in known):
+                if not expected or any(broker.ready for broker in brokers):
                     self._turns.release(cluster)
                 return Progress(done=True)
 
@@ -168,7 +177,9 @@ class RollingUpdate:
         if self._turns.is_held_by(cluster):
             return ""
         # After a restart of the operator, the Cluster that has the turn may not have had a pass yet, or may be paused.
-        others = await clusters_in_turn(self._client, self._turns.namespace) if self._turns.is_free else ()
+        others: set[str] = set()
+        if self._turns.is_free:
+            others = await clusters_in_turn(self._client, self._turns.namespace)
         return self._turns.take(cluster, others)
 
     def close(self) -> None:
@@ -178,17 +189,18 @@ class RollingUpdate:
     async def _restart(self, restart: Restart) -> Progress:
         metadata = restart.pod["metadata"]
         if restart.use_eviction:
-            going = await self._client.evict(self._namespace, metadata["name"], metadata["uid"])
+            is_accepted = await self._client.evict(self._namespace, metadata["name"], metadata["uid"])
         else:
-            going = await self._client.delete("Pod", self._namespace, metadata["name"], metadata["uid"])
-        if not going:
+            is_accepted = await self._client.delete("Pod", self._namespace, metadata["name"], metadata["uid"])
+        if not is_accepted:
             reason = f"the disruption budget blocks the eviction of broker {restart.broker_id}"
             return Progress(done=False, problems=(_problem(reason),))
         self._replaced, self._restarting = {metadata["uid"]}, {restart.broker_id}
         self._restart_deadline = asyncio.get_running_loop().time() + RESTART_ALLOWANCE_S
         for other in restart.companions:
             metadata = other.pod["metadata"]
-            if await self._client.delete("Pod", self._namespace, metadata["name"], metadata["uid"]):
+            is_deleted = await self._client.delete("Pod", self._namespace, metadata["name"], metadata["uid"])
+            if is_deleted:
                 self._replaced.add(metadata["uid"])
                 self._restarting.add(other.broker_id)
         message = f"restarting {name_brokers(sorted(self._restarting))}: {restart.reason}"
@@ -328,11 +340,20 @@ async def clusters_in_turn(client: KubernetesClient, namespace: str) -> set[str]
 
 
 def _broker_pods(stateful_set: Object, pods: Iterable[Object]) -> list[BrokerPod]:
-    return [
-        broker_pod(broker_id, pod, stateful_set)
-        for pod in pods
-        if (broker_id := broker_id_of(pod)) is not None
-    ]
+    brokers = []
+    for pod in pods:
+        broker_id = broker_id_of(pod)
+        if broker_id is not None:
+            brokers.append(broker_pod(broker_id, pod, stateful_set))
+    return brokers
+
+
+class _Partition(NamedTuple):
+    """A partition that a restart may affect."""
+
+    name: str
+    state: PartitionState
+    min_insync_replicas: int
 
 
 def next_restart(
@@ -348,42 +369,73 @@ def next_restart(
     """
     if not is_settled(stateful_set):
         return None
-    revision, replicas = stateful_set["status"]["updateRevision"], stateful_set["spec"]["replicas"]
-    pods = [one for one in pods if one.broker_id < replicas]  # The others are being removed.
-    outdated = [one for one in pods if _revision(one.pod) != revision]
-    outdated.sort(key=lambda one: (one.broker_id not in expected, one.broker_id))
+    revision = stateful_set["status"]["updateRevision"]
+    replicas = stateful_set["spec"]["replicas"]
+    pods = [broker for broker in pods if broker.broker_id < replicas]  # The others are being removed.
+    outdated = [broker for broker in pods if _revision(broker.pod) != revision]
     if not outdated:
         return None
-    for one in outdated:
-        if not one.ending and (one.idle or not (one.ready or one.broker_id in live)):
-            return Restart(one.broker_id, one.pod, why(one.pod, stateful_set), use_eviction=False)
-    missing = {*range(replicas)} - {one.broker_id for one in pods if one.ready and not one.ending}
-    unready = sorted(missing.intersection(expected))
-    if unready:
+    # The expected brokers come first.
+    outdated.sort(key=lambda broker: (broker.broker_id not in expected, broker.broker_id))
+    for broker in outdated:
+        if not broker.ending and not _serves(broker, live):
+            return Restart(broker.broker_id, broker.pod, why(broker.pod, stateful_set), use_eviction=False)
+
+    ready_ids = {broker.broker_id for broker in pods if broker.ready and not broker.ending}
+    unready_ids = set(range(replicas)) - ready_ids
+    awaited_ids = sorted(unready_ids.intersection(expected))
+    max_batch_size = batch_size(len(expected))
+    candidates = outdated
+    if awaited_ids:
         # The outdated spec may be the reason that a broker is not ready, or that several of one batch are not.
-        outdated = [one for one in outdated if one.broker_id in unready and not one.ending]
-        if len(outdated) < len(unready) or len(unready) > batch_size(len(expected)):
-            return Wait(f"waiting for broker {', '.join(map(str, unready[:_NAMED]))} to be ready")
-    states = list(_states(sets))
-    needing: list[str] = []
-    for one in outdated:
-        blocking = [
-            name for name, state, least in states if not _can_spare(state, least, one.broker_id, live)
-        ]
-        if not blocking:
-            # The disruption budget would reject an eviction while any other pod is unready, so the pod is then deleted.
-            failing_sidecars = {other.broker_id for other in pods if only_sidecar_is_unready(other.pod)}
-            use_eviction = missing | failing_sidecars <= {one.broker_id}
-            # A bad change must stop at one broker, so a batch needs an updated broker that is ready.
-            is_proven = any(other.ready and _revision(other.pod) == revision for other in pods)
-            peers = [other for other in outdated if other.broker_id in expected and is_proven and not unready]
-            others = companions(one, peers, states, live, batch_size(len(expected)) - 1)
-            return Restart(one.broker_id, one.pod, why(one.pod, stateful_set), use_eviction, others)
-        needing = needing or blocking
-    named = ", ".join(needing[:_NAMED])
-    return Wait(
-        f"no broker can be restarted: {named} would have fewer replicas in sync than min.insync.replicas"
-    )
+        candidates = [broker for broker in outdated if broker.broker_id in awaited_ids and not broker.ending]
+        are_all_outdated = len(candidates) >= len(awaited_ids)
+        if not are_all_outdated or len(awaited_ids) > max_batch_size:
+            return Wait(f"waiting for broker {', '.join(map(str, awaited_ids[:_MAX_NAMES]))} to be ready")
+
+    partitions = list(_partitions(sets))
+    first = _first_dispensable(candidates, partitions, live)
+    if first is None:
+        names = ", ".join(_partitions_needing(candidates[0], partitions, live)[:_MAX_NAMES])
+        return Wait(
+            f"no broker can be restarted: {names} would have fewer replicas in sync than min.insync.replicas"
+        )
+
+    # The disruption budget would reject an eviction while any other pod is unready, so the pod is then deleted.
+    failing_sidecar_ids = {broker.broker_id for broker in pods if only_sidecar_is_unready(broker.pod)}
+    other_disrupted_ids = (unready_ids | failing_sidecar_ids) - {first.broker_id}
+    use_eviction = not other_disrupted_ids
+    # A bad change must stop at one broker, so a batch needs an updated broker that is ready.
+    is_proven = any(broker.ready and _revision(broker.pod) == revision for broker in pods)
+    peers = []
+    if is_proven and not awaited_ids:
+        peers = [broker for broker in candidates if broker.broker_id in expected]
+    others = companions(first, peers, partitions, live, max_batch_size - 1)
+    return Restart(first.broker_id, first.pod, why(first.pod, stateful_set), use_eviction, others)
+
+
+def _serves(broker: BrokerPod, live: Mapping[int, BrokerIdentity]) -> bool:
+    """Return whether a broker runs in the pod, and either is ready or holds its Lease."""
+    return not broker.idle and (broker.ready or broker.broker_id in live)
+
+
+def _first_dispensable(
+    candidates: Sequence[BrokerPod], partitions: Sequence[_Partition], live: Mapping[int, BrokerIdentity]
+) -> BrokerPod | None:
+    """Return the first candidate that all partitions can spare."""
+    for broker in candidates:
+        if not _partitions_needing(broker, partitions, live):
+            return broker
+    return None
+
+
+def _partitions_needing(
+    broker: BrokerPod, partitions: Sequence[_Partition], live: Mapping[int, BrokerIdentity]
+) -> list[str]:
+    """Return the names of the partitions that cannot spare a broker."""
+    return [
+        name for name, state, minimum in partitions if not _can_spare(state, minimum, broker.broker_id, live)
+    ]
 
 
 def batch_size(brokers: int) -> int:
@@ -394,7 +446,7 @@ def batch_size(brokers: int) -> int:
 def companions(
     first: BrokerPod,
     candidates: Sequence[BrokerPod],
-    states: Sequence[tuple[str, PartitionState, int]],
+    partitions: Sequence[_Partition],
     live: Mapping[int, BrokerIdentity],
     limit: int,
 ) -> tuple[BrokerPod, ...]:
@@ -403,25 +455,41 @@ def companions(
     They share its node or rack, each of them could restart alone, and no partition has two replicas in the batch. A
     partition is thus affected no more than by a single restart.
     """
-    own = live.get(first.broker_id)
-    if own is None or not limit:
+    if first.broker_id not in live or not limit:
         return ()
-    brokers = [(live[one.broker_id], one) for one in candidates if one is not first and one.broker_id in live]
-    nearby = {broker.broker_id: one for broker, one in brokers if own.node and broker.node == own.node}
-    nearby |= {broker.broker_id: one for broker, one in brokers if own.rack and broker.rack == own.rack}
-    sharing: dict[int, set[int]] = {broker_id: set() for broker_id in nearby}
-    needed = set()
-    for _, state, minimum in states:
+    nearby = _nearby(first, candidates, live)
+    # For each nearby broker, the brokers with which it shares a partition.
+    co_replicas: dict[int, set[int]] = {broker_id: set() for broker_id in nearby}
+    indispensable_ids = set()
+    for _, state, minimum in partitions:
         replicas = {*state.replicas, *state.target}
         for broker_id in replicas.intersection(nearby):
-            sharing[broker_id] |= replicas
+            co_replicas[broker_id] |= replicas
             if not _can_spare(state, minimum, broker_id, live):
-                needed.add(broker_id)
-    batch = [first.broker_id]
+                indispensable_ids.add(broker_id)
+
+    chosen_ids: list[int] = []
     for broker_id in nearby:
-        if len(batch) <= limit and broker_id not in needed and sharing[broker_id].isdisjoint(batch):
-            batch.append(broker_id)
-    return tuple(nearby[broker_id] for broker_id in batch[1:])
+        if len(chosen_ids) >= limit:
+            break
+        shares_partition = not co_replicas[broker_id].isdisjoint([first.broker_id, *chosen_ids])
+        if broker_id not in indispensable_ids and not shares_partition:
+            chosen_ids.append(broker_id)
+    return tuple(nearby[broker_id] for broker_id in chosen_ids)
+
+
+def _nearby(
+    first: BrokerPod, candidates: Sequence[BrokerPod], live: Mapping[int, BrokerIdentity]
+) -> dict[int, BrokerPod]:
+    """Return the other live candidates on the node of `first`, followed by those in its rack, by broker id."""
+    node, rack = live[first.broker_id].node, live[first.broker_id].rack
+    others = [broker for broker in candidates if broker is not first and broker.broker_id in live]
+    nearby: dict[int, BrokerPod] = {}
+    if node:
+        nearby |= {broker.broker_id: broker for broker in others if live[broker.broker_id].node == node}
+    if rack:
+        nearby |= {broker.broker_id: broker for broker in others if live[broker.broker_id].rack == rack}
+    return nearby
 
 
 def is_settled(stateful_set: Object) -> bool:
@@ -436,12 +504,12 @@ def _revision(pod: Object) -> str | None:
     return revision
 
 
-def _states(sets: Iterable[PartitionSet]) -> Iterable[tuple[str, PartitionState, int]]:
-    for slice_ in sets:
-        if slice_.deleting:
+def _partitions(sets: Iterable[PartitionSet]) -> Iterable[_Partition]:
+    for partition_set in sets:
+        if partition_set.deleting:
             continue
-        for number, state in enumerate(slice_.partitions, slice_.first_partition):
-            yield f"{slice_.topic_name}-{number}", state, slice_.min_insync_replicas
+        for number, state in enumerate(partition_set.partitions, partition_set.first_partition):
+            yield _Partition(f"{partition_set.topic_name}-{number}", state, partition_set.min_insync_replicas)
 
 
 def _can_spare(
@@ -450,7 +518,7 @@ def _can_spare(
     """Return whether a partition keeps `min.insync.replicas`, or all its other replicas, without the broker."""
     if broker_id not in state.replicas:
         return True
-    others = [
+    others_in_sync = [
         ref
         for ref in state.isr
         if ref.broker_id != broker_id
@@ -458,7 +526,7 @@ def _can_spare(
         and live[ref.broker_id].generation == ref.generation
     ]
     # If every replica were required, no broker could ever be restarted.
-    return len(others) >= min(effective_min_isr(minimum, state), len(state.replicas) - 1)
+    return len(others_in_sync) >= min(effective_min_isr(minimum, state), len(state.replicas) - 1)
 
 
 def why(pod: Object, stateful_set: Object) -> str:
@@ -468,14 +536,20 @@ def why(pod: Object, stateful_set: Object) -> str:
     reasons = []
     if before.get("image") != after.get("image"):
         reasons.append(f"image {before.get('image')} becomes {after.get('image')}")
-    old, new = (part["metadata"].get("annotations") or {} for part in (pod, template))
-    if old.get(ANNOTATION_CONFIG) != new.get(ANNOTATION_CONFIG):
+    old_annotations = pod["metadata"].get("annotations") or {}
+    new_annotations = template["metadata"].get("annotations") or {}
+    if old_annotations.get(ANNOTATION_CONFIG) != new_annotations.get(ANNOTATION_CONFIG):
         reasons.append("its configuration changed")
     restarted = "kubectl.kubernetes.io/restartedAt"
-    if old.get(restarted) != new.get(restarted):
+    if old_annotations.get(restarted) != new_annotations.get(restarted):
         reasons.append("a restart was requested")
     return "; ".join(reasons) or "its pod template changed"
 
 
 def _container(spec: Mapping[str, Any]) -> Mapping[str, Any]:
-    return next((one for one in spec.get("containers") or () if one.get("name") == CONTAINER), {})
+    """Return the broker's container in a pod's spec, or an empty mapping."""
+    containers: Sequence[Mapping[str, Any]] = spec.get("containers") or ()
+    for container in containers:
+        if container.get("name") == CONTAINER:
+            return container
+    return {}

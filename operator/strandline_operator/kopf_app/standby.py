@@ -74,14 +74,18 @@ class Standby:
         return watched.monitor.observation()
 
     async def _discover(self, group: asyncio.TaskGroup, active: asyncio.Event) -> None:
+        """Start to watch new Clusters, and stop watching deleted ones."""
         try:
             clusters, _ = await self._client.list(CLUSTER, self._namespace or None)
         except (ApiRejection, Unavailable) as error:
             logger.warning("the standby cannot list Clusters and will retry: %s", error)
             return
         if active.is_set():
-            return
-        keys = {(one["metadata"]["namespace"], one["metadata"]["name"]) for one in clusters[:MAX_CLUSTERS]}
+            return  # This process took over during the request, and Clusters may have been handed over already.
+        keys = {
+            (cluster["metadata"]["namespace"], cluster["metadata"]["name"])
+            for cluster in clusters[:MAX_CLUSTERS]
+        }
         for key in self._watched.keys() - keys:
             self._watched.pop(key).task.cancel()
         for namespace, name in sorted(keys - self._watched.keys()):

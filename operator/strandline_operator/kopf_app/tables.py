@@ -32,8 +32,9 @@ class Tables(WorkerController):
 
     def spec_problem(self, resource: Resource, cluster: Cluster, namespace: str) -> Problem | None:
         """Require a valid spec, an image, a catalog, and a way to reach the Cluster."""
-        if message := _spec_mistake(resource, cluster):
-            return Problem(Reason.INVALID_CONFIG, message)
+        mistake = _spec_mistake(resource, cluster)
+        if mistake:
+            return Problem(Reason.INVALID_CONFIG, mistake)
         if writer_image(self.settings) is None:
             message = (
                 "the operator's image is pinned by its digest, so the writer's image is unknown; set the chart's "
@@ -49,7 +50,8 @@ class Tables(WorkerController):
         arguments = []
         if not resource.spec.get("source"):
             arguments.append(f"--server={open_address(cluster, namespace, self.settings)}")
-        if tiering := cluster.spec.get("tiering"):
+        tiering = cluster.spec.get("tiering")
+        if tiering:
             arguments.append(f"--reserved-location={url_of(tiering)}")
         image = writer_image(self.settings)
         assert image is not None
@@ -86,8 +88,11 @@ def writer_image(settings: OperatorSettings) -> str | None:
         return settings.table_image
     if "@" in settings.image:
         return None
-    has_tag = ":" in settings.image.rpartition("/")[2]
-    return f"{settings.image}{'' if has_tag else ':latest'}{_TAG_SUFFIX}"
+    # A colon before the last slash belongs to the registry's port.
+    _, _, name_and_tag = settings.image.rpartition("/")
+    if ":" in name_and_tag:
+        return f"{settings.image}{_TAG_SUFFIX}"
+    return f"{settings.image}:latest{_TAG_SUFFIX}"
 
 
 def _spec_mistake(table: Resource, cluster: Cluster) -> str | None:
@@ -98,7 +103,8 @@ def _spec_mistake(table: Resource, cluster: Cluster) -> str | None:
         return str(error)
     if not table.spec.get("catalog"):
         return "spec.catalog is missing; set catalog.secretName to a Secret with the key catalog.properties"
-    bucket_secret = ((cluster.spec.get("tiering") or {}).get("credentialsSecret") or {}).get("name")
+    tiering = cluster.spec.get("tiering") or {}
+    bucket_secret = (tiering.get("credentialsSecret") or {}).get("name")
     for field, secret in secret_names(table.spec, _SECRET_FIELDS).items():
         if secret == bucket_secret:
             return (

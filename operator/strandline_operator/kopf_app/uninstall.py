@@ -26,7 +26,10 @@ from strandline_operator.kubernetes.client import KubernetesClient
 logger = logging.getLogger(__name__)
 
 DEPLOYMENT_VARIABLE: Final = "DEPLOYMENT_NAME"
-"""The environment variable that names the operator's Deployment. Older operators reject unknown settings, so it is none."""
+"""The environment variable that names the operator's Deployment.
+
+It is not one of the operator's settings, because older operators reject settings that they do not know.
+"""
 TIMEOUT_S: Final = 10.0
 """The limit for all requests, well within the pod's grace period."""
 _PROBLEM: Final = Problem(

@@ -25,7 +25,7 @@ from strandline_operator.kubernetes.objects import DEFAULT_SIZE
 
 logger = logging.getLogger(__name__)
 
-_NAMED: Final = 3
+_MAX_NAMED_CLAIMS: Final = 3
 _RESIZE_ERRORS: Final = ("ControllerResizeError", "NodeResizeError")
 _MAX_ERROR_LENGTH: Final = 300
 
@@ -71,35 +71,37 @@ async def grow_volumes(
     client: KubernetesClient, blueprint: Blueprint, claims: Sequence[Object], notify: Callable[[Notice], None]
 ) -> tuple[Problem, ...]:
     """Expand the claims that allow it, and return the problems. Raises ApiRejection, Unavailable."""
-    names = {claim["spec"].get("storageClassName") or "" for claim in claims} - {""}
+    # The StorageClasses are read only if they matter. Without them, every claim that is too small counts as `fixed`.
     classes: dict[str, Object | None] = {}
-    found = growth(blueprint, claims, classes)
-    if found.fixed or found.unbound:
-        classes = {name: await client.get("StorageClass", "", name) for name in sorted(names)}
-        found = growth(blueprint, claims, classes)
-    for claim in found.enlarge:
+    needed = growth(blueprint, claims, classes)
+    if needed.fixed or needed.unbound:
+        class_names = {_class_name(claim) for claim in claims} - {""}
+        for class_name in sorted(class_names):
+            classes[class_name] = await client.get("StorageClass", "", class_name)
+        needed = growth(blueprint, claims, classes)
+    for claim in needed.enlarge:
         patch = {
             "metadata": {"uid": claim["metadata"]["uid"]},
-            "spec": {"resources": {"requests": {"storage": found.size}}},
+            "spec": {"resources": {"requests": {"storage": needed.size}}},
         }
         name = claim["metadata"]["name"]
         await client.merge("PersistentVolumeClaim", blueprint.namespace, name, patch)
-        logger.info("enlarged PersistentVolumeClaim %s/%s to %s", blueprint.namespace, name, found.size)
-    if found.enlarge:
-        message = f"expanding volumes to {found.size}: {names_of(found.enlarge)}"
+        logger.info("enlarged PersistentVolumeClaim %s/%s to %s", blueprint.namespace, name, needed.size)
+    if needed.enlarge:
+        message = f"expanding volumes to {needed.size}: {names_of(needed.enlarge)}"
         notify(Notice(CLUSTER, blueprint.name, "VolumesGrow", message))
     problems = [
-        *await _reconcile_unbound(client, blueprint, found.unbound, classes),
-        *_expansion_failures(found.pending),
+        *await _reconcile_unbound(client, blueprint, needed.unbound, classes),
+        *_expansion_failures(needed.pending),
     ]
-    if found.fixed:
+    if needed.fixed:
         message = (
-            f"the storage class cannot expand volumes to {found.size}: {names_of(found.fixed)}; set "
+            f"the storage class cannot expand volumes to {needed.size}: {names_of(needed.fixed)}; set "
             "its allowVolumeExpansion if its driver supports that"
         )
         problems.append(Problem(Reason.VOLUMES_CANNOT_GROW, message))
-    if found.pending or found.enlarge:
-        message = f"expanding volumes to {found.size}: {names_of((*found.pending, *found.enlarge))}"
+    if needed.pending or needed.enlarge:
+        message = f"expanding volumes to {needed.size}: {names_of((*needed.pending, *needed.enlarge))}"
         problems.append(Problem(Reason.VOLUMES_GROWING, message))
     return tuple(problems)
 
@@ -110,7 +112,8 @@ async def read_claims(client: KubernetesClient, blueprint: Blueprint) -> list[Ob
     claims, _ = await client.list(
         "PersistentVolumeClaim", blueprint.namespace, {LABEL_CLUSTER: blueprint.name}
     )
-    if not names <= {claim["metadata"]["name"] for claim in claims}:
+    labelled_names = {claim["metadata"]["name"] for claim in claims}
+    if not names.issubset(labelled_names):
         claims, _ = await client.list("PersistentVolumeClaim", blueprint.namespace)
     return [claim for claim in claims if claim["metadata"]["name"] in names]
 
@@ -122,9 +125,10 @@ def _claim_names(blueprint: Blueprint) -> set[str]:
 
 def deletion_problems(claims: Iterable[Object]) -> Iterator[Problem]:
     """Report deleted claims. Kubernetes keeps them until their pods end, so the brokers notice nothing."""
-    if deleted := [
+    deleted = [
         claim for claim in claims if claim["metadata"].get("deletionTimestamp") and not _is_unbound(claim)
-    ]:
+    ]
+    if deleted:
         message = (
             f"these claims are deleted, so a restart or a suspension loses their volumes: {names_of(deleted)}; give "
             "every topic at least two replicas, then delete one pod at a time while all replicas are in sync"
@@ -139,6 +143,11 @@ def _expansion_failures(claims: Iterable[Object]) -> Iterator[Problem]:
                 error = condition.get("message", condition["type"])[:_MAX_ERROR_LENGTH]
                 message = f"the storage driver cannot expand {claim['metadata']['name']}: {error}"
                 yield Problem(Reason.VOLUMES_CANNOT_GROW, message)
+
+
+def _class_name(claim: Object) -> str:
+    """Return the name of a claim's StorageClass, or an empty string if it has none."""
+    return claim["spec"].get("storageClassName") or ""
 
 
 def _is_unbound(claim: Object) -> bool:
@@ -160,7 +169,8 @@ async def _reconcile_unbound(
     """Delete unbound claims of an outdated class, which the StatefulSet recreates, and report missing classes."""
     missing_classes = set()
     for claim in filter(_is_from_template, claims):
-        metadata, class_name = claim["metadata"], claim["spec"].get("storageClassName") or ""
+        metadata = claim["metadata"]
+        class_name = _class_name(claim)
         if is_misplaced(blueprint, claim, classes):
             # The version test protects a claim that was bound in the meantime.
             version = metadata["resourceVersion"]
@@ -187,17 +197,18 @@ async def _reconcile_unbound(
 
 @dataclass(frozen=True, slots=True)
 class Growth:
-    """The changes that a Cluster's claims need.
-
-    `enlarge` claims must request `size`. The class of `fixed` claims does not allow expansion. `pending` claims are being
-    expanded. `unbound` claims never had a volume.
-    """
+    """The changes that a Cluster's claims need."""
 
     size: str
+    """The desired size, as a Kubernetes quantity."""
     enlarge: tuple[Object, ...] = ()
+    """Claims that are too small, and whose class allows expansion."""
     fixed: tuple[Object, ...] = ()
+    """Claims that are too small, and whose class does not allow expansion."""
     pending: tuple[Object, ...] = ()
+    """Claims that request enough, and whose volumes are still being expanded."""
     unbound: tuple[Object, ...] = ()
+    """Claims that never had a volume."""
 
 
 def wanted_size(blueprint: Blueprint) -> str:
@@ -223,7 +234,7 @@ def growth(blueprint: Blueprint, claims: Iterable[Object], classes: Mapping[str,
         if requested >= wanted:
             if capacity is not None and parse_quantity(capacity) < requested:
                 pending.append(claim)
-        elif _may_grow(classes.get(claim["spec"].get("storageClassName") or "")):
+        elif _may_grow(classes.get(_class_name(claim))):
             enlarge.append(claim)
         elif capacity is None or parse_quantity(capacity) < wanted:  # A static volume can exceed its claim.
             fixed.append(claim)
@@ -233,15 +244,20 @@ def growth(blueprint: Blueprint, claims: Iterable[Object], classes: Mapping[str,
 def is_misplaced(blueprint: Blueprint, claim: Object, classes: Mapping[str, Object | None]) -> bool:
     """Return whether an unbound claim has a class that the Cluster does not want, left by an earlier Cluster."""
     wanted = (blueprint.cluster.spec.get("storage") or {}).get("className")
-    class_name = claim["spec"].get("storageClassName") or ""
-    return class_name != wanted if wanted else bool(class_name) and classes.get(class_name) is None
+    class_name = _class_name(claim)
+    if wanted:
+        return class_name != wanted
+    # The Cluster wants no particular class, so only a class that does not exist is wrong.
+    return bool(class_name) and classes.get(class_name) is None
 
 
 def names_of(claims: Iterable[Object]) -> str:
     """Return the names of the first claims, and how many more there are."""
     names = [str(claim["metadata"]["name"]) for claim in claims]
-    more = len(names) - _NAMED
-    return ", ".join(names[:_NAMED]) + (f" and {more} more" if more > 0 else "")
+    text = ", ".join(names[:_MAX_NAMED_CLAIMS])
+    if len(names) > _MAX_NAMED_CLAIMS:
+        text += f" and {len(names) - _MAX_NAMED_CLAIMS} more"
+    return text
 
 
 def _may_grow(storage_class: Object | None) -> bool:

@@ -47,11 +47,13 @@ _MAX_REASON: Final = 500
 
 
 class _Reconciled(NamedTuple):
-    """A resource as last reconciled, and when its current report arrived, on the operator's monotonic clock."""
+    """A resource as last reconciled."""
 
     observed: Observed
     cluster: str
+    """The name of the resource's Cluster."""
     report_at: float
+    """When the current report arrived, on the operator's monotonic clock."""
 
 
 class WorkerController(ABC):
@@ -99,12 +101,15 @@ class WorkerController(ABC):
 
     async def watch(self) -> None:
         """Enqueue every resource that changes, until cancelled. Never raises because of the API server."""
-        namespace, backoff = self.settings.namespace or None, Backoff(self._rng, first_s=1.0, cap_s=10.0)
-        kind, logged = self.worker.kind, ""
+        kind = self.worker.kind
+        namespace = self.settings.namespace or None
+        backoff = Backoff(self._rng, first_s=1.0, cap_s=10.0)
+        # The type of the last error since a successful list. A repeated error is logged only once.
+        last_error = ""
         while True:
             try:
                 resources, version = await self._client.list(kind, namespace)
-                logged = ""
+                last_error = ""
                 for resource in resources:
                     self._enqueue(resource)
                 async with contextlib.aclosing(self._client.watch(kind, namespace, version)) as events:
@@ -112,7 +117,8 @@ class WorkerController(ABC):
                         self._enqueue(event.object)
                 backoff.reset()
             except (ApiRejection, Unavailable) as error:
-                if logged != (logged := type(error).__name__):
+                if type(error).__name__ != last_error:
+                    last_error = type(error).__name__
                     logger.warning(
                         "cannot watch %ss; other kinds are unaffected. If the CRD is missing, install it with: "
                         "kubectl apply --server-side --force-conflicts -f crds/ (%s)",
@@ -136,7 +142,7 @@ class WorkerController(ABC):
         try:
             resource = Resource.from_object(await store.get(self.worker.kind, key.name))
             if resource.meta.deletion_timestamp is not None:
-                raise NotFound(key.name)
+                raise NotFound(key.name)  # A resource that is being deleted is treated as gone.
             problems = await self._try_to_run_worker(resource, key.namespace, store)
             await self._publish_status(key, resource, problems, store)
         except NotFound:
@@ -160,7 +166,8 @@ class WorkerController(ABC):
         )
         observed = Observed(self.worker.kind, resource.meta, {**status, role: resource.status.get(role)})
         self._reconciled[key] = _Reconciled(observed, resource.cluster, report_at)
-        if operations := _status_patch(resource.status, status, self.worker.operator_fields):
+        operations = _status_patch(resource.status, status, self.worker.operator_fields)
+        if operations:
             await store.patch_if(
                 self.worker.kind,
                 resource.meta.name,
@@ -178,8 +185,11 @@ class WorkerController(ABC):
             # Only the first report after the operator's start is judged by the clock of the worker's node.
             age_ms = self._now_ms() - parse_time_ms(report["observedAt"]) if report else 0
             return now - max(age_ms, 0) / 1000
-        is_new = report != previous.observed.status[self.worker.role] or (not report and waiting)
-        return now if is_new else previous.report_at
+        if report != previous.observed.status[self.worker.role]:
+            return now
+        if not report and waiting:
+            return now  # The worker cannot report before it runs, so its time has not begun.
+        return previous.report_at
 
     async def _try_to_run_worker(
         self, resource: Resource, namespace: str, store: ClusterStore
@@ -201,17 +211,21 @@ class WorkerController(ABC):
                 "namespace"
             )
             return [Problem(Reason.CLUSTER_NOT_FOUND, message)]
-        if problem := self.spec_problem(resource, cluster, namespace):
-            return [problem]
+        spec_problem = self.spec_problem(resource, cluster, namespace)
+        if spec_problem is not None:
+            return [spec_problem]
         if not cluster.status.get("clusterId"):
             message = f"Cluster {cluster.name} has not started yet"
             return [Problem(Reason.WAITING_FOR_BROKERS, message, listing=Listing.OWN_CONDITION)]
-        pod, name = self.pod(resource, cluster, namespace), self.worker.child_name(resource.meta.name)
+        pod = self.pod(resource, cluster, namespace)
+        name = self.worker.child_name(resource.meta.name)
         children = await self._read_children(namespace, name)
         deployment = children.get(("Deployment", name))
         # A running pod would see a Secret only about a minute after its creation, so the Deployment waits for it.
-        if deployment is None and (problem := await self._find_missing_secret(pod, namespace)):
-            return [problem]
+        if deployment is None:
+            missing_secret = await self._find_missing_secret(pod, namespace)
+            if missing_secret is not None:
+                return [missing_secret]
         stop_reason = await self.stop_reason(cluster, store)
         is_stopped = stop_reason is not None
         desired = worker_children(pod, resource.meta, namespace, self.settings, is_stopped=is_stopped)
@@ -228,7 +242,8 @@ class WorkerController(ABC):
     async def _read_children(self, namespace: str, name: str) -> dict[ChildKey, Object]:
         children = {}
         for kind in _CHILD_KINDS:
-            if (child := await self._client.get(kind, namespace, name)) is not None:
+            child = await self._client.get(kind, namespace, name)
+            if child is not None:
                 children[kind, name] = {**child, "kind": kind}
         return children
 
@@ -270,10 +285,10 @@ def _conflict(kind: str, child: Object) -> Problem:
 def _pod_problems(worker: WorkerKind, deployment: Object, pods: list[Object]) -> list[Problem]:
     if any(map(is_ready, pods)):
         return []
-    reasons = [*map(waiting_reason, pods)] + [
-        condition.get("message", "")
-        for condition in (deployment.get("status") or {}).get("conditions") or ()
-        if condition.get("type") == "ReplicaFailure"
+    reasons = [waiting_reason(pod) for pod in pods]
+    conditions = (deployment.get("status") or {}).get("conditions") or ()
+    reasons += [
+        condition.get("message", "") for condition in conditions if condition.get("type") == "ReplicaFailure"
     ]
     reason = next(filter(None, reasons), "it is starting, or its node does not respond")
     message = f"the {worker.role}'s pod is not running: {reason[:_MAX_REASON]}"
@@ -285,7 +300,9 @@ def _status_patch(
     stored: Mapping[str, Any], desired: Mapping[str, Any], fields: Sequence[str]
 ) -> list[Operation]:
     """Return a JSON patch that changes only these fields, so that a concurrent report of the worker stays."""
-    operations: list[Operation] = [] if stored else [{"op": "add", "path": "/status", "value": {}}]
+    operations: list[Operation] = []
+    if not stored:
+        operations.append({"op": "add", "path": "/status", "value": {}})
     for field in fields:
         if field in stored and field not in desired:
             operations.append({"op": "remove", "path": f"/status/{field}"})
