@@ -1,4 +1,9 @@
-"""Reads the clusters under a bucket's prefix, and registers a restore among them (design 7.7)."""
+"""Reads the clusters under a bucket's prefix, and registers a restore among them (design 7.7).
+
+Each cluster describes itself in a *record*, whose name is an epoch and a sequence number. The highest name is current. A
+restore writes the first records of a new cluster in epoch 0, two for each attempt. Brokers write in epochs from 1 on, so
+their records replace those of the restore.
+"""
 
 from __future__ import annotations
 
@@ -18,25 +23,31 @@ from strandline_tiered.protocol.newest_objects import collect_records, load_newe
 from strandline_tiered.restore.lineage import StoredCluster
 from strandline_tiered.stores.object_store import ObjectStore
 
-_FIRST_OF_BROKERS = RecordName(1, 0)
+_FIRST_BROKER_RECORD = RecordName(1, 0)
 
 
 async def read_clusters(store: ObjectStore) -> list[StoredCluster]:
     """Return every cluster that has a record or topics, in the order of their ids. Raises Rejected, Unavailable."""
-    found: list[StoredCluster] = []
+    clusters: list[StoredCluster] = []
     after = ""
-    while (cluster_id := await _next_cluster(store, after)) is not None:
-        found.append(await read_stored_cluster(store, cluster_id))
-        # "~" sorts after every character that is legal in a topic name.
+    while True:
+        cluster_id = await _next_cluster(store, after)
+        if cluster_id is None:
+            return clusters
+        clusters.append(await read_stored_cluster(store, cluster_id))
+        # Skip the rest of this cluster. "~" sorts after every character that is legal in a topic name.
         after = f"{cluster_prefix(cluster_id)}~"
-    return found
 
 
 async def _next_cluster(store: ObjectStore, after: str) -> UUID | None:
+    """Return the cluster of the first record or topic object whose key sorts after `after`."""
     async for info in store.list("", after=after):
-        if (record := parse_record_key(info.key)) is not None:
-            return record[0]
-        if (parsed := parse_key(info.key)) is not None:
+        record_key = parse_record_key(info.key)
+        if record_key is not None:
+            cluster_id, _ = record_key
+            return cluster_id
+        parsed = parse_key(info.key)
+        if parsed is not None:
             return parsed.topic.cluster_id
     return None
 
@@ -47,29 +58,42 @@ async def read_stored_cluster(store: ObjectStore, cluster_id: UUID) -> StoredClu
         record = await load_newest_record(store, cluster_id)
     except FormatError as error:
         return StoredCluster(cluster_id, damage=str(error))
-    is_inherited = record is not None and (
-        record.contents is None or await _newest_name(store, cluster_id) < _FIRST_OF_BROKERS
-    )
-    is_complete = not is_inherited or await _has_claim(store, cluster_id)
-    return StoredCluster(cluster_id, record, is_complete, is_inherited=is_inherited)
+    if record is None:
+        return StoredCluster(cluster_id)
+    if record.contents is not None:
+        newest_name = await _newest_name(store, cluster_id)
+        if newest_name >= _FIRST_BROKER_RECORD:
+            return StoredCluster(cluster_id, record)
+    # A restore wrote the record, so only a claim can show that the cluster's brokers have run.
+    is_complete = await _has_claim(store, cluster_id)
+    return StoredCluster(cluster_id, record, is_complete, is_inherited=True)
 
 
 async def _newest_name(store: ObjectStore, cluster_id: UUID) -> RecordName:
-    parsed = [parse_record_key(info.key) async for info in store.list(records_prefix(cluster_id))]
-    return max((name for _, name in filter(None, parsed)), default=RecordName(0, 0))
+    """Return the highest name of a cluster's records, or (0, 0) if it has none."""
+    newest = RecordName(0, 0)
+    async for info in store.list(records_prefix(cluster_id)):
+        record_key = parse_record_key(info.key)
+        if record_key is not None:
+            _, name = record_key
+            newest = max(newest, name)
+    return newest
 
 
 async def _has_claim(store: ObjectStore, cluster_id: UUID) -> bool:
     """Whether a broker has led a partition. Brokers of older releases write claims, but no record."""
     async for info in store.list(cluster_prefix(cluster_id)):
-        if (parsed := parse_key(info.key)) is not None and isinstance(parsed.name, ClaimName):
+        parsed = parse_key(info.key)
+        if parsed is not None and isinstance(parsed.name, ClaimName):
             return True
     return False
 
 
 async def next_attempt(store: ObjectStore, cluster_id: UUID) -> int:
     """Return a number above that of every attempt that has registered. Raises Rejected, Unavailable."""
-    return (await _newest_name(store, cluster_id)).sequence // 2 + 1
+    newest_name = await _newest_name(store, cluster_id)
+    last_attempt = newest_name.sequence // 2
+    return last_attempt + 1
 
 
 async def register_restore(store: ObjectStore, record: ClusterRecord, attempt: int) -> None:
@@ -77,6 +101,7 @@ async def register_restore(store: ObjectStore, record: ClusterRecord, attempt: i
 
     An attempt writes one record without contents before its first copy, and one with contents after its last.
     """
-    name = RecordName(0, 2 * attempt + (record.contents is not None))
+    sequence = 2 * attempt if record.contents is None else 2 * attempt + 1
+    name = RecordName(0, sequence)
     await store.put(name.key(record.cluster_id), (encode_record(record),))
     await collect_records(store, record.cluster_id, name)

@@ -1,10 +1,12 @@
-"""Recognizes a bucket that is a copy without the history of a time (design 7.9). Only reads.
+"""Detects that a bucket is a copy that cannot show the state of a requested time (design 7.9). Only reads.
 
 A tool such as `aws s3 sync` copies only current objects, and the new bucket stamps them with the time of the copy. As of
 a time between two passes, that bucket shows the state of the first pass, although the cluster had written more by then.
 
-The first inventory that a broker stored after the time shows this. In the original bucket, it directly follows the
-inventory of that time and names that bucket. Neither fact depends on a clock or on the duration of an upload.
+Each broker regularly stores an *inventory*, which has a sequence number and names the bucket that it was written to. The
+first inventory after the requested time reveals a copy. In the original bucket, its number directly follows that of the
+last inventory before the time, and it names that same bucket. Neither fact depends on a clock or on the duration of an
+upload.
 
 | the next inventory | conclusion |
 |---|---|
@@ -36,6 +38,11 @@ class HistoryGap(NamedTuple):
     """The time after the copy's last write."""
 
 
+class _StoredInventory(NamedTuple):
+    sequence: int
+    version: Version
+
+
 async def find_history_gap(history: History, cluster_id: UUID, time_ms: int) -> HistoryGap | None:
     """Return None unless the bucket is a copy that lacks a cluster's state of a time. Raises Rejected, Unavailable.
 
@@ -47,6 +54,7 @@ async def find_history_gap(history: History, cluster_id: UUID, time_ms: int) -> 
     earlier_ms = latest_ms = 0
     async for versions in history.versions(root_prefix(cluster_id)):
         for version in versions:
+            # A write is visible from the next full second on.
             visible_at_ms = version.modified_ms - version.modified_ms % _SECOND_MS + _SECOND_MS
             if visible_at_ms <= time_ms:
                 earlier_ms = max(earlier_ms, visible_at_ms)
@@ -56,22 +64,24 @@ async def find_history_gap(history: History, cluster_id: UUID, time_ms: int) -> 
 
 
 async def _lacks_states(history: History, cluster_id: UUID, time_ms: int) -> bool:
-    # By broker id: the highest sequence that was stored before the time, and the lowest that was stored later.
+    """Whether the next inventory of any broker reveals a copy, by the table at the top of this module."""
+    # By broker id: the highest sequence that was stored before the time, and the first inventory that was stored later.
     last_sequences: dict[int, int] = defaultdict(int)
-    following: dict[int, tuple[int, Version]] = {}
+    next_inventories: dict[int, _StoredInventory] = {}
     async for versions in history.versions(inventories_prefix(cluster_id)):
         oldest = versions[0]
-        if (name := parse_inventory_key(oldest.key)) is None:
+        name = parse_inventory_key(oldest.key)
+        if name is None:
             continue
         # A delete marker without its version shows only that the inventory is older than the marker.
         if oldest.modified_ms < time_ms or oldest.is_delete_marker:
             last_sequences[name.broker_id] = max(last_sequences[name.broker_id], name.sequence)
         else:
-            following.setdefault(name.broker_id, (name.sequence, oldest))
-    for broker_id, (sequence, version) in following.items():
-        if sequence > last_sequences[broker_id] + 1:
+            next_inventories.setdefault(name.broker_id, _StoredInventory(name.sequence, oldest))
+    for broker_id, inventory in next_inventories.items():
+        if inventory.sequence > last_sequences[broker_id] + 1:
             return True
-        if await _was_copied_late(history, cluster_id, version, time_ms):
+        if await _was_copied_late(history, cluster_id, inventory.version, time_ms):
             return True
     return False
 
@@ -82,4 +92,5 @@ async def _was_copied_late(history: History, cluster_id: UUID, version: Version,
         inventory = decode_inventory(cluster_id, await history.read(version, 0, None))
     except FormatError:
         return False
-    return inventory.location not in ("", history.location) and inventory.written_at_ms < time_ms
+    names_another_bucket = inventory.location not in ("", history.location)
+    return names_another_bucket and inventory.written_at_ms < time_ms

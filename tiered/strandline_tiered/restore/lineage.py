@@ -1,4 +1,10 @@
-"""Chooses the cluster that a new Cluster restores, from the records under a prefix (design 7.7)."""
+"""Chooses the cluster that a new Cluster restores, from the records under a prefix (design 7.7).
+
+Every restore creates a cluster with a new id, so a bucket may hold several clusters with the same *identity*, which is a
+namespace and a name. The record of a restored cluster has a *lineage*: the cluster that it was restored from, and the
+clusters that it *supersedes*. If B was restored from A, and C from B, then only C is not superseded. C is therefore the
+*predecessor* of the next Cluster with that identity.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +12,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from uuid import UUID
 
-from strandline_tiered.formats.cluster_record import REFRESH_INTERVAL_MS, ClusterRecord
+from strandline_tiered.formats.cluster_record import REFRESH_INTERVAL_MS, ClusterRecord, Lineage
 
 MAX_SUPERSEDED = 1000
 _SHUTDOWN_MS = 120_000
@@ -40,8 +46,12 @@ class StoredCluster:
     @property
     def is_temporary(self) -> bool:
         """Whether it only brings back some topics beside its source, which it must never replace."""
-        lineage = self.record.lineage if self.record is not None else None
-        return lineage is not None and not lineage.supersedes
+        return self.lineage is not None and not self.lineage.supersedes
+
+    @property
+    def lineage(self) -> Lineage | None:
+        """Where the cluster was restored from. None if it was not restored, or has no readable record."""
+        return None if self.record is None else self.record.lineage
 
 
 class AmbiguousPredecessorError(Exception):
@@ -63,24 +73,30 @@ def predecessor(
     family = _family(complete, identity)
     if any_name and all(cluster.identity != identity for cluster in complete):
         family = complete
-    candidates = [
-        cluster
-        for cluster in family
-        if not cluster.is_deleted and not any(_supersedes(other, cluster) for other in family)
-    ]
-    if len(candidates) > 1 or (candidates and candidates[0].record is None and len(complete) > 1):
+    candidates: list[StoredCluster] = []
+    for cluster in family:
+        if cluster.is_deleted:
+            continue
+        if not any(_supersedes(other, cluster) for other in family):
+            candidates.append(cluster)
+    if not candidates:
+        return None
+    if len(candidates) > 1:
         raise AmbiguousPredecessorError(candidates)
-    return candidates[0] if candidates else None
+    candidate = candidates[0]
+    if candidate.record is None and len(complete) > 1:
+        # The candidate's name is unknown, and other clusters share the prefix.
+        raise AmbiguousPredecessorError(candidates)
+    return candidate
 
 
 def superseded_by_restore(
     clusters: Sequence[StoredCluster], identity: tuple[str, str], source: UUID
 ) -> tuple[UUID, ...]:
     """Return the clusters that a restore of `source` replaces, including the candidates that were not chosen."""
-    others = sorted(
-        {cluster.cluster_id for cluster in _family(clusters, identity) if cluster.is_complete} - {source}
-    )
-    return (source, *others)[:MAX_SUPERSEDED]
+    complete_ids = {cluster.cluster_id for cluster in _family(clusters, identity) if cluster.is_complete}
+    other_ids = sorted(complete_ids - {source})
+    return (source, *other_ids)[:MAX_SUPERSEDED]
 
 
 def successors(
@@ -88,19 +104,20 @@ def successors(
 ) -> list[StoredCluster]:
     """Return the complete clusters of this name that have replaced `source`, directly or through each other."""
     remaining = {
-        cluster.cluster_id: (cluster, cluster.record.lineage.supersedes)
+        cluster.cluster_id: cluster
         for cluster in clusters
-        if cluster.is_complete and cluster.identity == identity and cluster.record and cluster.record.lineage
+        if cluster.is_complete and cluster.identity == identity
     }
-    line, unvisited = [], [source]
+    replacements: list[StoredCluster] = []
+    unvisited = [source]
     while unvisited:
-        former = unvisited.pop()
-        for cluster, superseded in list(remaining.values()):
-            if former in superseded:
+        former_id = unvisited.pop()
+        for cluster in list(remaining.values()):
+            if cluster.lineage is not None and former_id in cluster.lineage.supersedes:
                 del remaining[cluster.cluster_id]
-                line.append(cluster)
+                replacements.append(cluster)
                 unvisited.append(cluster.cluster_id)
-    return line
+    return replacements
 
 
 def with_copies(clusters: Sequence[StoredCluster], source: UUID) -> list[StoredCluster]:
@@ -108,8 +125,8 @@ def with_copies(clusters: Sequence[StoredCluster], source: UUID) -> list[StoredC
     related = [cluster for cluster in clusters if cluster.cluster_id == source]
     copies_by_source: dict[UUID, list[StoredCluster]] = {}
     for cluster in clusters:
-        if cluster.is_complete and not cluster.is_temporary and cluster.record and cluster.record.lineage:
-            copies_by_source.setdefault(cluster.record.lineage.restored_from, []).append(cluster)
+        if cluster.is_complete and not cluster.is_temporary and cluster.lineage is not None:
+            copies_by_source.setdefault(cluster.lineage.restored_from, []).append(cluster)
     unvisited = [source]
     while unvisited:
         copies = copies_by_source.pop(unvisited.pop(), [])
@@ -129,16 +146,18 @@ def access_origin(cluster: StoredCluster, clusters: Sequence[StoredCluster]) -> 
     Restores of earlier releases recorded no access state. Until a broker records it, such a cluster has that of its source.
     """
     unvisited = {other.cluster_id: other for other in clusters}
-    while (
-        cluster.record is not None and cluster.record.contents is None and cluster.record.lineage is not None
-    ):
-        if cluster.record.lineage.restored_from not in unvisited:
+    while True:
+        record = cluster.record
+        if record is None or record.contents is not None or record.lineage is None:
+            return cluster
+        source_id = record.lineage.restored_from
+        if source_id not in unvisited:
             return None
-        cluster = unvisited.pop(cluster.record.lineage.restored_from)
-    return cluster
+        cluster = unvisited.pop(source_id)
 
 
 def _family(clusters: Sequence[StoredCluster], identity: tuple[str, str]) -> list[StoredCluster]:
+    """Return the clusters that have this identity, and those whose identity is unknown."""
     return [cluster for cluster in clusters if cluster.identity in (identity, None)]
 
 

@@ -104,6 +104,12 @@ class FoundPartition:
     has_older_copy: bool = False
     """Whether such a restore uses objects that a rewrite of the compacted log had replaced."""
 
+    def entries_of(self, part: Part) -> tuple[Entry, ...]:
+        """Return the entries for which a part of `manifest` stands: those of a page, or the entry itself."""
+        if isinstance(part, PageRef):
+            return self.pages[part.name]
+        return (part,)
+
     def stored_entry(self, entry: Entry) -> Entry:
         """Return the entry of the stored object from which an entry of `manifest` is copied or derived."""
         derivation = self.derived.get(entry.name)
@@ -138,10 +144,10 @@ class FoundTopic:
     @property
     def damage(self) -> list[str]:
         """The problems that prevent the topic's restore."""
-        found = [self.problem, *(partition.problem for partition in self.partitions)]
+        problems = [self.problem, *(partition.problem for partition in self.partitions)]
         if self.manifest is None and not self.problem:
-            found.append(f"{self.label} has no topic manifest: its configuration is unknown")
-        return [problem for problem in found if problem]
+            problems.append(f"{self.label} has no topic manifest: its configuration is unknown")
+        return [problem for problem in problems if problem]
 
     @property
     def object_bytes(self) -> int:
@@ -173,8 +179,12 @@ class Choice(NamedTuple):
     def includes(self, topic: FoundTopic) -> bool:
         """Whether the topic is selected."""
         names = {topic.keys.topic, topic.label}
-        is_named = not self.topics or bool(names & self.topics)
-        return bool(names & self.kept) or (is_named and not names & self.left_out)
+        if names & self.kept:
+            return True
+        if names & self.left_out:
+            return False
+        selects_all = not self.topics
+        return selects_all or bool(names & self.topics)
 
     def unknown(self, topics: Iterable[FoundTopic]) -> list[str]:
         """Return the given names that match no topic."""
@@ -268,9 +278,11 @@ def plan_topics(
             continue
         if topic.is_deleted and not _is_requested(topic, choice, live_names):
             skipped.append((topic.label, DELETED))
-            # Damage to a deleted topic must not hold up the restore of the others.
-            if choice.includes(topic) and topic.object_bytes and not topic.is_purged and not topic.damage:
-                deleted.append(_plan_topic(topic, target, tiers, []))
+            # The topic is copied as a deleted topic, so that it can be undeleted later. Damage to it must not hold up
+            # the restore of the others.
+            is_recoverable = topic.object_bytes > 0 and not topic.is_purged and not topic.damage
+            if choice.includes(topic) and is_recoverable:
+                deleted.append(_plan_topic(topic, target, tiers, notes=[]))
         elif not choice.includes(topic):
             skipped.append((topic.label, "it was not selected"))
         elif topic.label in successors:
@@ -282,14 +294,19 @@ def plan_topics(
             wanted.append(topic)
             problems += topic.damage
     problems += _selection_problems(found, wanted, choice)
-    for name, count in sorted(Counter(topic.keys.topic for topic in wanted).items()):
-        if count > 1:
-            labels = ", ".join(topic.label for topic in wanted if topic.keys.topic == name)
-            problems.append(f"{count} topics are called {name}; leave out all but one: {labels}")
+    problems += _duplicate_name_problems(wanted)
     if problems:
-        return TopicsPlan((), tuple(skipped), (), tuple(problems))
+        return TopicsPlan(skipped=tuple(skipped), problems=tuple(problems))
     topics = [_plan_topic(_undeleted(topic, notes), target, tiers, notes) for topic in wanted]
     return TopicsPlan(tuple(topics), tuple(skipped), tuple(notes), deleted=tuple(deleted))
+
+
+def _duplicate_name_problems(topics: Sequence[FoundTopic]) -> Iterator[str]:
+    counts_by_name = Counter(topic.keys.topic for topic in topics)
+    for name, count in sorted(counts_by_name.items()):
+        if count > 1:
+            labels = ", ".join(topic.label for topic in topics if topic.keys.topic == name)
+            yield f"{count} topics are called {name}; leave out all but one: {labels}"
 
 
 def _successors(found: Sequence[FoundTopic], choice: Choice) -> dict[str, str]:
@@ -298,6 +315,7 @@ def _successors(found: Sequence[FoundTopic], choice: Choice) -> dict[str, str]:
     A cluster that was rolled back forgets its newer topics, and may create them again. It no longer writes the
     manifests of the forgotten ones. A topic that is selected by its label takes precedence.
     """
+    # By topic name, the rank and the label of each topic. The highest rank owns the name.
     ranked: dict[str, list[tuple[float, str]]] = {}
     labels = choice.topics | choice.kept
     for topic in found:
@@ -312,6 +330,7 @@ def _successors(found: Sequence[FoundTopic], choice: Choice) -> dict[str, str]:
 
 
 def _undeleted(topic: FoundTopic, notes: list[str]) -> FoundTopic:
+    """Return the topic without its tombstone. If it had one, append a note to `notes`."""
     if topic.manifest is None or not topic.is_deleted:
         return topic
     notes.append(f"{topic.keys.topic}: was deleted in the old cluster, and is restored on request")
@@ -322,21 +341,27 @@ def _is_requested(deleted: FoundTopic, choice: Choice, live_names: set[str]) -> 
     """Whether a deleted topic is to be restored. A name without an id means the live topic, if there is one."""
     if deleted.is_purged or not choice.includes(deleted):
         return False
+    if deleted.label in choice.topics or deleted.label in choice.kept:
+        return True
     name = deleted.keys.topic
-    return deleted.label in choice.topics | choice.kept or (
-        (name in choice.topics or choice.include_deleted) and name not in live_names
-    )
+    if name in live_names:
+        return False
+    return name in choice.topics or choice.include_deleted
 
 
 def _selection_problems(
     found: Sequence[FoundTopic], wanted: Sequence[FoundTopic], choice: Choice
 ) -> Iterator[str]:
     """Yield why a named topic would not be restored."""
-    restored = {*SNAPSHOT_TOPICS, *(name for topic in wanted for name in (topic.keys.topic, topic.label))}
+    restored = set(SNAPSHOT_TOPICS)
+    for topic in wanted:
+        restored.update((topic.keys.topic, topic.label))
     for name in sorted(choice.topics - restored):
         matches = [topic for topic in found if name in (topic.keys.topic, topic.label)]
-        if not matches or matches[0].keys.topic in SNAPSHOT_TOPICS:
-            continue
+        if not matches:
+            continue  # `Choice.unknown` reports this name.
+        if matches[0].keys.topic in SNAPSHOT_TOPICS:
+            continue  # `plan_offsets` restores this topic.
         if matches[0].keys.topic in INTERNAL_TOPICS:
             yield f"topic {name} is internal and cannot be restored"
         elif all(topic.is_purged for topic in matches):
@@ -348,6 +373,7 @@ def _selection_problems(
 def _plan_topic(
     topic: FoundTopic, target: UUID, tiers: Callable[[Mapping[str, str]], Tiers], notes: list[str]
 ) -> TopicPlan:
+    """Plan one topic, and append the remarks for the user to `notes`."""
     old = topic.manifest
     assert old is not None, "topics without a manifest are a problem"
     keys = TopicKeys(target, topic.keys.topic, topic.keys.topic_id)
@@ -361,14 +387,14 @@ def _plan_topic(
     if tiered is not Tiers.YES:
         notes.append(f"{topic.keys.topic}: restored empty, {tiered.value}")
         return TopicPlan(keys, replace(old, config=config))
-    if "compact" in config.get("cleanup.policy", "") and all(
-        partition.manifest is None for partition in topic.partitions
-    ):
+    is_compacted = "compact" in config.get("cleanup.policy", "")
+    has_uploads = any(partition.manifest is not None for partition in topic.partitions)
+    if is_compacted and not has_uploads:
         notes.append(f"{topic.keys.topic}: restored empty, the bucket has no records of this compacted topic")
-    found = {partition.keys.partition: partition for partition in topic.partitions}
-    count = max(old.partitions, *(number + 1 for number in found), 1)
+    found_by_number = {partition.keys.partition: partition for partition in topic.partitions}
+    count = max(old.partitions, *(number + 1 for number in found_by_number), 1)
     partitions = tuple(
-        _plan_partition(topic, keys.partition(number), found.get(number)) for number in range(count)
+        _plan_partition(topic, keys.partition(number), found_by_number.get(number)) for number in range(count)
     )
     manifest = replace(
         old,
@@ -381,6 +407,7 @@ def _plan_topic(
 
 
 def _plan_partition(topic: FoundTopic, keys: PartitionKeys, found: FoundPartition | None) -> PartitionPlan:
+    # The topic manifest is named after the epoch of partition 0, so that epoch must also exceed the old topic manifests.
     epochs = [topic.highest_epoch] if keys.partition == 0 else []
     if found is not None:
         epochs.append(found.highest_epoch)
@@ -392,7 +419,7 @@ def _plan_partition(topic: FoundTopic, keys: PartitionKeys, found: FoundPartitio
     pages: dict[str, bytes] = {}
     copies: dict[str, ObjectCopy] = {}
     for part in old.parts:
-        entries = found.pages[part.name] if isinstance(part, PageRef) else (part,)
+        entries = found.entries_of(part)
         for entry in entries:
             target = keys.key(entry.name)
             source = found.stored_entry(entry).key(found.keys)
@@ -402,8 +429,8 @@ def _plan_partition(topic: FoundTopic, keys: PartitionKeys, found: FoundPartitio
         if isinstance(part, Entry):
             parts.append(replace(part, origin=""))
         else:
-            own = tuple(replace(entry, origin="") for entry in entries)
-            page, data = make_page(own, part.name.leader_epoch, part.name.object_id)
+            own_entries = tuple(replace(entry, origin="") for entry in entries)
+            page, data = make_page(own_entries, part.name.leader_epoch, part.name.object_id)
             parts.append(page)
             pages[keys.key(page.name)] = data
     # Keep the old manifest's timestamp, so that the plan is deterministic.
@@ -469,13 +496,16 @@ class OffsetsPlan:
     def objects(self) -> Iterator[tuple[str, OffsetsSnapshot]]:
         """Yield the snapshots of both topics, each with its key."""
         if self.keys is not None:
-            yield from ((self.keys.partition(one.partition).key(one.name), one) for one in self.snapshots)
+            for snapshot in self.snapshots:
+                yield self.keys.partition(snapshot.partition).key(snapshot.name), snapshot
         if self.share is not None:
             yield from self.share.objects()
 
 
 @dataclass(slots=True)
 class _RestoredOffsets:
+    """The restored offsets of one group, with the counts for its `GroupReport`."""
+
     restored: int = 0
     clamped: int = 0
     left_out: int = 0
@@ -499,29 +529,37 @@ def plan_offsets(
     plan contains only problems.
     """
     sources = {name: _internal_topics(found, name, choice) for name in sorted(SNAPSHOT_TOPICS)}
-    if problems := tuple(
-        problem for candidates in sources.values() for problem in _offsets_problems(candidates)
-    ):
-        return OffsetsPlan(problems=problems)
+    problems: list[str] = []
+    for candidates in sources.values():
+        problems += _offsets_problems(candidates)
+    if problems:
+        return OffsetsPlan(problems=tuple(problems))
+
+    def consumer_partition(group: str, _where: TopicPartition, count: int) -> int:
+        return partition_of(group, count)
+
+    def share_partition(group: str, where: TopicPartition, count: int) -> int:
+        return partition_of(_share_key(group, where), count)
+
     ends = _restored_ends(topics)
     plan = OffsetsPlan()
-    for topic in sources[CONSUMER_OFFSETS]:
+    # Without problems, each name has at most one topic.
+    if sources[CONSUMER_OFFSETS]:
+        topic = sources[CONSUMER_OFFSETS][0]
         groups = _clamp(topic, ends, restored_at_ms)
-        plan = _place(topic, groups, target, sequence, lambda group, _, count: partition_of(group, count))
-    for topic in sources[SHARE_GROUP_STATE]:
+        plan = _place(topic, groups, target, sequence, consumer_partition)
+    if sources[SHARE_GROUP_STATE]:
+        topic = sources[SHARE_GROUP_STATE][0]
         # These snapshots name topics by id.
-        by_id = {where._replace(topic=str(end.topic_id)): end for where, end in ends.items() if end.topic_id}
-        groups = _clamp(topic, by_id, restored_at_ms)
-        share = _place(
-            topic,
-            groups,
-            target,
-            sequence,
-            lambda group, where, count: partition_of(_share_key(group, where), count),
-        )
-        # Without start offsets, the new cluster creates the topic on first use.
-        is_needed = any(report.restored for report in share.groups)
-        plan = replace(plan, share=share if is_needed else OffsetsPlan(groups=share.groups))
+        ends_by_id = {
+            where._replace(topic=str(end.topic_id)): end for where, end in ends.items() if end.topic_id
+        }
+        groups = _clamp(topic, ends_by_id, restored_at_ms)
+        share = _place(topic, groups, target, sequence, share_partition)
+        if not any(report.restored for report in share.groups):
+            # Only the reports are needed. Without start offsets, the new cluster creates the topic on first use.
+            share = OffsetsPlan(groups=share.groups)
+        plan = replace(plan, share=share)
     return plan
 
 
@@ -538,7 +576,12 @@ def _offsets_problems(candidates: Sequence[FoundTopic]) -> Iterator[str]:
         labels = ", ".join(topic.label for topic in candidates)
         yield f"{len(candidates)} topics are called {candidates[0].keys.topic}; leave out all but one: {labels}"
     elif candidates:
-        yield from filter(None, (candidates[0].problem, *(one.problem for one in candidates[0].partitions)))
+        topic = candidates[0]
+        if topic.problem:
+            yield topic.problem
+        for partition in topic.partitions:
+            if partition.problem:
+                yield partition.problem
 
 
 def _share_key(group: str, where: TopicPartition) -> str:
@@ -558,10 +601,11 @@ def _place(
     declared = topic.manifest.partitions if topic.manifest is not None else DEFAULT_PARTITIONS
     count = max(declared, *(partition.keys.partition + 1 for partition in topic.partitions), 1)
     epoch = 1 + max((topic.highest_epoch, *(partition.highest_epoch for partition in topic.partitions)))
-    written_at_ms = max((one.offsets.written_at_ms for one in topic.partitions if one.offsets), default=0)
+    written_at_ms = max((snapshot.written_at_ms for snapshot in _snapshots_of(topic)), default=0)
+    # For each partition of the internal topic, the offsets by group.
     placed: list[dict[str, dict[TopicPartition, CommittedOffset]]] = [{} for _ in range(count)]
-    for group, counted in groups.items():
-        for where, committed in counted.offsets.items():
+    for group, group_offsets in groups.items():
+        for where, committed in group_offsets.offsets.items():
             placed[partition_of(group, where, count)].setdefault(group, {})[where] = committed
     return OffsetsPlan(
         topic.keys._replace(cluster_id=target),
@@ -571,10 +615,14 @@ def _place(
             for number, offsets in enumerate(placed)
         ),
         tuple(
-            GroupReport(group, counted.restored, counted.clamped, counted.left_out)
-            for group, counted in sorted(groups.items())
+            GroupReport(group, group_offsets.restored, group_offsets.clamped, group_offsets.left_out)
+            for group, group_offsets in sorted(groups.items())
         ),
     )
+
+
+def _snapshots_of(topic: FoundTopic) -> list[OffsetsSnapshot]:
+    return [partition.offsets for partition in topic.partitions if partition.offsets is not None]
 
 
 def _restored_ends(topics: Sequence[TopicPlan]) -> dict[TopicPartition, RestoredEnd]:
@@ -594,22 +642,24 @@ def _restored_ends(topics: Sequence[TopicPlan]) -> dict[TopicPartition, Restored
 def _clamp(
     topic: FoundTopic, ends: Mapping[TopicPartition, RestoredEnd], restored_at_ms: int
 ) -> dict[str, _RestoredOffsets]:
+    """Return the offsets in an internal topic by group, limited to the `ends` of the restored partitions."""
     groups: dict[str, _RestoredOffsets] = {}
-    for snapshot in (partition.offsets for partition in topic.partitions if partition.offsets is not None):
+    for snapshot in _snapshots_of(topic):
         for group, offsets in snapshot.groups.items():
-            count = groups.setdefault(group, _RestoredOffsets())
+            result = groups.setdefault(group, _RestoredOffsets())
             for where, committed in offsets.items():
                 end = ends.get(where)
                 if end is None or not _is_same_topic(committed, end):
-                    count.left_out += 1
+                    result.left_out += 1
                     continue
-                new = clamped(committed, end)
+                restored = clamped(committed, end)
                 if topic.keys.topic == SHARE_GROUP_STATE:
-                    new = new._replace(metadata=cut_ranges(new.metadata, end.end_offset))
-                count.restored += 1
-                count.clamped += new.offset != committed.offset
-                committed_at_ms = max(new.committed_at_ms, restored_at_ms)
-                count.offsets[where] = new._replace(committed_at_ms=committed_at_ms)
+                    restored = restored._replace(metadata=cut_ranges(restored.metadata, end.end_offset))
+                result.restored += 1
+                if restored.offset != committed.offset:
+                    result.clamped += 1
+                committed_at_ms = max(restored.committed_at_ms, restored_at_ms)
+                result.offsets[where] = restored._replace(committed_at_ms=committed_at_ms)
     return groups
 
 
@@ -620,7 +670,8 @@ def _is_same_topic(committed: CommittedOffset, end: RestoredEnd) -> bool:
 
 def clamped(committed: CommittedOffset, end: RestoredEnd) -> CommittedOffset:
     """Return the committed offset, clamped to the restored end offset and the last restored leader epoch."""
-    committed = committed._replace(topic_id=end.topic_id if committed.topic_id is not None else None)
+    if committed.topic_id is not None:
+        committed = committed._replace(topic_id=end.topic_id)
     epoch = epoch_at(end.epochs, end.end_offset - 1) if end.end_offset else NO_EPOCH
     if committed.offset > end.end_offset:
         return committed._replace(offset=end.end_offset, leader_epoch=epoch)

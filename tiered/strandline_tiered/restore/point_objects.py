@@ -28,13 +28,30 @@ from strandline_tiered.formats.segment_object import (
 )
 from strandline_tiered.stores.object_store import ObjectStore
 
-# Kafka's formats. From a batch header: the base offset, the length after that field, and the largest timestamp.
+# Kafka's formats.
 _BATCH = struct.Struct(">qi23xq")
+"""From a batch header: the base offset, the length after that field, and the largest timestamp."""
 _BATCH_PREFIX_BYTES = 12
+"""The base offset and the length, which the length does not count."""
 _ABORTED = struct.Struct(">hqqqq")
+"""An `_Abort`."""
 _SNAPSHOT_HEADER = struct.Struct(">hI")
+"""The header of a producer snapshot: its version and its CRC-32C."""
 _PRODUCER = struct.Struct(">qhiqiqiq")
+"""Producer id, epoch, last sequence, last offset, offset delta, timestamp, coordinator epoch and first offset."""
+
 _SCAN_BYTES = 64 << 10
+
+
+class _Abort(NamedTuple):
+    """An entry of the index of aborted transactions."""
+
+    version: int
+    producer_id: int
+    first_offset: int
+    marker_offset: int
+    stable_offset: int
+    """The last stable offset after the marker was written."""
 
 
 class DerivedObject(NamedTuple):
@@ -47,7 +64,7 @@ class DerivedObject(NamedTuple):
 
 
 def first_changed_offset(cut: Cut) -> int:
-    """Return the offset above which an object must not end, or it has to be derived."""
+    """Return the first offset that the cut affects. An object that ends after this offset must be derived."""
     return min((transaction.first_offset for transaction in cut.open_transactions), default=cut.end_offset)
 
 
@@ -55,8 +72,11 @@ async def derive(store: ObjectStore, key: str, derivation: Derivation) -> Derive
     """Read the tail of the source at `key`, and the batch headers near the cut. Raises FormatError, ObjectStoreError."""
     source, cut = derivation
     tail = parse_tail(await store.get(key, source.log_bytes, source.object_bytes), source.object_bytes)
-    info, companions, log_bytes = tail.footer.info, tail.companions, source.log_bytes
+    info = tail.footer.info
+    companions = tail.companions
+    log_bytes = source.log_bytes
     if source.end_offset > cut.end_offset:
+        # The cut lies within the object, so its log and its indexes are truncated.
         log_bytes, scanned_ms = await _find_cut(store, key, tail, cut.end_offset)
         if log_bytes <= source.start_position:
             raise FormatError(f"{key} has no batch below offset {cut.end_offset}")
@@ -68,11 +88,13 @@ async def derive(store: ObjectStore, key: str, derivation: Derivation) -> Derive
             epochs=tuple(epoch for epoch in companions.epochs if epoch.start_offset < cut.end_offset),
         )
     if info.end_offset == cut.end_offset:
+        # This is the last object of the restored log. Its producer snapshot must describe the state at the cut.
         companions = companions._replace(
             producers=_producer_snapshot(cut.open_transactions, info.max_timestamp)
         )
     aborted = _aborted_index(companions.aborted_transactions, info.end_offset, cut)
     companions = companions._replace(aborted_transactions=aborted)
+    # The new name is a hash of the source and the cut, so that a repeated restore derives the same name.
     identity = repr((cut.end_offset, [tuple(transaction) for transaction in cut.open_transactions]))
     entry = replace(
         source,
@@ -91,19 +113,24 @@ async def _find_cut(store: ObjectStore, key: str, tail: Tail, offset: int) -> tu
 
     These bytes are verified later, when the log is copied.
     """
-    position, max_timestamp = tail.position_of(offset - 1), NO_TIMESTAMP
-    data, data_start = b"", position
+    position = tail.position_of(offset - 1)
+    max_timestamp = NO_TIMESTAMP
+    # The bytes of the last request, which begin at the position `data_start`.
+    data = b""
+    data_start = position
     while position + _BATCH.size <= tail.footer.log_bytes:
         if position + _BATCH.size > data_start + len(data):
-            data, data_start = await store.get(key, position, position + _SCAN_BYTES), position
+            data = await store.get(key, position, position + _SCAN_BYTES)
+            data_start = position
         if len(data) < _BATCH.size:
-            break
+            break  # The object is truncated.
         base_offset, length, timestamp = _BATCH.unpack_from(data, position - data_start)
         if base_offset == offset:
             return position, max_timestamp
         if base_offset > offset or length <= 0:
             break
-        position, max_timestamp = position + _BATCH_PREFIX_BYTES + length, max(max_timestamp, timestamp)
+        position += _BATCH_PREFIX_BYTES + length
+        max_timestamp = max(max_timestamp, timestamp)
     raise FormatError(f"{key} has no batch that begins at offset {offset}")
 
 
@@ -112,22 +139,20 @@ def _aborted_index(stored: bytes, object_end: int, cut: Cut) -> bytes:
 
     The new leader writes the markers of the open transactions from the cut on, oldest first.
     """
-    entries = [
-        (version, producer_id, first_offset, marker_offset, stable_offset)
-        for version, producer_id, first_offset, marker_offset, stable_offset in _ABORTED.iter_unpack(stored)
-        if marker_offset < cut.end_offset
-    ]
+    stored_aborts = [_Abort(*fields) for fields in _ABORTED.iter_unpack(stored)]
+    aborts = [abort for abort in stored_aborts if abort.marker_offset < cut.end_offset]
     transactions = cut.open_transactions
     for number, transaction in enumerate(transactions):
-        if transaction.first_offset < object_end:
-            marker_offset = cut.end_offset + number
-            stable_offset = next(
-                (later.first_offset for later in transactions[number + 1 :]), marker_offset + 1
-            )
-            entries.append(
-                (0, transaction.producer_id, transaction.first_offset, marker_offset, stable_offset)
-            )
-    return b"".join(_ABORTED.pack(*entry) for entry in entries)
+        if transaction.first_offset >= object_end:
+            continue
+        marker_offset = cut.end_offset + number
+        # After this marker, the log is stable up to the next open transaction, or else up to its end.
+        is_last = number == len(transactions) - 1
+        stable_offset = marker_offset + 1 if is_last else transactions[number + 1].first_offset
+        aborts.append(
+            _Abort(0, transaction.producer_id, transaction.first_offset, marker_offset, stable_offset)
+        )
+    return b"".join(_ABORTED.pack(*abort) for abort in aborts)
 
 
 def _producer_snapshot(transactions: Sequence[OpenTransaction], timestamp: int) -> bytes:

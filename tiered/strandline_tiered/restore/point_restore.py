@@ -1,8 +1,15 @@
-"""Turns a cluster's newest objects into those of a restore point, so that `restore_plan` can plan either (design 7.8).
+"""Turns a cluster's newest objects into those of a restore point, so that `plan` can plan either (design 7.8).
+
+Partitions upload independently, so their newest manifests may contain only a part of a transaction. A *restore point*
+avoids that. For each partition that it covers, it has a *cut*: the offset at which the restored log ends, and the name
+of a manifest that reaches this offset.
+
+For example, a manifest lists the segments [0, 100), [100, 200) and [200, 300), and the cut is at 150. The first segment
+is restored as it is, and the third is dropped. The second is replaced by a *derived* segment [100, 150).
 
 | partition | restored as |
 |---|---|
-| covered by the point | its named manifest, up to the cut |
+| covered by the point | the manifest that the cut names, up to the cut |
 | named as uncovered | its newest manifest |
 | unknown to the point, so created after it | empty |
 | of an internal topic | the point's snapshot of offsets, or empty |
@@ -12,18 +19,17 @@ Topic manifests are always the newest ones.
 
 from __future__ import annotations
 
-import contextlib
 from collections import Counter
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 from uuid import UUID
 
 from strandline_tiered.formats.envelope import FormatError
-from strandline_tiered.formats.keys import SegmentName, TopicKeys
-from strandline_tiered.formats.manifest import Manifest, PageRef, Part, empty_manifest
+from strandline_tiered.formats.keys import ManifestName, PageName, PartitionKeys, SegmentName, TopicKeys
+from strandline_tiered.formats.manifest import Entry, Manifest, PageRef, Part, empty_manifest
 from strandline_tiered.formats.point_cut import Cut, Derivation
-from strandline_tiered.formats.restore_point import Point, load_parts
+from strandline_tiered.formats.restore_point import PartitionId, Point, load_parts
 from strandline_tiered.reading.inspection import read_manifest, read_page
 from strandline_tiered.restore.plan import FoundPartition, FoundTopic
 from strandline_tiered.restore.point_objects import derive, first_changed_offset
@@ -48,65 +54,111 @@ async def at_point(
     Raises FormatError or NoSuchObject for a part, and Rejected, Unavailable. Any other unreadable object becomes the
     `problem` of its partition.
     """
-    cuts, offsets = await load_parts(store, cluster_id, point)
+    cuts, snapshots = await load_parts(store, cluster_id, point)
     topics = {topic.keys.topic_id: topic for topic in newest}
-    found = {(topic.keys.topic_id, one.keys.partition): one for topic in newest for one in topic.partitions}
-    # A partition that the point needs must not disappear silently with its objects.
-    for topic_id, index in (*offsets, *(key for key, cut in cuts.items() if cut.manifest is not None)):
-        if topic_id not in topics and topic_id in point.topics:
-            topics[topic_id] = FoundTopic(TopicKeys(cluster_id, point.topics[topic_id].name, topic_id), 0)
-        if topic_id in topics and not topics[topic_id].is_purged:
-            found.setdefault((topic_id, index), FoundPartition(topics[topic_id].keys.partition(index), 0))
-    partitions: dict[UUID, list[FoundPartition]] = {topic_id: [] for topic_id in topics}
+    newest_partitions: dict[PartitionId, FoundPartition] = {}
+    for topic in newest:
+        for partition in topic.partitions:
+            newest_partitions[topic.keys.topic_id, partition.keys.partition] = partition
+    with_records = [partition_id for partition_id, cut in cuts.items() if cut.manifest is not None]
+    _add_vanished_partitions(cluster_id, point, [*snapshots, *with_records], topics, newest_partitions)
+
+    restored_by_topic: dict[UUID, list[FoundPartition]] = {topic_id: [] for topic_id in topics}
     left_behind: Counter[UUID] = Counter()
 
-    async def visit(latest: FoundPartition) -> None:
-        key = topic_id, _ = latest.keys.topic_id, latest.keys.partition
-        if key in point.uncovered or topics[topic_id].is_purged:
-            restored = latest
-        elif key in cuts:
-            restored = await _cut_partition(store, latest, cuts[key], point.taken_at_ms)
+    async def rewind(latest: FoundPartition) -> None:
+        topic_id = latest.keys.topic_id
+        partition_id = (topic_id, latest.keys.partition)
+        if partition_id in point.uncovered or topics[topic_id].is_purged:
+            restored_by_topic[topic_id].append(latest)
+            return
+        if partition_id in cuts:
+            cut = cuts[partition_id]
+            restored = await _cut_partition(store, latest, cut, point.taken_at_ms)
+            end_offset = cut.end_offset
         else:
-            restored = FoundPartition(latest.keys, latest.highest_epoch, offsets=offsets.get(key))
-        partitions[topic_id].append(restored)
-        if latest.manifest is not None and restored is not latest:
-            end_offset = max(cuts[key].end_offset if key in cuts else 0, latest.manifest.log_start)
-            left_behind[topic_id] += max(0, latest.manifest.end_offset - end_offset)
+            # The partition was created after the point, or belongs to an internal topic.
+            restored = FoundPartition(latest.keys, latest.highest_epoch, offsets=snapshots.get(partition_id))
+            end_offset = 0
+        restored_by_topic[topic_id].append(restored)
+        if latest.manifest is not None:
+            left_behind[topic_id] += _count_offsets_from(latest.manifest, end_offset)
 
     async def all_partitions() -> AsyncIterator[FoundPartition]:
-        for partition in found.values():
+        for partition in newest_partitions.values():
             yield partition
 
-    await for_each(all_partitions(), visit, at_once=READS_AT_ONCE)
-    cut_topics = (
-        replace(topic, partitions=tuple(sorted(partitions[topic_id], key=lambda one: one.keys.partition)))
-        for topic_id, topic in topics.items()
-    )
-    return AtPoint(sorted(cut_topics, key=lambda topic: topic.keys), left_behind)
+    await for_each(all_partitions(), rewind, at_once=READS_AT_ONCE)
+    restored_topics: list[FoundTopic] = []
+    for topic_id, topic in topics.items():
+        partitions = sorted(restored_by_topic[topic_id], key=lambda partition: partition.keys.partition)
+        restored_topics.append(replace(topic, partitions=tuple(partitions)))
+    return AtPoint(sorted(restored_topics, key=lambda topic: topic.keys), left_behind)
+
+
+def _add_vanished_partitions(
+    cluster_id: UUID,
+    point: Point,
+    needed: Sequence[PartitionId],
+    topics: dict[UUID, FoundTopic],
+    partitions: dict[PartitionId, FoundPartition],
+) -> None:
+    """Add placeholders to `topics` and `partitions` for the `needed` partitions that have no objects any more.
+
+    Without a placeholder, the restore would silently omit such a partition instead of reporting the loss.
+    """
+    for topic_id, index in needed:
+        if topic_id not in topics:
+            if topic_id not in point.topics:
+                continue
+            topic_keys = TopicKeys(cluster_id, point.topics[topic_id].name, topic_id)
+            topics[topic_id] = FoundTopic(topic_keys, highest_epoch=0)
+        topic = topics[topic_id]
+        if not topic.is_purged:
+            placeholder = FoundPartition(topic.keys.partition(index), highest_epoch=0)
+            partitions.setdefault((topic_id, index), placeholder)
+
+
+def _count_offsets_from(manifest: Manifest, offset: int) -> int:
+    """Return how many of the manifest's retained offsets are at or after `offset`."""
+    first_offset = max(offset, manifest.log_start)
+    return max(0, manifest.end_offset - first_offset)
 
 
 async def _cut_partition(
     store: ObjectStore, latest: FoundPartition, cut: Cut, taken_at_ms: int
 ) -> FoundPartition:
+    """Return the partition as of its cut. If an object is unreadable, the result has a `problem`."""
     keys = latest.keys
     if cut.manifest is None:
-        empty = replace(
-            empty_manifest(keys.topic_id, keys.partition, cut.end_offset), written_at_ms=taken_at_ms
-        )
-        return FoundPartition(keys, latest.highest_epoch, empty if cut.end_offset else None)
+        if cut.end_offset == 0:
+            return FoundPartition(keys, latest.highest_epoch)
+        # No record is left below the cut. An empty manifest preserves the end offset.
+        empty = empty_manifest(keys.topic_id, keys.partition, cut.end_offset)
+        return FoundPartition(keys, latest.highest_epoch, replace(empty, written_at_ms=taken_at_ms))
     try:
-        if latest.manifest is not None and latest.manifest.name == cut.manifest:
-            manifest, pages = latest.manifest, latest.pages
-        else:
-            manifest = await read_manifest(store, keys, cut.manifest)
-            pages = {
-                part.name: latest.pages.get(part.name) or await read_page(store, keys, part)
-                for part in manifest.parts
-                if isinstance(part, PageRef)
-            }
-        return await _cut_manifest(store, FoundPartition(keys, latest.highest_epoch, manifest, pages), cut)
+        uncut = await _read_with_manifest(store, latest, cut.manifest)
+        return await _cut_manifest(store, uncut, cut)
     except (FormatError, NoSuchObject) as error:
         return FoundPartition(keys, latest.highest_epoch, problem=_problem(keys.key(cut.manifest), error))
+
+
+async def _read_with_manifest(
+    store: ObjectStore, latest: FoundPartition, name: ManifestName
+) -> FoundPartition:
+    """Return the partition as the manifest `name` describes it. Reads only the objects that `latest` lacks."""
+    keys = latest.keys
+    if latest.manifest is not None and latest.manifest.name == name:
+        return FoundPartition(keys, latest.highest_epoch, latest.manifest, latest.pages)
+    manifest = await read_manifest(store, keys, name)
+    pages: dict[PageName, tuple[Entry, ...]] = {}
+    for part in manifest.parts:
+        if isinstance(part, PageRef):
+            entries = latest.pages.get(part.name)
+            if not entries:
+                entries = await read_page(store, keys, part)
+            pages[part.name] = entries
+    return FoundPartition(keys, latest.highest_epoch, manifest, pages)
 
 
 def _problem(manifest_key: str, error: Exception) -> str:
@@ -114,12 +166,13 @@ def _problem(manifest_key: str, error: Exception) -> str:
     return f"the restore point needs {manifest_key} and its objects, but {cause}"
 
 
-async def _cut_manifest(store: ObjectStore, named: FoundPartition, cut: Cut) -> FoundPartition:
+async def _cut_manifest(store: ObjectStore, partition: FoundPartition, cut: Cut) -> FoundPartition:
     """Return the partition without the records from the cut on. Raises FormatError, ObjectStoreError."""
-    manifest = named.manifest
+    manifest = partition.manifest
     assert manifest is not None, "the caller has read it"
     if not manifest.log_start < cut.end_offset <= manifest.end_offset:
         raise FormatError(f"it does not contain the records below offset {cut.end_offset}")
+    # An object that ends after this offset contains the cut, or may overlap a transaction that is open at the cut.
     unchanged_end = max(first_changed_offset(cut), manifest.log_start)
     parts: list[Part] = []
     derived: dict[SegmentName, Derivation] = {}
@@ -127,20 +180,26 @@ async def _cut_manifest(store: ObjectStore, named: FoundPartition, cut: Cut) -> 
         if part.end_offset <= unchanged_end:
             parts.append(part)
             continue
-        for entry in named.pages[part.name] if isinstance(part, PageRef) else (part,):
+        for entry in partition.entries_of(part):
             if entry.end_offset <= unchanged_end:
                 parts.append(entry)
-            elif entry.start_offset < cut.end_offset:
-                derivation = Derivation(entry, cut)
-                try:
-                    new = (await derive(store, entry.key(named.keys), derivation)).entry
-                    derived[new.name] = derivation
-                except (FormatError, NoSuchObject) as error:
-                    new = replace(entry, end_offset=min(entry.end_offset, cut.end_offset))
-                    problem = _problem(named.keys.key(manifest.name), error)
-                    named = replace(named, problem=problem, unreadable=named.unreadable | {entry.name})
-                parts.append(new)
-    return replace(named, manifest=_ending_at(manifest, parts, cut.end_offset), derived=derived)
+                continue
+            if entry.start_offset >= cut.end_offset:
+                continue  # All of its records came after the point.
+            derivation = Derivation(entry, cut)
+            try:
+                derived_object = await derive(store, entry.key(partition.keys), derivation)
+            except (FormatError, NoSuchObject) as error:
+                # The entry stays in the manifest, so that a restore that allows gaps can replace it.
+                parts.append(replace(entry, end_offset=min(entry.end_offset, cut.end_offset)))
+                problem = _problem(partition.keys.key(manifest.name), error)
+                partition = replace(
+                    partition, problem=problem, unreadable=partition.unreadable | {entry.name}
+                )
+            else:
+                parts.append(derived_object.entry)
+                derived[derived_object.entry.name] = derivation
+    return replace(partition, manifest=_ending_at(manifest, parts, cut.end_offset), derived=derived)
 
 
 def _ending_at(manifest: Manifest, parts: Sequence[Part], end_offset: int) -> Manifest:
@@ -150,42 +209,59 @@ def _ending_at(manifest: Manifest, parts: Sequence[Part], end_offset: int) -> Ma
     )
 
 
+class _LateManifest(NamedTuple):
+    """The newest manifest of a partition, whose timestamp is after the expiry of the point."""
+
+    keys: PartitionKeys
+    manifest: Manifest
+
+
 async def write_after_expiry(
     store: ObjectStore, cluster_id: UUID, point: Point, newest: Sequence[FoundTopic]
 ) -> int | None:
-    """Return the time of a manifest that shows that the cluster ran on without replacing the point, or None.
+    """Return the time of a manifest that the cluster wrote after the point expired, or None. Raises like `at_point`.
 
-    A manifest's time comes from its leader's clock, which may have been ahead. It therefore counts only if the manifest is
-    newer than the one that the point names, and if that one does not show the same error. Raises like `at_point`.
+    A running cluster replaces or withdraws its point before the point expires. A later write therefore means that the
+    point is outdated.
     """
-    suspects = [
-        (partition.keys, partition.manifest)
-        for topic in newest
-        for partition in topic.partitions
-        if partition.manifest is not None
-        and partition.manifest.written_at_ms > point.expires_at_ms
-        and not topic.is_deleted
-    ]
-    if not suspects:
+    late_manifests: list[_LateManifest] = []
+    for topic in newest:
+        if topic.is_deleted:
+            continue
+        for partition in topic.partitions:
+            manifest = partition.manifest
+            if manifest is not None and manifest.written_at_ms > point.expires_at_ms:
+                late_manifests.append(_LateManifest(partition.keys, manifest))
+    if not late_manifests:
         return None
     cuts = (await load_parts(store, cluster_id, point)).cuts
-    for keys, manifest in sorted(suspects, key=lambda suspect: -suspect[1].written_at_ms):
-        partition_id = (keys.topic_id, keys.partition)
-        cut = cuts.get(partition_id, Cut(0))
-        if partition_id in point.uncovered or (
-            cut.manifest is None and manifest.upload_from <= cut.end_offset
-        ):
-            continue
-        if cut.manifest is not None:
-            if manifest.name <= cut.manifest:
-                continue
-            with contextlib.suppress(FormatError, NoSuchObject):
-                named = await read_manifest(store, keys, cut.manifest)
-                if (
-                    0
-                    <= manifest.written_at_ms - named.written_at_ms
-                    <= point.expires_at_ms - point.taken_at_ms
-                ):
-                    continue
-        return manifest.written_at_ms
+    late_manifests.sort(key=lambda late: late.manifest.written_at_ms, reverse=True)
+    for late in late_manifests:
+        if await _proves_late_write(store, point, cuts, late):
+            return late.manifest.written_at_ms
     return None
+
+
+async def _proves_late_write(
+    store: ObjectStore, point: Point, cuts: Mapping[PartitionId, Cut], late: _LateManifest
+) -> bool:
+    """Whether a late timestamp is credible. It comes from the partition leader's clock, which may have been ahead."""
+    keys, manifest = late
+    partition_id = (keys.topic_id, keys.partition)
+    if partition_id in point.uncovered:
+        return False  # The point has no cut with which to compare the manifest.
+    cut = cuts.get(partition_id, Cut(end_offset=0))
+    if cut.manifest is None:
+        # Only an offset after the cut shows that the manifest is newer than the point.
+        return manifest.upload_from > cut.end_offset
+    if manifest.name <= cut.manifest:
+        return False  # The manifest already existed when the point was stored.
+    try:
+        manifest_at_cut = await read_manifest(store, keys, cut.manifest)
+    except (FormatError, NoSuchObject):
+        return True  # Nothing contradicts the timestamp.
+    # A clock that is ahead shifts both timestamps alike, so their difference is still correct.
+    elapsed_ms = manifest.written_at_ms - manifest_at_cut.written_at_ms
+    lifetime_ms = point.expires_at_ms - point.taken_at_ms
+    is_within_lifetime = 0 <= elapsed_ms <= lifetime_ms
+    return not is_within_lifetime

@@ -1,4 +1,4 @@
-"""Reads a lost cluster's data from the bucket, and executes the plan from `restore_plan` for a new cluster.
+"""Reads a lost cluster's data from the bucket, and executes a restore plan (see `plan`) for a new cluster.
 
 `read_cluster` is read-only. It holds all manifests and pages in memory, which takes a few hundred bytes per segment,
 along with the committed offsets of all groups.
@@ -25,6 +25,8 @@ from uuid import UUID
 from strandline_tiered.formats.envelope import FormatError
 from strandline_tiered.formats.keys import (
     ManifestName,
+    Name,
+    OffsetsName,
     PageName,
     PartitionKeys,
     SegmentName,
@@ -63,6 +65,7 @@ from strandline_tiered.stores.object_store import (
 from strandline_tiered.stores.workers import for_each
 
 _CANNOT_COPY = ("NotImplemented", "MethodNotAllowed")
+"""The error codes of a server that does not support server-side copies."""
 
 COPIES_AT_ONCE = 8
 T = TypeVar("T")
@@ -84,8 +87,9 @@ async def read_cluster(
 
     async def visit(listing: Listing) -> None:
         if isinstance(listing, PartitionListing):
-            found = await _find_partition(store, listing)
-            partitions.setdefault(TopicKeys(*listing.keys[:3]), []).append(found)
+            partition = await _find_partition(store, listing)
+            topic_keys = TopicKeys(listing.keys.cluster_id, listing.keys.topic, listing.keys.topic_id)
+            partitions.setdefault(topic_keys, []).append(partition)
         else:
             topics[listing.keys] = await _find_topic(store, listing)
 
@@ -105,26 +109,28 @@ async def read_cluster(
 
 async def read_partition(store: ObjectStore, keys: PartitionKeys) -> FoundPartition:
     """Read one partition again. Raises Rejected, Unavailable."""
-    named = [(keys.parse(info.key), info.size) async for info in store.list(keys.prefix)]
-    return await _find_partition(store, PartitionListing(keys, {name: size for name, size in named if name}))
+    sizes: dict[Name, int] = {}
+    async for info in store.list(keys.prefix):
+        name = keys.parse(info.key)
+        if name is not None:
+            sizes[name] = info.size
+    return await _find_partition(store, PartitionListing(keys, sizes))
 
 
 async def has_changed(store: ObjectStore, cluster_id: UUID, found: Iterable[FoundTopic]) -> bool:
     """Whether the cluster has written manifests or offsets since `found` was read. Raises Rejected, Unavailable."""
-    before = {
-        partition.keys: (
-            partition.manifest and partition.manifest.name,
-            partition.offsets and partition.offsets.name,
-        )
-        for topic in found
-        for partition in topic.partitions
-    }
+    names_before: dict[PartitionKeys, tuple[ManifestName | None, OffsetsName | None]] = {}
+    for topic in found:
+        for partition in topic.partitions:
+            manifest_name = None if partition.manifest is None else partition.manifest.name
+            offsets_name = None if partition.offsets is None else partition.offsets.name
+            names_before[partition.keys] = (manifest_name, offsets_name)
     async with contextlib.aclosing(scan(store, cluster_id=cluster_id)) as listings:
         async for listing in listings:
-            if isinstance(listing, PartitionListing) and before.get(listing.keys) != (
-                listing.manifest,
-                listing.offsets,
-            ):
+            if not isinstance(listing, PartitionListing):
+                continue
+            names_now = (listing.manifest, listing.offsets)
+            if names_before.get(listing.keys) != names_now:
                 return True
     return False
 
@@ -142,16 +148,16 @@ async def _find_topic(store: ObjectStore, listing: TopicListing) -> FoundTopic:
 
 async def _find_partition(store: ObjectStore, listing: PartitionListing) -> FoundPartition:
     keys = listing.keys
-    where = keys.prefix
+    location_being_read = keys.prefix
     try:
         manifest, pages = await _newest_with_pages(store, keys, listing.manifest)
         if listing.offsets is not None:
-            where = keys.key(listing.offsets)
+            location_being_read = keys.key(listing.offsets)
             offsets = await load_newest_offsets(store, keys)
         else:
             offsets = None
     except (FormatError, NoSuchObject) as error:
-        return FoundPartition(keys, listing.highest_epoch, problem=f"{where}: {error}")
+        return FoundPartition(keys, listing.highest_epoch, problem=f"{location_being_read}: {error}")
     lacks_manifest = manifest is None and any(isinstance(name, SegmentName) for name in listing.sizes)
     return FoundPartition(
         keys, listing.highest_epoch, manifest, pages, offsets, lacks_manifest=lacks_manifest
@@ -167,11 +173,15 @@ async def _newest_with_pages(
             return None, {}
         try:
             manifest = await read_manifest(store, keys, name)
-            pages = [part for part in manifest.parts if isinstance(part, PageRef)]
-            return manifest, {page.name: await read_page(store, keys, page) for page in pages}
+            pages: dict[PageName, tuple[Entry, ...]] = {}
+            for part in manifest.parts:
+                if isinstance(part, PageRef):
+                    pages[part.name] = await read_page(store, keys, part)
+            return manifest, pages
         except FormatError as error:
             raise FormatError(f"{keys.key(name)}: {error}") from error
         except NoSuchObject:
+            # The old leader may have replaced the manifest since it was listed.
             newer = await newest_manifest(store, keys)
             if newer is None or newer == name or attempt + 1 == _ATTEMPTS:
                 raise
@@ -217,8 +227,9 @@ class BucketRestore:
         """Write the objects and manifests of the topics. Raises FormatError, NoSuchObject, Rejected, Unavailable."""
         topics = list(topics)
         partitions = [partition for topic in topics for partition in topic.partitions]
-        for error in (await self.partitions(partitions)).values():
-            raise error
+        errors = await self.partitions(partitions)
+        if errors:
+            raise next(iter(errors.values()))
         await self.topic_manifests(topics)
 
     async def partitions(
@@ -229,7 +240,8 @@ class BucketRestore:
         Return the partitions whose manifests were not written because a source object was missing or damaged. These
         partitions are subtracted from `progress`.
         """
-        progress, missing = self.progress, {}
+        progress = self.progress
+        errors: dict[PartitionKeys, NoSuchObject | FormatError] = {}
         progress.objects_total += sum(len(partition.copies) for partition in partitions)
         progress.bytes_total += sum(partition.object_bytes for partition in partitions)
 
@@ -238,14 +250,14 @@ class BucketRestore:
             try:
                 await self._partition(plan, done)
             except (NoSuchObject, FormatError) as error:
-                missing[plan.keys] = error
+                errors[plan.keys] = error
                 progress.objects -= len(done)
                 progress.bytes -= sum(entry.object_bytes for entry in done)
                 progress.objects_total -= len(plan.copies)
                 progress.bytes_total -= plan.object_bytes
 
         await for_each(_as_async_iterator(partitions), write, at_once=self._at_once)
-        return missing
+        return errors
 
     async def topic_manifests(self, topics: Iterable[TopicPlan]) -> None:
         """Write the manifests of the topics that keep their ids. Raises Rejected, Unavailable."""
@@ -267,10 +279,9 @@ class BucketRestore:
         for topic in topics:
             wanted.add(topic.keys.key(topic.manifest.name))
             for partition in topic.partitions:
-                wanted.update(
-                    (partition.keys.key(partition.manifest.name), *partition.pages),
-                    (copy.target for copy in partition.copies),
-                )
+                wanted.add(partition.keys.key(partition.manifest.name))
+                wanted.update(partition.pages)
+                wanted.update(copy.target for copy in partition.copies)
         wanted.update(key for key, _ in offsets.objects())
         keys = [
             info.key async for info in self._store.list(cluster_prefix(cluster_id)) if info.key not in wanted
@@ -283,12 +294,14 @@ class BucketRestore:
             await self._store.put(key, (encode_offsets(snapshot),))
 
     async def _partition(self, plan: PartitionPlan, done: list[Entry]) -> None:
-        prefix = plan.keys.prefix
-        present = {info.key: info.size async for info in self._store.list(prefix)} if plan.copies else {}
+        """Write one partition. Each finished copy is appended to `done`, which the caller needs after a failure."""
+        existing_keys: set[str] = set()
+        if plan.copies:
+            existing_keys = {info.key async for info in self._store.list(plan.keys.prefix)}
 
         async def copy(planned: ObjectCopy) -> None:
             async with self._objects:
-                await self._copy(plan, planned, present.get(planned.target))
+                await self._copy(plan, planned, exists=planned.target in existing_keys)
                 done.append(planned.entry)
 
         await for_each(_as_async_iterator(plan.copies), copy, at_once=self._at_once)
@@ -298,17 +311,22 @@ class BucketRestore:
         self.progress.manifests += 1
         self._changed(self.progress)
 
-    async def _copy(self, plan: PartitionPlan, planned: ObjectCopy, present: int | None) -> None:
+    async def _copy(self, plan: PartitionPlan, planned: ObjectCopy, *, exists: bool) -> None:
+        """Write one segment object, unless an earlier run has left an intact one. `exists` means that it left any."""
         entry, progress = planned.entry, self.progress
-        is_reusable = present is not None and await self._copier.is_intact(plan.keys, entry, planned.target)
-        if not is_reusable and planned.content is not None:
+        is_reusable = False
+        if exists:
+            is_reusable = await self._copier.is_intact(plan.keys, entry, planned.target)
+        if is_reusable:
+            progress.objects_kept += 1
+        elif planned.content is not None:
             await put_verified(self._store, planned.target, (planned.content,))
-        elif not is_reusable:
+        else:
             await self._copier.copy(plan.keys, entry, planned.source, planned.target, planned.derivation)
+        if exists and not is_reusable:
+            progress.objects_repaired += 1
         progress.objects += 1
         progress.bytes += entry.object_bytes
-        progress.objects_kept += is_reusable
-        progress.objects_repaired += present is not None and not is_reusable
         self._changed(progress)
 
 
@@ -349,17 +367,8 @@ class SegmentCopier:
         """
         if derivation is not None:
             await self._derive(derivation, source, target)
-        elif self._server_copies:
-            try:
-                await self._source.copy(ObjectInfo(source, entry.object_bytes), target)
-            except Rejected as rejected:
-                if rejected.reason not in _CANNOT_COPY:
-                    raise
-                self._server_copies = False
-        if derivation is None and not self._server_copies:
-            async with self._spool.file(entry.object_bytes) as file:
-                await self._fetch(entry, source, file)
-                await self._store.put(target, _FileSource(file, entry.object_bytes))
+        else:
+            await self._copy_unchanged(entry, source, target)
         if not await self.is_intact(keys, entry, target):
             # No manifest references the copy yet. Delete it, or a later run with a shallower check might accept it.
             await self._store.delete([target])
@@ -375,6 +384,20 @@ class SegmentCopier:
         except FormatError:
             return False
         return True
+
+    async def _copy_unchanged(self, entry: Entry, source: str, target: str) -> None:
+        if self._server_copies:
+            try:
+                await self._source.copy(ObjectInfo(source, entry.object_bytes), target)
+            except Rejected as rejected:
+                if rejected.reason not in _CANNOT_COPY:
+                    raise
+                # This copy and all later ones go through a temporary file.
+                self._server_copies = False
+        if not self._server_copies:
+            async with self._spool.file(entry.object_bytes) as file:
+                await self._fetch(entry, source, file)
+                await self._store.put(target, _FileSource(file, entry.object_bytes))
 
     async def _derive(self, derivation: Derivation, source: str, target: str) -> None:
         derived = await derive(self._source, source, derivation)
@@ -417,7 +440,8 @@ class _FileSource:
 class _CheckedLog:
     """See `Source`: the first `size` bytes of a log, from a temporary file that has its whole blocks.
 
-    A derived object gets new checksums, which would hide any damage from the temporary directory.
+    A derived object gets new checksums, which would hide damage to the temporary file. Each read is therefore verified
+    against the checksums of the source.
     """
 
     def __init__(self, file: IO[bytes], size: int, tail: Tail) -> None:
@@ -427,11 +451,15 @@ class _CheckedLog:
 
     def read(self, start: int, length: int) -> bytes | memoryview:
         """See `Source.read`."""
-        block_bytes, end = self._tail.footer.block_bytes, start + length
-        first, last = start - start % block_bytes, min(end + -end % block_bytes, self._file.size)
-        blocks = read_exactly(self._file, first, last - first)
+        block_bytes = self._tail.footer.block_bytes
+        end = start + length
+        # Checksums cover whole blocks, so the range is widened to block boundaries.
+        blocks_start = start - start % block_bytes
+        padding_bytes = -end % block_bytes
+        blocks_end = min(end + padding_bytes, self._file.size)
+        blocks = read_exactly(self._file, blocks_start, blocks_end - blocks_start)
         try:
-            self._tail.check(first, blocks)
+            self._tail.check(blocks_start, blocks)
         except FormatError as error:
             raise OSError(errno.EIO, f"a temporary file is damaged: {error}") from error
-        return blocks[start - first : end - first]
+        return blocks[start - blocks_start : end - blocks_start]
