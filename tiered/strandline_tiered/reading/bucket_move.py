@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import logging
 from collections.abc import AsyncIterator, Iterable
-from typing import Any
+from typing import Any, NamedTuple
 from uuid import UUID
 
 from strandline_tiered.formats.keys import (
@@ -29,6 +29,15 @@ logger = logging.getLogger(__name__)
 _RETRIES = RetryPolicy(deadline_s=15.0, attempt_timeout_s=10.0)
 
 
+class _KeyGroup(NamedTuple):
+    """The keys of one partition, or of one topic's manifests."""
+
+    topic: TopicKeys
+    prefix: str
+    """The prefix under which exactly this group is listed."""
+    keys: list[str]
+
+
 async def move_problem(
     old: BucketLocation | None, new: BucketLocation, cluster_id: UUID, **access: Any
 ) -> str:
@@ -50,7 +59,10 @@ async def move_problem(
             target = open_store(new)
             if not await _has_objects(target, cluster_id):
                 return f"{new} has no objects of cluster {cluster_id}"
-            if old is None or not await _is_readable(source := open_store(old), cluster_id):
+            if old is None:
+                return ""
+            source = open_store(old)
+            if not await _is_readable(source, cluster_id):
                 return ""
             missing = await first_missing_key(source, target, cluster_id)
         except (ObjectStoreError, ValueError) as error:
@@ -78,42 +90,49 @@ async def first_missing_key(source: ObjectStore, target: ObjectStore, cluster_id
     Other brokers may already write to `target`, or to both if they are the same bucket. A key is therefore ignored if
     `target` has a newer manifest or the topic's final tombstone, or if the key has since been deleted from `source`.
     """
-    async for topic, prefix, keys in _groups(source, cluster_id):
-        present = {info.key async for info in target.list(prefix)}
-        missing = [key for key in keys if key not in present]
-        if not missing or _newest(present) > _newest(keys) or await _exists(target, topic.key(FINAL)):
+    async for group in _groups(source, cluster_id):
+        present = {info.key async for info in target.list(group.prefix)}
+        missing = [key for key in group.keys if key not in present]
+        if not missing:
             continue
+        if _newest(present) > _newest(group.keys):
+            continue  # A leader has written to the target since, and may have deleted the missing objects.
+        if await _exists(target, group.topic.key(FINAL)):
+            continue  # The topic was purged in the target.
         for key in missing:
             if await _exists(source, key):
                 return key
     return None
 
 
-async def _groups(store: ObjectStore, cluster_id: UUID) -> AsyncIterator[tuple[TopicKeys, str, list[str]]]:
-    """Yield the keys of each partition and of each topic's manifests, with their topic and common prefix."""
-    group: tuple[TopicKeys, str, list[str]] | None = None
+async def _groups(store: ObjectStore, cluster_id: UUID) -> AsyncIterator[_KeyGroup]:
+    """Yield the cluster's keys in groups. A listing is sorted, so the keys of a group are adjacent."""
+    group: _KeyGroup | None = None
     async for info in store.list(cluster_prefix(cluster_id)):
-        if (parsed := parse_key(info.key)) is None:
+        parsed = parse_key(info.key)
+        if parsed is None:
             continue
         prefix = info.key.removesuffix(str(parsed.name))
-        prefix += TOPIC_MANIFESTS if parsed.partition is None else ""
-        if group is None or group[1] != prefix:
-            if group is not None:
-                yield group
-            group = parsed.topic, prefix, []
-        group[2].append(info.key)
+        if parsed.partition is None:
+            prefix += TOPIC_MANIFESTS
+        if group is None:
+            group = _KeyGroup(parsed.topic, prefix, [])
+        elif group.prefix != prefix:
+            yield group
+            group = _KeyGroup(parsed.topic, prefix, [])
+        group.keys.append(info.key)
     if group is not None:
         yield group
 
 
 def _newest(keys: Iterable[str]) -> tuple[int, int]:
-    """Return the greatest (epoch, sequence) of the manifests and offset snapshots among these keys."""
-    names = (parsed.name for key in keys if (parsed := parse_key(key)) is not None)
-    versioned = (ManifestName, OffsetsName, TopicManifestName)
-    return max(
-        ((name.leader_epoch, name.sequence) for name in names if isinstance(name, versioned)),
-        default=(-1, -1),
-    )
+    """Return the greatest (epoch, sequence) of the manifests and offset snapshots among these keys, or (-1, -1)."""
+    newest = (-1, -1)
+    for key in keys:
+        parsed = parse_key(key)
+        if parsed is not None and isinstance(parsed.name, ManifestName | OffsetsName | TopicManifestName):
+            newest = max(newest, (parsed.name.leader_epoch, parsed.name.sequence))
+    return newest
 
 
 async def _exists(store: ObjectStore, key: str) -> bool:

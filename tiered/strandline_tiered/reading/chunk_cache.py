@@ -79,6 +79,8 @@ class ChunkCache(Generic[V]):
     def __init__(self, limit_bytes: int) -> None:
         self.limit_bytes = limit_bytes
         self.used_bytes = 0
+        """The size of all entries and reservations."""
+        # Least recently used first.
         self._entries: OrderedDict[ChunkName, _Entry[V]] = OrderedDict()
         # The retired ones of `_entries`, in the order of their retirement.
         self._retired: OrderedDict[ChunkName, None] = OrderedDict()
@@ -129,7 +131,8 @@ class ChunkCache(Generic[V]):
         evicted: list[Evicted[V]] = []
         while self.used_bytes + size > self.limit_bytes:
             has_many_retired = self._retired_bytes > self.limit_bytes // _RETIRED_SHARE
-            name = next(iter(self._retired if has_many_retired else self._entries))
+            eviction_order = self._retired if has_many_retired else self._entries
+            name = next(iter(eviction_order))
             entry = self._entries[name]
             self.discard(name)
             evicted.append(Evicted(name, entry.value, entry.sequential, entry.unused))
@@ -183,8 +186,10 @@ class DiskCache:
         self._directory = Path(directory)
         self._limit_bytes = limit_bytes
         self._in_thread = in_thread
+        # The size of each file, least recently used first.
         self._sizes: OrderedDict[ChunkName, int] = OrderedDict()
         self._tasks: set[asyncio.Task[None]] = set()
+        # The number of chunks that wait to be written, or are being written.
         self._writing = 0
         # Serializes file operations, so that they happen in the same order as the changes to the index.
         self._file_lock = asyncio.Lock()
@@ -227,7 +232,7 @@ class DiskCache:
         except FileNotFoundError:  # still being written, or just evicted
             return None
         except OSError as error:
-            self._failed(error)
+            self._count_failure(error)
             self._forget(name)
             return None
         data = _decode(name, content)
@@ -256,7 +261,7 @@ class DiskCache:
             async with self._file_lock:
                 await self._in_thread(self._write_file, self._path(name), head, data)
         except OSError as error:
-            self._failed(error)
+            self._count_failure(error)
             self._forget(name)
         finally:
             self._writing -= 1
@@ -266,7 +271,7 @@ class DiskCache:
             async with self._file_lock:
                 await self._in_thread(_unlink, self._path(name))
         except OSError as error:
-            self._failed(error)
+            self._count_failure(error)
 
     @staticmethod
     def _write_file(path: Path, head: bytes, data: bytes) -> None:
@@ -286,7 +291,7 @@ class DiskCache:
             self.used_bytes -= size
             self._start(self._remove(name))
 
-    def _failed(self, error: OSError) -> None:
+    def _count_failure(self, error: OSError) -> None:
         if self.failures == 0:
             logger.warning(
                 "cannot use the disk cache in %s: %s (further failures are only counted)",
@@ -305,8 +310,8 @@ def _unlink(path: Path) -> None:
 
 
 def _encode_head(name: ChunkName, data: bytes) -> bytes:
-    named = _encode_name(name)
-    return _HEAD.pack(MAGIC, crc32c(data, crc32c(named))) + named
+    encoded_name = _encode_name(name)
+    return _HEAD.pack(MAGIC, crc32c(data, crc32c(encoded_name))) + encoded_name
 
 
 def _encode_name(name: ChunkName) -> bytes:
@@ -319,7 +324,7 @@ def _decode(name: ChunkName, content: bytes) -> bytes | None:
         return None
     magic, checksum = _HEAD.unpack_from(content)
     body = memoryview(content)[_HEAD.size :]
-    named = _encode_name(name)
-    if magic != MAGIC or crc32c(body) != checksum or body[: len(named)] != named:
+    encoded_name = _encode_name(name)
+    if magic != MAGIC or crc32c(body) != checksum or body[: len(encoded_name)] != encoded_name:
         return None
-    return bytes(body[len(named) :])
+    return bytes(body[len(encoded_name) :])

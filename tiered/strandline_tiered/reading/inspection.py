@@ -3,7 +3,7 @@
 `scan` yields topics and partitions in one pass over the listing. `read_overview` loads the newest manifest of each and
 summarizes offsets, sizes and timestamps.
 
-`report_leftovers` lists the objects that a scrub would collect, using the leaders' own rule, `protocol.uncollected`. It
+`report_leftovers` lists the objects that a scrub would collect, using the leaders' own rule, `machine.uncollected`. It
 deletes nothing, because only a leader that has written a manifest and checked for a successor may delete (design 7.3).
 From outside, an orphaned object cannot be distinguished from one that a leader is about to publish.
 """
@@ -68,17 +68,17 @@ async def clusters(store: ObjectStore) -> AsyncGenerator[UUID, None]:
     """Yield the ids of clusters that have objects. Raises Rejected, Unavailable."""
     after = ""
     while True:
-        found: UUID | None = None
+        cluster_id: UUID | None = None
         async for info in store.list("", after=after):
             parsed = parse_key(info.key)
             if parsed is not None:
-                found = parsed.topic.cluster_id
+                cluster_id = parsed.topic.cluster_id
                 break
-        if found is None:
+        if cluster_id is None:
             return
-        yield found
+        yield cluster_id
         # Skip the rest of this cluster. "~" sorts after every character that is legal in a topic name.
-        after = f"{cluster_prefix(found)}~"
+        after = f"{cluster_prefix(cluster_id)}~"
 
 
 async def read_manifest(store: ObjectStore, keys: PartitionKeys, name: ManifestName) -> Manifest:
@@ -93,8 +93,8 @@ async def read_manifest(store: ObjectStore, keys: PartitionKeys, name: ManifestN
 
 async def newest_manifest(store: ObjectStore, keys: PartitionKeys) -> ManifestName | None:
     """Return the name of the newest manifest in the bucket. Raises ObjectStoreError."""
-    found = [keys.parse(info.key) async for info in store.list(f"{keys.prefix}{MANIFESTS}")]
-    return max((name for name in found if isinstance(name, ManifestName)), default=None)
+    names = [keys.parse(info.key) async for info in store.list(f"{keys.prefix}{MANIFESTS}")]
+    return max((name for name in names if isinstance(name, ManifestName)), default=None)
 
 
 async def read_page(store: ObjectStore, keys: PartitionKeys, page: PageRef) -> tuple[Entry, ...]:
@@ -154,7 +154,7 @@ async def read_overview(
     topics: dict[TopicKeys, TopicOverview] = {}
 
     async def visit(listing: Listing) -> None:
-        keys = TopicKeys(*listing.keys[:3])
+        keys = TopicKeys(listing.keys.cluster_id, listing.keys.topic, listing.keys.topic_id)
         overview = topics.setdefault(keys, TopicOverview(keys))
         if isinstance(listing, PartitionListing):
             overview.partitions.append(await _describe_partition(store, listing))
@@ -214,12 +214,13 @@ class Leftover(NamedTuple):
     waits_for: str = ""
 
 
-def leftovers(listing: PartitionListing, manifest: Manifest, named: Iterable[Name]) -> list[Leftover]:
+def leftovers(listing: PartitionListing, manifest: Manifest, referenced: Iterable[Name]) -> list[Leftover]:
     """Return the objects that the newest manifest does not need, in key order.
 
-    `named` holds the manifest's pages and the objects of all its entries, including the entries in pages.
+    `referenced` holds the manifest's pages and the objects of all its entries, including the entries in pages.
     """
     epoch = manifest.name.leader_epoch
+    # The state of a leader that has just published this manifest, to which the leaders' rule can be applied.
     leader = ArchiverState(
         listing.keys.topic_id,
         listing.keys.partition,
@@ -230,23 +231,24 @@ def leftovers(listing: PartitionListing, manifest: Manifest, named: Iterable[Nam
         draft=manifest,
         published=manifest,
     )
-    records = {name for name in listing.sizes if isinstance(name, ManifestName | ClaimName)}
-    # Objects are collected once the manifests of lower epochs are gone.
-    needed = set(named)
-    due = set(uncollected(leader, tuple(listing.sizes), needed))
-    due.update(uncollected(leader, tuple(name for name in listing.sizes if name not in records), needed))
-    found = []
+    needed = set(referenced)
+    # A leader first deletes the manifests and claims of lower epochs, and the other objects only once those are gone.
+    # The second call shows what it would delete then.
+    collectable = set(uncollected(leader, tuple(listing.sizes), needed))
+    other_names = tuple(name for name in listing.sizes if not isinstance(name, ManifestName | ClaimName))
+    collectable.update(uncollected(leader, other_names, needed))
+    unneeded: list[Leftover] = []
     for name, size in listing.sizes.items():
-        if name in due and name not in needed:
-            found.append(Leftover(name, size))
+        if name in collectable and name not in needed:
+            unneeded.append(Leftover(name, size))
         elif isinstance(name, SegmentName | PageName) and name not in needed:
             blocker = f"the leader of epoch {name.leader_epoch} to finish its uploads, because it may still publish it"
-            found.append(Leftover(name, size, blocker))
+            unneeded.append(Leftover(name, size, blocker))
         elif isinstance(name, ManifestName) and name < manifest.name:
-            found.append(
+            unneeded.append(
                 Leftover(name, size, f"the leader of epoch {epoch}, which deletes its own older manifests")
             )
-    return found
+    return unneeded
 
 
 async def report_leftovers(
@@ -257,32 +259,33 @@ async def report_leftovers(
     topic: str | None,
 ) -> tuple[int, int]:
     """Report each object that no manifest needs; return their number and bytes. Raises Rejected, Unavailable."""
-    count = total = 0
+    count = total_bytes = 0
 
     async def visit(listing: Listing) -> None:
-        nonlocal count, total
+        nonlocal count, total_bytes
         if not isinstance(listing, PartitionListing) or listing.manifest is None:
             return
         try:
             manifest = await read_manifest(store, listing.keys, listing.manifest)
-            named = await _names_in(store, listing.keys, manifest)
+            referenced = await _names_in(store, listing.keys, manifest)
         except (FormatError, NoSuchObject) as error:
             problem = f"a readable manifest and its pages: {error}"
             report({"key": listing.keys.key(listing.manifest), "size": 0, "waitsFor": problem})
             return
-        for name, size, waits_for in leftovers(listing, manifest, named):
-            count, total = count + 1, total + size
+        for name, size, waits_for in leftovers(listing, manifest, referenced):
+            count += 1
+            total_bytes += size
             report({"key": listing.keys.key(name), "size": size, "waitsFor": waits_for})
 
     async with contextlib.aclosing(scan(store, cluster_id=cluster_id, topic=topic)) as listings:
         await for_each(listings, visit, at_once=AT_ONCE)
-    return count, total
+    return count, total_bytes
 
 
 async def _names_in(store: ObjectStore, keys: PartitionKeys, manifest: Manifest) -> set[Name]:
-    named: set[Name] = set()
+    names: set[Name] = set()
     for part in manifest.parts:
-        named.add(part.name)
+        names.add(part.name)
         if isinstance(part, PageRef):
-            named.update(entry.name for entry in await read_page(store, keys, part))
-    return named
+            names.update(entry.name for entry in await read_page(store, keys, part))
+    return names

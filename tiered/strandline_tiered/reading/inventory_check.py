@@ -1,5 +1,9 @@
 """Compares a cluster's objects with its inventories, for restores and `tier verify` (design 7.10). Only reads.
 
+Each broker regularly stores an *inventory*, which names the newest object of each *series* that it writes. A series is a
+set of objects in which a higher key replaces the lower ones, such as the manifests of one partition. If the bucket has
+neither the named object nor a higher one, it has lost data.
+
 The inventories are read before the listing, so a running cluster can only have replaced an object with a higher one, or
 purged its topic. A listing is not atomic and may miss both an object and its replacement. An object therefore counts as
 missing only if two listings lack it.
@@ -38,11 +42,18 @@ class MissingObject(NamedTuple):
     has_older: bool
     """Whether the bucket has a lower object of the series, which a reader would use instead."""
     is_tombstone: bool = False
+    """Whether the object is the topic manifest of a deleted topic."""
 
     @property
     def parsed(self) -> ParsedKey | None:
         """The topic and partition of the object, or None for a cluster record or a point."""
         return parse_key(self.key)
+
+    @property
+    def topic(self) -> TopicKeys | None:
+        """The topic of the object, or None for a cluster record or a point."""
+        parsed = self.parsed
+        return None if parsed is None else parsed.topic
 
     @property
     def is_record(self) -> bool:
@@ -61,7 +72,8 @@ class MissingObject(NamedTuple):
 
     @property
     def _subject(self) -> str:
-        if (parsed := self.parsed) is None:
+        parsed = self.parsed
+        if parsed is None:
             return "the cluster record with the ACLs" if self.is_record else "the restore point"
         if isinstance(parsed.name, TopicManifestName):
             return f"the topic manifest of {parsed.topic.topic}"
@@ -83,13 +95,16 @@ class InventoryCheck(NamedTuple):
 async def check_inventories(store: ObjectStore, cluster_id: UUID, topic: str | None = None) -> InventoryCheck:
     """Find the missing objects of a cluster, or of its topics with one name. Raises Rejected, Unavailable."""
     inventories, unreadable = await _read_newest(store, cluster_id)
-    named = highest_keys(key for inventory in inventories for key in inventory.keys).values()
+    expected_keys = highest_keys(key for inventory in inventories for key in inventory.keys).values()
     tombstones = {key for inventory in inventories for key in inventory.tombstones}
     prefix = root_prefix(cluster_id)
-    missing = [MissingObject(key, has_older=False, is_tombstone=key in tombstones) for key in sorted(named)]
+    # Every expected object is a suspect until a listing clears it.
+    missing = [
+        MissingObject(key, has_older=False, is_tombstone=key in tombstones) for key in sorted(expected_keys)
+    ]
     if topic is not None:
         prefix = f"{cluster_prefix(cluster_id)}{topic}-"
-        missing = [item for item in missing if (parsed := item.parsed) and parsed.topic.topic == topic]
+        missing = [item for item in missing if item.topic is not None and item.topic.topic == topic]
     for _ in range(_LISTINGS):
         if missing:
             missing = await _still_missing(store, prefix, missing)
@@ -123,23 +138,28 @@ async def _still_missing(
     store: ObjectStore, prefix: str, suspects: Collection[MissingObject]
 ) -> list[MissingObject]:
     """List a prefix, and return the suspects that the listing neither has nor explains."""
-    highest: dict[str | None, str] = {}
+    highest_by_series: dict[str | None, str] = {}
     listed_topics: set[TopicKeys] = set()
     purged: set[TopicKeys] = set()
     async for info in store.list(prefix):
-        if (series := series_of(info.key)) is None:
+        series = series_of(info.key)
+        if series is None:
             continue
-        highest[series] = max(info.key, highest.get(series, ""))
-        if (parsed := parse_key(info.key)) is not None:
+        highest_by_series[series] = max(info.key, highest_by_series.get(series, ""))
+        parsed = parse_key(info.key)
+        if parsed is not None:
             listed_topics.add(parsed.topic)
             if isinstance(parsed.name, TopicManifestName) and parsed.name == FINAL:
                 purged.add(parsed.topic)
     # A deleted topic of which nothing remains is as good as purged.
-    deleted = {parsed.topic for item in suspects if item.is_tombstone and (parsed := item.parsed)}
+    deleted = {item.topic for item in suspects if item.is_tombstone and item.topic is not None}
     purged |= deleted - listed_topics
     missing = []
     for item in suspects:
-        found = highest.get(series_of(item.key), "")
-        if found < item.key and not ((parsed := item.parsed) and parsed.topic in purged):
-            missing.append(item._replace(has_older=bool(found)))
+        highest_key = highest_by_series.get(series_of(item.key), "")
+        if highest_key >= item.key:
+            continue  # The object exists, or was replaced.
+        if item.topic in purged:
+            continue
+        missing.append(item._replace(has_older=bool(highest_key)))
     return missing

@@ -27,19 +27,28 @@ class Loss(NamedTuple):
         """A clause that names the objects and what happened to them."""
         if self.problem:
             return f"{self.key} is damaged ({self.problem})"
-        return f"{self.key} {f'and {self.objects - 1} more are' if self.objects > 1 else 'is'} gone"
+        if self.objects > 1:
+            return f"{self.key} and {self.objects - 1} more are gone"
+        return f"{self.key} is gone"
 
 
 def merged(losses: Iterable[Loss]) -> tuple[Loss, ...]:
     """Return sorted losses with the adjacent ranges of missing objects merged."""
-    found: list[Loss] = []
+    result: list[Loss] = []
     for loss in losses:
-        if found and found[-1].end_offset == loss.start_offset and not (loss.problem or found[-1].problem):
-            last = found.pop()
-            found.append(last._replace(end_offset=loss.end_offset, objects=last.objects + loss.objects))
+        if result and _can_merge(result[-1], loss):
+            previous = result.pop()
+            result.append(
+                previous._replace(end_offset=loss.end_offset, objects=previous.objects + loss.objects)
+            )
         else:
-            found.append(loss)
-    return tuple(found)
+            result.append(loss)
+    return tuple(result)
+
+
+def _can_merge(first: Loss, second: Loss) -> bool:
+    are_both_missing = not first.problem and not second.problem
+    return are_both_missing and first.end_offset == second.start_offset
 
 
 def above(losses: Iterable[Loss], log_start: int) -> tuple[Loss, ...]:

@@ -4,6 +4,9 @@ A *chunk* is the range of a log that one request fetches. It is a whole number o
 has been verified against the data that the archiver read. Callers report what they consume with `advance`, which lets
 the reader follow their *scans* and give each a *window* of the memory (`strandline_tiered.reading.scans`).
 
+The *tail* of an object is everything after its log: the indexes, the block checksums and the footer. A tail's *summary*
+is a smaller copy that suffices to verify chunks.
+
 - *Single flight*: concurrent readers of a chunk share one request. `RemoteReader` owns the request, so a consumer whose
   fetch times out first finds the chunk in the cache on its next fetch.
 - *Read-ahead* fills a scan's window, also from the next segment, and uses only idle request slots. A larger window gets
@@ -201,7 +204,12 @@ class RemoteReader:
         steps = range(_round_down(position, BLOCK_BYTES), end, step_bytes)
         if len(steps) == 1:
             return b"".join(await self._read_chunks(segment, position, end, scan))
-        async with self._long_read if end - position > step_bytes else contextlib.nullcontext():
+        # Only one read at a time may be longer than the concurrent requests can fetch.
+        is_long = end - position > step_bytes
+        guard: contextlib.AbstractAsyncContextManager[object] = (
+            self._long_read if is_long else contextlib.nullcontext()
+        )
+        async with guard:
             data = io.BytesIO()
             for start in steps:
                 step_end = min(start + step_bytes, end)
@@ -213,14 +221,19 @@ class RemoteReader:
         self, segment: SegmentRef, position: int, end: int, scan: Scan
     ) -> list[memoryview]:
         """Return the parts of [position, end), whose chunks are fetched concurrently."""
-        sources, start = [], position
+        # All fetches are started before the first is awaited. A source is a cached chunk or the task that fetches it.
+        sources = []
+        start = position
         while start < end:
-            chunk = self._find(segment, start, scan) or self._plan(segment, start, end, scan)
+            chunk = self._find(segment, start, scan)
+            if chunk is None:
+                chunk = self._plan(segment, start, end, scan)
             wanted = slice(start - chunk.name.start, end - chunk.name.start)
             sources.append((self._chunk(segment, chunk, sequential=not scan.is_new), wanted))
             start = chunk.end
         parts = []
         for source, wanted in sources:
+            # Other readers may share the task, so a cancelled caller must not cancel it.
             data = source if isinstance(source, bytes) else await asyncio.shield(source)
             parts.append(memoryview(data)[wanted])
         self.counters.bytes_read += end - position
@@ -230,20 +243,28 @@ class RemoteReader:
         """Report that a scan has consumed [start, end) and continues there, or in the next segment, `then`."""
         scan = self._scans.consume(segment.key, start, end)
         position = start
-        while (chunk := self._find(segment, position, scan)) is not None and chunk.end <= end:
+        # Retire the chunks that the scan has consumed completely.
+        while True:
+            chunk = self._find(segment, position, scan)
+            if chunk is None or chunk.end > end:
+                break
             self._cache.retire(chunk.name)
             position = chunk.end
         # The new bytes count from the next read on, when the other scans have had their turn.
-        window_bytes = scan.window_bytes + GROWTH * (end - start)
+        grown_window_bytes = scan.window_bytes + GROWTH * (end - start)
         if end >= segment.log_bytes:
             self._cache.retire(segment.summary_name)
             if then is None:
                 return
-            segment, end, then, scan = then, 0, None, Scan(scan.window_bytes)
-        current = self._keep_unread(segment, end, scan)
-        self._scans.expect(segment.key, end, Scan(window_bytes, current))
+            # The scan continues at the start of the next segment, whose successor is unknown.
+            segment = then
+            end = 0
+            then = None
+            scan = Scan(scan.window_bytes)
+        next_chunk = self._keep_unread(segment, end, scan)
+        self._scans.expect(segment.key, end, Scan(grown_window_bytes, next_chunk))
         window_end = end + min(scan.window_bytes, self._max_window_bytes)
-        self._read_ahead(segment, end, window_end, Scan(scan.window_bytes, current))
+        self._read_ahead(segment, end, window_end, Scan(scan.window_bytes, next_chunk))
         if then is not None and window_end > segment.log_bytes:
             self._read_ahead(then, 0, window_end - segment.log_bytes, Scan(scan.window_bytes))
 
@@ -253,8 +274,8 @@ class RemoteReader:
 
     async def tail(self, segment: SegmentRef) -> Tail:
         """Return the indexes and footer that follow the log. Raises the same errors as `read`."""
-        found = self._tail(segment)
-        return found if isinstance(found, Tail) else await asyncio.shield(found)
+        tail_or_fetch = self._tail(segment)
+        return tail_or_fetch if isinstance(tail_or_fetch, Tail) else await asyncio.shield(tail_or_fetch)
 
     async def locate(self, segment: SegmentRef, offset: int) -> int:
         """Return a position at or before the batch that holds `offset`. Raises the same errors as `read`."""
@@ -287,6 +308,7 @@ class RemoteReader:
         """Return a chunk that holds `position` and is cached or in flight."""
         if position >= segment.log_bytes:
             return None
+        # A chunk begins at a block boundary, except for the copied unread end of one, which only `scan.chunk` names.
         starts = range(_round_down(position, self._config.chunk_bytes), position + 1, BLOCK_BYTES)
         for name in (scan.chunk, *(ChunkName(segment.key, start) for start in starts)):
             if name is not None:
@@ -355,8 +377,11 @@ class RemoteReader:
         del self._fetches[name]
         self._fetch_sizes.pop(name, None)
         self._ahead.discard(name)
+        if task.cancelled():
+            return
         # Waiting readers receive the error. A failed read-ahead has no reader, so count and log it here.
-        if not task.cancelled() and (error := task.exception()) is not None:
+        error = task.exception()
+        if error is not None:
             self.counters.failures += 1
             logger.debug("%s from %d on: %s", name.key, name.start, error)
 
@@ -370,7 +395,9 @@ class RemoteReader:
         # Each copy at least halves the chunk, so small reads do not copy the same bytes again and again.
         if consumed_bytes <= max(chunk.size // 2, scan.window_bytes, _MIN_SAVED_BYTES):
             return chunk.name
-        data, unread = self._cache.get(chunk.name), ChunkName(segment.key, position)
+        # Most of the chunk is consumed. Cache a copy of its unread end, so that the chunk itself can be evicted.
+        data = self._cache.get(chunk.name)
+        unread = ChunkName(segment.key, position)
         if not isinstance(data, bytes) or unread in self._fetches:
             return chunk.name
         self._cache.retire(chunk.name)
@@ -384,7 +411,8 @@ class RemoteReader:
             chunk = self._find(segment, position, scan)
             if chunk is None:
                 chunk = self._plan(segment, position, position + 1, scan)
-                if chunk.end - chunk.size // 2 > window_end or not self._has_idle_slot(chunk.size):
+                middle = chunk.end - chunk.size // 2
+                if middle > window_end or not self._has_idle_slot(chunk.size):
                     return
                 self.counters.read_ahead += 1
                 self._ahead.add(chunk.name)
@@ -457,9 +485,9 @@ class RemoteReader:
 
     async def _get_chunk(self, segment: SegmentRef, start: int, end: int) -> bytes:
         """Fetch a chunk concurrently with the tail that holds its checksums."""
-        found = self._cached_summary(segment) or self._tail(segment, for_chunk=True)
+        tail_or_fetch = self._cached_summary(segment) or self._tail(segment, for_chunk=True)
         data = await self._get(segment.key, start, end)
-        tail = found if isinstance(found, Tail) else await asyncio.shield(found)
+        tail = tail_or_fetch if isinstance(tail_or_fetch, Tail) else await asyncio.shield(tail_or_fetch)
 
         def checked(data: bytes) -> bytes:
             tail.check(start, data)

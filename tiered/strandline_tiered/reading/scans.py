@@ -43,6 +43,7 @@ class Scans:
     def at(self, key: str, position: int) -> Scan:
         """Return the scan that continues at this position, or a new one without a window."""
         scan, consumed_bytes = self._scans.get((key, position), (Scan(is_new=True), 0))
+        # The window has decayed exponentially with the bytes that all scans have consumed since the scan was stored.
         kept_share = math.exp(GROWTH * (consumed_bytes - self._consumed_bytes) / self._budget_bytes)
         return scan._replace(window_bytes=int(scan.window_bytes * kept_share))
 

@@ -81,11 +81,19 @@ class _CheckResult:
     skip: Collection[Name] = ()
     findings: list[Finding] = field(default_factory=list)
     referenced: set[Name] = field(default_factory=set)
+    """The pages and segments that the check reached from the manifest."""
     pages: int = 0
     segments: int = 0
 
     def damage(self, key: str, meaning: str) -> None:
         self.findings.append(Finding(key, meaning))
+
+
+class _PointManifest(NamedTuple):
+    """The manifest from which a restore point would restore a partition."""
+
+    keys: PartitionKeys
+    name: ManifestName
 
 
 class Verifier:
@@ -111,8 +119,9 @@ class Verifier:
         """Check the given cluster or topic, or the whole bucket. Raises Rejected, Unavailable."""
         async with contextlib.aclosing(scan(self._store, cluster_id=cluster_id, topic=topic)) as listings:
             await for_each(listings, self._check, at_once=self._at_once)
-        for found_id in sorted(self._cluster_ids) if topic is None else ():
-            await self.check_point(found_id)
+        if topic is None:
+            for listed_cluster_id in sorted(self._cluster_ids):
+                await self.check_point(listed_cluster_id)
         return self.totals
 
     async def _check(self, listing: Listing) -> None:
@@ -132,27 +141,33 @@ class Verifier:
     async def check_point(self, cluster_id: UUID) -> PointName | None:
         """Check a cluster's highest point, its parts, and the objects that no newer manifest references.
 
-        Returns its name, or None if there is no readable point. Raises Rejected, Unavailable.
+        A running cluster deletes the objects of a point once it has stored a higher point. Findings are therefore
+        reported only if no higher point appeared during the check. Otherwise the higher point is checked instead.
+
+        Returns the name of the last point checked, or None if there is no readable point. Raises Rejected, Unavailable.
         """
-        checked: PointName | None = None
-        findings: list[Finding] = []
+        checked_name: PointName | None = None
+        unconfirmed_findings: list[Finding] = []
         for _ in range(_ATTEMPTS):
             try:
                 point = await load_newest_point(self._store, cluster_id)
             except FormatError as error:
                 self.record(Finding(points_prefix(cluster_id), f"damaged restore point: {error}"))
                 return None
-            # The objects of a point are deleted once a higher one is stored, so findings need a second look.
-            if point is None or point.name == checked:
-                break
-            checked, findings = point.name, await self._findings_of_point(cluster_id, point)
-            if not findings:
-                break
-        else:
-            findings = []
+            if point is None or point.name == checked_name:
+                # No higher point explains the findings of the previous attempt.
+                self._record_unusable_point(unconfirmed_findings)
+                return checked_name
+            checked_name = point.name
+            unconfirmed_findings = await self._findings_of_point(cluster_id, point)
+            if not unconfirmed_findings:
+                return checked_name
+        # Every attempt saw a new point, so no finding was confirmed.
+        return checked_name
+
+    def _record_unusable_point(self, findings: list[Finding]) -> None:
         for finding in sorted(findings):
             self.record(finding._replace(meaning=f"the restore point is unusable: {finding.meaning}"))
-        return checked
 
     async def _findings_of_point(self, cluster_id: UUID, point: Point) -> list[Finding]:
         try:
@@ -161,34 +176,53 @@ class Verifier:
             return [Finding(point.name.key(cluster_id), f"a part is missing or damaged: {error}")]
         findings: list[Finding] = []
 
-        async def manifests() -> AsyncIterator[tuple[PartitionKeys, ManifestName]]:
+        async def manifests() -> AsyncIterator[_PointManifest]:
             for (topic_id, index), cut in cuts.items():
                 if cut.manifest is not None and topic_id in point.topics:
                     topic = TopicKeys(cluster_id, point.topics[topic_id].name, topic_id)
-                    yield topic.partition(index), cut.manifest
+                    yield _PointManifest(topic.partition(index), cut.manifest)
 
-        async def check(named: tuple[PartitionKeys, ManifestName]) -> None:
-            findings.extend(await self._findings_of_named(*named))
+        async def check(manifest: _PointManifest) -> None:
+            findings.extend(await self._findings_of_point_manifest(manifest.keys, manifest.name))
 
         await for_each(manifests(), check, at_once=self._at_once)
         return findings
 
-    async def _findings_of_named(self, keys: PartitionKeys, name: ManifestName) -> list[Finding]:
-        """Check a manifest that a point names. The newest manifest and its objects have a check of their own."""
-        newest = await newest_manifest(self._store, keys)
-        if newest == name:
+    async def _findings_of_point_manifest(self, keys: PartitionKeys, name: ManifestName) -> list[Finding]:
+        """Check a manifest that a point needs, except for the objects that `_check_partition` covers.
+
+        `_check_partition` covers the partition's newest manifest, and all pages and segments that it references.
+        """
+        newest_name = await newest_manifest(self._store, keys)
+        if newest_name == name:
             return []
-        shared: set[Name] = set()
-        with contextlib.suppress(FormatError, NoSuchObject):
-            if newest is not None:
-                shared = {part.name for part in (await read_manifest(self._store, keys, newest)).parts}
-        findings = (await self._check_manifest(keys, name, skip=shared)).findings
-        with contextlib.suppress(FormatError):
-            topic_keys = TopicKeys(keys.cluster_id, keys.topic, keys.topic_id)
-            topic = await load_newest_topic_manifest(self._store, topic_keys) if findings else None
-            if topic is not None and topic.deleted_at_ms is not None:
-                return []  # A purge does not wait for the next point.
-        return findings
+        covered_parts: set[Name] = set()
+        if newest_name is not None:
+            covered_parts = await self._part_names(keys, newest_name)
+        result = await self._check_manifest(keys, name, skip=covered_parts)
+        if not result.findings:
+            return []
+        if await self._is_topic_deleted(keys):
+            # A purge deletes the topic's objects even if the current point still references them.
+            return []
+        return result.findings
+
+    async def _part_names(self, keys: PartitionKeys, name: ManifestName) -> set[Name]:
+        """Return the pages and segments that a manifest lists directly. An unreadable manifest lists none."""
+        try:
+            manifest = await read_manifest(self._store, keys, name)
+        except (FormatError, NoSuchObject):
+            return set()
+        return {part.name for part in manifest.parts}
+
+    async def _is_topic_deleted(self, keys: PartitionKeys) -> bool:
+        """Whether the partition's topic has a readable tombstone."""
+        topic_keys = TopicKeys(keys.cluster_id, keys.topic, keys.topic_id)
+        try:
+            manifest = await load_newest_topic_manifest(self._store, topic_keys)
+        except FormatError:
+            return False
+        return manifest is not None and manifest.deleted_at_ms is not None
 
     # -- topics --------------------------------------------------------------------------------------------------------
 
@@ -206,7 +240,7 @@ class Verifier:
             self.record(Finding(key, f"damaged topic manifest, the topic's configuration is lost: {error}"))
             return
         except NoSuchObject:
-            return  # a newer one has replaced it since it was listed
+            return  # A newer manifest has replaced it since it was listed.
         if manifest.deleted_at_ms is not None:
             self.record(Finding(key, "the topic is deleted; its objects will be swept", is_damage=False))
         elif listing.partitions and max(listing.partitions) >= manifest.partitions:
@@ -217,24 +251,32 @@ class Verifier:
 
     async def _check_partition(self, listing: PartitionListing) -> None:
         self.totals.partitions += 1
-        name = listing.manifest
         result = _CheckResult()
-        for _ in range(_ATTEMPTS):
-            if name is None:
-                break
-            result = await self._check_manifest(listing.keys, name)
-            newer = await newest_manifest(self._store, listing.keys) if result.findings else None
-            if newer is None or newer <= name:
-                break
-            name = newer
-        self.totals.manifests += name is not None
+        listed_name = listing.manifest
+        if listed_name is not None:
+            result = await self._check_newest_manifest(listing.keys, listed_name)
+            self.totals.manifests += 1
         self.totals.pages += result.pages
         self.totals.segments += result.segments
         for finding in result.findings:
             self.record(finding)
         await self._check_offsets(listing)
+        # If a manifest or a page is damaged, the objects that it references would appear to be unreferenced.
         if not any(finding.is_damage for finding in result.findings):
             self._report_unreferenced(listing, result.referenced)
+
+    async def _check_newest_manifest(self, keys: PartitionKeys, name: ManifestName) -> _CheckResult:
+        """Check the manifest `name`. If it has findings and the leader has replaced it, check its successor instead."""
+        result = _CheckResult()
+        for _ in range(_ATTEMPTS):
+            result = await self._check_manifest(keys, name)
+            if not result.findings:
+                break
+            newest_name = await newest_manifest(self._store, keys)
+            if newest_name is None or newest_name <= name:
+                break
+            name = newest_name
+        return result
 
     async def _check_manifest(
         self, keys: PartitionKeys, name: ManifestName, *, skip: Collection[Name] = ()
@@ -248,20 +290,21 @@ class Verifier:
         except NoSuchObject:
             result.damage(key, "the manifest was deleted after it was listed")
         else:
-            await self._follow(keys, manifest, result)
+            await self._check_parts(keys, manifest, result)
         return result
 
-    async def _follow(self, keys: PartitionKeys, manifest: Manifest, result: _CheckResult) -> None:
+    async def _check_parts(self, keys: PartitionKeys, manifest: Manifest, result: _CheckResult) -> None:
         async def check(entry: Entry) -> None:
             async with self._objects:
                 await self._check_entry(keys, entry, result)
 
-        await for_each(self._entries(keys, manifest, result), check, at_once=self._at_once)
+        await for_each(self._walk_entries(keys, manifest, result), check, at_once=self._at_once)
         result.findings.sort()
 
-    async def _entries(
+    async def _walk_entries(
         self, keys: PartitionKeys, manifest: Manifest, result: _CheckResult
     ) -> AsyncIterator[Entry]:
+        """Yield the manifest's entries, including those in pages. Adds references and damaged pages to `result`."""
         for part in manifest.parts:
             if part.name in result.skip:
                 continue
@@ -269,11 +312,14 @@ class Verifier:
             if isinstance(part, Entry):
                 yield part
                 continue
-            for entry in await self._page(keys, part, result):
+            for entry in await self._check_page(keys, part, result):
                 result.referenced.add(entry.name)
                 yield entry
 
-    async def _page(self, keys: PartitionKeys, page: PageRef, result: _CheckResult) -> tuple[Entry, ...]:
+    async def _check_page(
+        self, keys: PartitionKeys, page: PageRef, result: _CheckResult
+    ) -> tuple[Entry, ...]:
+        """Return the entries of a page. An unreadable page has none, and is added to `result` as damage."""
         result.pages += 1
         lost = f"the segments of offsets {page.start_offset} to {page.end_offset - 1} cannot be located"
         try:
@@ -309,10 +355,11 @@ class Verifier:
             try:
                 await read_offsets(self._store, listing.keys, name)
             except FormatError as error:
-                meaning = f"damaged snapshot of group offsets{'' if is_newest else ', superseded'}: {error}"
+                remark = "" if is_newest else ", superseded"
+                meaning = f"damaged snapshot of group offsets{remark}: {error}"
                 self.record(Finding(listing.keys.key(name), meaning, is_damage=is_newest))
             except NoSuchObject:
-                continue  # newer ones replace older ones
+                continue  # A newer snapshot has replaced it since it was listed.
             else:
                 self.totals.offsets += 1
 
@@ -354,10 +401,11 @@ MakeLogCheck = Callable[[Entry], LogCheck]
 
 def contradictions(entry: Entry, keys: PartitionKeys, footer: Footer) -> Iterator[str]:
     """Yield the differences between a footer and its entry in the manifest of `keys`."""
-    owner = keys if not entry.origin else parse_partition_prefix(entry.origin)
+    # The footer names the partition that wrote the object. That is the origin, if the entry has one.
+    owner = parse_partition_prefix(entry.origin) if entry.origin else keys
     assert owner is not None, "decoded manifests have origins that parse"
     info = footer.info
-    for what, theirs, ours in (
+    for field_name, in_footer, in_manifest in (
         ("topic id", info.topic_id, owner.topic_id),
         ("partition", info.partition, owner.partition),
         ("leader epoch", info.leader_epoch, entry.name.leader_epoch),
@@ -369,8 +417,8 @@ def contradictions(entry: Entry, keys: PartitionKeys, footer: Footer) -> Iterato
         ("bytes of log", footer.log_bytes, entry.log_bytes),
         ("aborted transactions", footer.has_aborted, entry.has_aborted_transactions),
     ):
-        if theirs != ours:
-            yield f"its {what}: {theirs} in the footer, {ours} in the manifest"
+        if in_footer != in_manifest:
+            yield f"its {field_name}: {in_footer} in the footer, {in_manifest} in the manifest"
 
 
 async def check_segment(store: ObjectStore, keys: PartitionKeys, entry: Entry, *, key: str = "") -> None:
@@ -383,7 +431,7 @@ async def check_segment(store: ObjectStore, keys: PartitionKeys, entry: Entry, *
     # Request one extra byte to detect an object that is too long.
     data = await store.get(key, start, entry.object_bytes + 1)
     _expect_size(entry, start + len(data))
-    _expect(entry, keys, parse_footer(data, entry.object_bytes))
+    _expect_footer(entry, keys, parse_footer(data, entry.object_bytes))
 
 
 async def check_deeply(
@@ -397,22 +445,23 @@ async def check_deeply(
 ) -> int:
     """Read a whole object, verify it against its entry and its checksums, and return the number of bytes read.
 
-    Without `make_check`, the batches are not parsed. A wrong index makes reads slower but loses no record, so it counts
-    only `with_indexes`. Raises FormatError, NoSuchObject, Rejected, Unavailable.
+    Without `make_check`, the batches are not parsed. A wrong index makes reads slower but loses no record, so the
+    indexes are checked only if `with_indexes` is set. Raises FormatError, NoSuchObject, Rejected, Unavailable.
     """
     key = key or entry.key(keys)
     data = await store.get(key, entry.log_bytes, entry.object_bytes + 1)
     _expect_size(entry, entry.log_bytes + len(data))
     tail = parse_tail(data, entry.object_bytes)
-    _expect(entry, keys, tail.footer)
+    _expect_footer(entry, keys, tail.footer)
     # An entry ends before its object if a repair has replaced the object's last records.
-    whole = replace(entry, end_offset=tail.footer.info.end_offset)
-    check = make_check(whole) if make_check is not None else None
+    untruncated_entry = replace(entry, end_offset=tail.footer.info.end_offset)
+    check = make_check(untruncated_entry) if make_check is not None else None
     if check is not None and with_indexes:
         check.expect_indexes(tail)
-    step = max(1, READ_BYTES // tail.footer.block_bytes) * tail.footer.block_bytes
-    for start in range(0, entry.log_bytes, step):
-        end = min(start + step, entry.log_bytes)
+    # Checksums cover whole blocks, so each read is a whole number of blocks.
+    step_bytes = max(1, READ_BYTES // tail.footer.block_bytes) * tail.footer.block_bytes
+    for start in range(0, entry.log_bytes, step_bytes):
+        end = min(start + step_bytes, entry.log_bytes)
         piece = await store.get(key, start, end)
         if len(piece) != end - start:
             raise FormatError(f"it ends within its log, at {start + len(piece)}")
@@ -431,7 +480,7 @@ def _expect_size(entry: Entry, size: int) -> None:
         raise FormatError(f"it is longer than the {entry.object_bytes} bytes in the manifest")
 
 
-def _expect(entry: Entry, keys: PartitionKeys, footer: Footer) -> None:
-    found = list(contradictions(entry, keys, footer))
-    if found:
-        raise FormatError("; ".join(found))
+def _expect_footer(entry: Entry, keys: PartitionKeys, footer: Footer) -> None:
+    differences = list(contradictions(entry, keys, footer))
+    if differences:
+        raise FormatError("; ".join(differences))
