@@ -53,19 +53,17 @@ class BlockedFlush(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Contents:
-    """The state that Kafka clients created and that no manifest declares.
-
-    `access_rules` has the specs of the clients' AccessRules objects by object name, and of those that restore the group
-    configs of Users. `users` has the names of the SCRAM
-    users that clients created. `credentials` has their entries of the credentials Secret by key, and is empty unless the
-    Cluster opts in. `client_topics` has the names of the topics that clients created.
-    """
+    """The state that Kafka clients created and that no manifest declares."""
 
     authorization: bool = False
     access_rules: Mapping[str, Any] = field(default_factory=dict)
+    """By object name, the specs of the clients' AccessRules, and of those that restore the group configs of Users."""
     users: tuple[str, ...] = ()
+    """The names of the SCRAM users that clients created."""
     credentials: Mapping[str, str] = field(default_factory=dict, repr=False)
+    """These users' entries of the credentials Secret, by key. Empty unless the Cluster opts in."""
     client_topics: tuple[str, ...] = ()
+    """The names of the topics that clients created."""
     broker_defaults: Mapping[str, str] = field(default_factory=dict)
     group_configs: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
 
@@ -100,34 +98,45 @@ def encode_record(record: ClusterRecord) -> bytes:
         "writtenAtMs": record.written_at_ms,
         "deletedAtMs": record.deleted_at_ms,
         "nextProducerIdBlock": record.next_producer_id_block,
-        "flush": flush
-        and {
-            "requestedAtMs": flush.requested_at_ms,
-            "completedAtMs": flush.completed_at_ms,
-            "contents": flush.contents,
-            "quiescent": flush.quiescent,
-            "writtenAfter": flush.written_after,
-        },
-        "lineage": lineage
-        and {
-            "restoredFrom": str(lineage.restored_from),
-            "restoredAtMs": lineage.restored_at_ms,
-            "supersedes": [str(cluster_id) for cluster_id in lineage.supersedes],
-        },
-        "contents": contents
-        and {
-            "authorization": contents.authorization,
-            "accessRules": contents.access_rules,
-            "users": contents.users,
-            "credentials": contents.credentials,
-            "clientTopics": contents.client_topics,
-            "brokerDefaults": contents.broker_defaults,
-            "groupConfigs": contents.group_configs,
-        },
+        "flush": None if flush is None else _flush_json(flush),
+        "lineage": None if lineage is None else _lineage_json(lineage),
+        "contents": None if contents is None else _contents_json(contents),
     }
-    if (blocked := record.blocked_flush) is not None:
-        body["blockedFlush"] = {"requestedAtMs": blocked.requested_at_ms, "problems": blocked.problems}
-    return envelope.encode(MAGIC, VERSION if blocked is None else BLOCKED_FLUSH_VERSION, body)
+    blocked = record.blocked_flush
+    if blocked is None:
+        return envelope.encode(MAGIC, VERSION, body)
+    body["blockedFlush"] = {"requestedAtMs": blocked.requested_at_ms, "problems": blocked.problems}
+    return envelope.encode(MAGIC, BLOCKED_FLUSH_VERSION, body)
+
+
+def _flush_json(flush: Flush) -> dict[str, Any]:
+    return {
+        "requestedAtMs": flush.requested_at_ms,
+        "completedAtMs": flush.completed_at_ms,
+        "contents": flush.contents,
+        "quiescent": flush.quiescent,
+        "writtenAfter": flush.written_after,
+    }
+
+
+def _lineage_json(lineage: Lineage) -> dict[str, Any]:
+    return {
+        "restoredFrom": str(lineage.restored_from),
+        "restoredAtMs": lineage.restored_at_ms,
+        "supersedes": [str(cluster_id) for cluster_id in lineage.supersedes],
+    }
+
+
+def _contents_json(contents: Contents) -> dict[str, Any]:
+    return {
+        "authorization": contents.authorization,
+        "accessRules": contents.access_rules,
+        "users": contents.users,
+        "credentials": contents.credentials,
+        "clientTopics": contents.client_topics,
+        "brokerDefaults": contents.broker_defaults,
+        "groupConfigs": contents.group_configs,
+    }
 
 
 def decode_record(data: bytes) -> ClusterRecord:
@@ -135,7 +144,9 @@ def decode_record(data: bytes) -> ClusterRecord:
     fields = envelope.decode(MAGIC, BLOCKED_FLUSH_VERSION, data)
     has_blocked_flush = envelope.version_of(data) == BLOCKED_FLUSH_VERSION
     blocked = fields.optional_fields("blockedFlush") if has_blocked_flush else None
-    contents, lineage, flush = map(fields.optional_fields, ("contents", "lineage", "flush"))
+    contents = fields.optional_fields("contents")
+    lineage = fields.optional_fields("lineage")
+    flush = fields.optional_fields("flush")
     record = ClusterRecord(
         cluster_id=envelope.uuid(fields.text("clusterId"), "SLCR.clusterId"),
         namespace=fields.text("namespace"),
@@ -143,24 +154,29 @@ def decode_record(data: bytes) -> ClusterRecord:
         written_at_ms=fields.number("writtenAtMs"),
         contents=_contents(contents) if contents else None,
         lineage=_lineage(lineage) if lineage else None,
-        flush=Flush(
-            flush.number("requestedAtMs"),
-            flush.number("completedAtMs"),
-            flush.text("contents"),
-            flush.flag("quiescent"),
-            flush.flag("writtenAfter"),
-        )
-        if flush
-        else None,
+        flush=_flush(flush) if flush else None,
         deleted_at_ms=fields.optional_number("deletedAtMs"),
         next_producer_id_block=fields.number("nextProducerIdBlock"),
-        blocked_flush=BlockedFlush(blocked.number("requestedAtMs"), blocked.texts("problems"))
-        if blocked
-        else None,
+        blocked_flush=_blocked_flush(blocked) if blocked else None,
     )
-    for part in filter(None, (fields, contents, lineage, flush, blocked)):
-        part.end()
+    for json_object in (fields, contents, lineage, flush, blocked):
+        if json_object is not None:
+            json_object.end()
     return record
+
+
+def _flush(fields: Fields) -> Flush:
+    return Flush(
+        fields.number("requestedAtMs"),
+        fields.number("completedAtMs"),
+        fields.text("contents"),
+        fields.flag("quiescent"),
+        fields.flag("writtenAfter"),
+    )
+
+
+def _blocked_flush(fields: Fields) -> BlockedFlush:
+    return BlockedFlush(fields.number("requestedAtMs"), fields.texts("problems"))
 
 
 def _lineage(fields: Fields) -> Lineage:

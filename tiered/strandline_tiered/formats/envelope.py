@@ -30,6 +30,7 @@ _HEAD = struct.Struct(">4sHHI")
 _CHECKSUM = struct.Struct(">I")
 HEADER_SIZE = _HEAD.size + _CHECKSUM.size
 
+_MAX_VERSION = 0xFFFF
 _MAX_INT = (1 << 63) - 1
 
 
@@ -82,7 +83,9 @@ def unseal(magic: bytes, version: int, data: bytes) -> memoryview:
 
 def check_envelope(data: bytes) -> None:
     """Raise FormatError unless an object of any kind and version matches its checksum."""
-    unseal(data[:4].decode("ascii", "replace").encode("ascii", "replace"), 0xFFFF, data)
+    # Expect the object's own magic. Non-ASCII bytes are replaced, so that such a magic is reported as wrong.
+    magic = data[:4].decode("ascii", "replace").encode("ascii", "replace")
+    unseal(magic, _MAX_VERSION, data)
 
 
 def version_of(data: bytes) -> int:
@@ -182,9 +185,9 @@ def number(value: object, where: str, *, least: int = 0) -> int:
 def uuid(value: object, where: str) -> UUID:
     """Parse a UUID in canonical form. Raises FormatError."""
     try:
-        found = UUID(value) if isinstance(value, str) else None
+        parsed = UUID(value) if isinstance(value, str) else None
     except ValueError:
-        found = None
-    if found is None or str(found) != value:
+        parsed = None
+    if parsed is None or str(parsed) != value:
         raise FormatError(f"{where}: {value!r} is not a UUID")
-    return found
+    return parsed

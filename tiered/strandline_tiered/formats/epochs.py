@@ -68,19 +68,22 @@ def without_before(history: History, offset: int) -> History:
     return history[max(after - 1, 0) :]
 
 
-def divergence_offset(one: History, one_end: int, other: History, other_end: int) -> int:
+def divergence_offset(first: History, first_end: int, second: History, second_end: int) -> int:
     """Return the offset up to which two logs with these histories and end offsets are identical.
 
     An epoch has only one leader, so two logs that share a record of an epoch are identical up to that record. The result
     is the smaller end offset of the last common epoch, or 0 if there is no common epoch.
     """
-    of_other = {entry.epoch for entry in other}
-    for entry in reversed(one):
-        if entry.epoch in of_other:
-            return min(_end(one, one_end, entry.epoch), _end(other, other_end, entry.epoch))
+    second_epochs = {entry.epoch for entry in second}
+    for entry in reversed(first):
+        if entry.epoch in second_epochs:
+            return min(_epoch_end(first, first_end, entry.epoch), _epoch_end(second, second_end, entry.epoch))
     return 0
 
 
-def _end(history: History, end_offset: int, epoch: int) -> int:
-    later = [entry.start_offset for entry in history if entry.epoch > epoch]
-    return min([end_offset, *later[:1]])
+def _epoch_end(history: History, end_offset: int, epoch: int) -> int:
+    """Return the offset at which an epoch ends in a log that ends at `end_offset`."""
+    for entry in history:
+        if entry.epoch > epoch:
+            return min(end_offset, entry.start_offset)
+    return end_offset

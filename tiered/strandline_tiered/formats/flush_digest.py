@@ -39,7 +39,8 @@ def contents_digest(ends: Iterable[tuple[UUID, int, int]], snapshots: Iterable[O
             topics: dict[str, dict[int, CommittedOffset]] = {}
             for where, committed in offsets.items():
                 topics.setdefault(where.topic, {})[where.partition] = committed
-            digests += (offsets_digest(group, encode_topic(*topic)) for topic in topics.items())
+            for topic, by_partition in topics.items():
+                digests.append(offsets_digest(group, encode_topic(topic, by_partition)))
     return format_digest(combine(digests))
 
 

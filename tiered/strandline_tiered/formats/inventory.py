@@ -50,7 +50,8 @@ def highest_keys(keys: Iterable[str]) -> dict[str, str]:
     """Return the highest of these keys in each series. Keys that belong to no series are left out."""
     highest: dict[str, str] = {}
     for key in keys:
-        if (series := series_of(key)) is not None and key > highest.get(series, ""):
+        series = series_of(key)
+        if series is not None and key > highest.get(series, ""):
             highest[series] = key
     return highest
 
@@ -69,7 +70,8 @@ def encode_inventory(cluster_id: UUID, inventory: Inventory) -> bytes:
 
 def decode_inventory(cluster_id: UUID, data: bytes) -> Inventory:
     """Decode an inventory. Raises FormatError or its subclass UnsupportedVersion."""
-    root, fields = root_prefix(cluster_id), envelope.decode(MAGIC, VERSION, data)
+    root = root_prefix(cluster_id)
+    fields = envelope.decode(MAGIC, VERSION, data)
     inventory = Inventory(
         keys=frozenset(root + key for key in fields.texts("keys")),
         tombstones=frozenset(root + key for key in fields.texts("tombstones")),

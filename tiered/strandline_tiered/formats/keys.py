@@ -81,9 +81,9 @@ class SegmentName(NamedTuple):
     @property
     def newest_ms(self) -> int | None:
         """The time from which the object ages, or None if `with_newest_ms` did not create its name."""
-        return (
-            self.object_id.int >> _UUID_TIME_SHIFT if self.object_id.version == _TIMED_UUID_VERSION else None
-        )
+        if self.object_id.version != _TIMED_UUID_VERSION:
+            return None
+        return self.object_id.int >> _UUID_TIME_SHIFT
 
     def with_newest_ms(self, newest_ms: int) -> SegmentName:
         """Return the name with a version 7 UUID (RFC 9562), which has this time and 74 of the id's random bits."""
@@ -186,7 +186,8 @@ Name: TypeAlias = SegmentName | PageName | ManifestName | ClaimName | OffsetsNam
 
 def parse_name(text: str) -> Name | None:
     """Parse a name relative to a partition's prefix. Return None if it is not recognized."""
-    if (match := _SEGMENT_PATTERN.fullmatch(text)) or (match := _PAGE_PATTERN.fullmatch(text)):
+    match = _SEGMENT_PATTERN.fullmatch(text) or _PAGE_PATTERN.fullmatch(text)
+    if match is not None:
         offset, epoch = int(match["offset"]), int(match["epoch"])
         if offset > MAX_OFFSET or epoch > MAX_EPOCH:
             return None
@@ -194,13 +195,16 @@ def parse_name(text: str) -> Name | None:
         if text.endswith(".seg"):
             return SegmentName(offset, epoch, object_id)
         return PageName(offset, epoch, object_id)
-    if match := _CLAIM_PATTERN.fullmatch(text):
+    match = _CLAIM_PATTERN.fullmatch(text)
+    if match is not None:
         epoch = int(match["epoch"])
         return ClaimName(epoch) if epoch <= MAX_EPOCH else None
-    if match := _MANIFEST_PATTERN.fullmatch(text):
+    match = _MANIFEST_PATTERN.fullmatch(text)
+    if match is not None:
         pair = _versioned(match)
         return ManifestName(*pair) if pair is not None else None
-    if match := _OFFSETS_PATTERN.fullmatch(text):
+    match = _OFFSETS_PATTERN.fullmatch(text)
+    if match is not None:
         pair = _versioned(match)
         return OffsetsName(*pair) if pair is not None else None
     return None
@@ -214,6 +218,7 @@ def parse_topic_manifest_name(text: str) -> TopicManifestName | None:
 
 
 def _versioned(match: re.Match[str]) -> tuple[int, int] | None:
+    """Return the epoch and the sequence in a match, or None if either is out of range."""
     epoch, sequence = int(match["epoch"]), int(match["sequence"])
     return (epoch, sequence) if epoch <= MAX_EPOCH and sequence <= MAX_SEQUENCE else None
 
@@ -250,7 +255,7 @@ class PartitionKeys(NamedTuple):
     @property
     def prefix(self) -> str:
         """The prefix of every key of this partition."""
-        return f"{TopicKeys(*self[:3]).prefix}{self.partition}/"
+        return f"{TopicKeys(self.cluster_id, self.topic, self.topic_id).prefix}{self.partition}/"
 
     def key(self, name: Name) -> str:
         """Return the key of a name in this partition."""
@@ -304,7 +309,10 @@ def records_prefix(cluster_id: UUID) -> str:
 def parse_record_key(key: str) -> tuple[UUID, RecordName] | None:
     """Return the cluster id and the name of a cluster record, or None for any other key."""
     match = _RECORD_PATTERN.fullmatch(key)
-    if match is None or (pair := _versioned(match)) is None:
+    if match is None:
+        return None
+    pair = _versioned(match)
+    if pair is None:
         return None
     return UUID(match["cluster"]), RecordName(*pair)
 

@@ -110,7 +110,7 @@ class PageRef:
 
     def holds(self, entries: Sequence[Entry]) -> bool:
         """Whether the entries match this page's range and totals."""
-        return bool(entries) and _sums(entries) == (
+        return bool(entries) and _totals_of(entries) == _PageTotals(
             self.start_offset,
             self.end_offset,
             self.count,
@@ -166,9 +166,9 @@ class Manifest:
     @property
     def object_bytes(self) -> int:
         """The size of all referenced objects, which determines the storage cost."""
-        return sum(part.object_bytes for part in self.parts) + sum(
-            part.page_bytes for part in self.parts if isinstance(part, PageRef)
-        )
+        segment_bytes = sum(part.object_bytes for part in self.parts)
+        page_bytes = sum(part.page_bytes for part in self.parts if isinstance(part, PageRef))
+        return segment_bytes + page_bytes
 
     @property
     def entry_count(self) -> int:
@@ -207,8 +207,8 @@ PartT = TypeVar("PartT", Entry, Part)
 def find_in(parts: tuple[PartT, ...], offset: int) -> PartT | None:
     """Return the manifest part or page entry that contains `offset`."""
     after = bisect_right(parts, offset, key=lambda part: part.start_offset)
-    found = parts[after - 1] if after else None
-    return found if found is not None and offset < found.end_offset else None
+    candidate = parts[after - 1] if after else None
+    return candidate if candidate is not None and offset < candidate.end_offset else None
 
 
 def empty_manifest(topic_id: UUID, partition: int, log_start: int) -> Manifest:
@@ -228,12 +228,23 @@ def page_ref(entries: Sequence[Entry], name: PageName, page_bytes: int, checksum
     """Return the reference to a page of these entries. Raises ValueError if there are none."""
     if not entries:
         raise ValueError("the page has no entries")
-    start, end, count, size, object_bytes, max_timestamp = _sums(entries)
+    start, end, count, size, object_bytes, max_timestamp = _totals_of(entries)
     return PageRef(start, end, name, count, size, object_bytes, max_timestamp, page_bytes, checksum)
 
 
-def _sums(entries: Sequence[Entry]) -> tuple[int, int, int, int, int, int]:
-    return (
+class _PageTotals(NamedTuple):
+    """The fields of a `PageRef` that follow from its entries."""
+
+    start_offset: int
+    end_offset: int
+    entry_count: int
+    size: int
+    object_bytes: int
+    max_timestamp: int
+
+
+def _totals_of(entries: Sequence[Entry]) -> _PageTotals:
+    return _PageTotals(
         entries[0].start_offset,
         entries[-1].end_offset,
         len(entries),
@@ -264,7 +275,10 @@ def check(manifest: Manifest) -> None:
 def check_sequence(parts: Sequence[Part], log_start: int) -> None:
     """Raise ValueError if the parts overlap, are out of order, or leave a gap above the log start."""
     for before, part in pairwise(parts):
-        if before.end_offset != part.start_offset and not before.end_offset < part.start_offset <= log_start:
+        if before.end_offset == part.start_offset:
+            continue
+        is_gap_below_log_start = before.end_offset < part.start_offset <= log_start
+        if not is_gap_below_log_start:
             raise ValueError(f"{part.name} begins at {part.start_offset}, after {before.end_offset}")
 
 
@@ -374,7 +388,7 @@ def apply(manifest: Manifest, event: Event) -> Manifest:
         case Spilled(page):
             first = _position_of(manifest, page.start_offset)
             after = first + page.count
-            if not page.holds(_entries(manifest.parts[first:after])):
+            if not page.holds(_trailing_entries(manifest.parts[first:after])):
                 raise ValueError(f"{page.name} does not hold the {page.count} entries that it replaces")
             return replace(manifest, parts=(*manifest.parts[:first], page, *manifest.parts[after:]))
         case Unspilled(entries):
@@ -406,24 +420,29 @@ def _replaced(manifest: Manifest, event: Replaced) -> Manifest:
     if end < manifest.end_offset or (not kept and start > manifest.log_start):
         raise ValueError(f"[{start}, {end}) omits records of {manifest.name}")
     check_sequence((*kept[-1:], *event.entries), manifest.log_start)
-    copied_at_ms = event.whole_at_ms if manifest.compacted else None
+    copied_at_ms = manifest.copied_at_ms
+    if manifest.compacted and event.whole_at_ms is not None:
+        copied_at_ms = event.whole_at_ms
     return replace(
         manifest,
         parts=(*kept, *event.entries),
         end_offset=end,
         epochs=extended(manifest.epochs, event.epochs, end),
-        copied_at_ms=manifest.copied_at_ms if copied_at_ms is None else copied_at_ms,
+        copied_at_ms=copied_at_ms,
     )
 
 
 def _mended(manifest: Manifest, event: Mended) -> Manifest:
-    old, new, at = event.old, event.parts, manifest.parts.index(event.old)
-    if not old.start_offset <= new[0].start_offset <= max(old.start_offset, manifest.log_start):
+    old, new = event.old, event.parts
+    index = manifest.parts.index(old)
+    # The new parts may omit the records below the log start.
+    latest_start = max(old.start_offset, manifest.log_start)
+    if not old.start_offset <= new[0].start_offset <= latest_start:
         raise ValueError(f"{new[0].name} does not begin where {old.name} does")
     if new[-1].end_offset != old.end_offset:
         raise ValueError(f"{new[-1].name} does not end where {old.name} does")
     check_sequence(new, manifest.log_start)
-    return replace(manifest, parts=(*manifest.parts[:at], *new, *manifest.parts[at + 1 :]))
+    return replace(manifest, parts=(*manifest.parts[:index], *new, *manifest.parts[index + 1 :]))
 
 
 def parts_above(manifest: Manifest, offset: int) -> tuple[Part, ...]:
@@ -447,13 +466,13 @@ def spillable(manifest: Manifest, tail: int = TAIL_ENTRIES, count: int = PAGE_EN
     These are the oldest `count` entries after the last page, once there are more than `tail`. If there is no page yet,
     the first `count` entries stay inline, because retention reaches them next and would have to load them again.
     """
-    after = _entries(manifest.parts)
+    candidates = _trailing_entries(manifest.parts)
     if not any(isinstance(part, PageRef) for part in manifest.parts):
-        after = after[count:]
-    return after[:count] if len(after) > tail else ()
+        candidates = candidates[count:]
+    return candidates[:count] if len(candidates) > tail else ()
 
 
-def _entries(parts: tuple[Part, ...]) -> tuple[Entry, ...]:
+def _trailing_entries(parts: tuple[Part, ...]) -> tuple[Entry, ...]:
     """Return the entries after the last page."""
     entries: list[Entry] = []
     for part in reversed(parts):
@@ -500,18 +519,21 @@ def remote_retention(
     """
     log_start = manifest.log_start
     parts = [part for part in manifest.parts if part.end_offset > log_start]
-    excess = 0
-    if policy.retention_bytes >= 0:
-        excess = sum(part.size for part in parts) + local_only_bytes - policy.retention_bytes
+    has_size_limit = policy.retention_bytes >= 0
+    excess_bytes = 0
+    if has_size_limit:
+        excess_bytes = sum(part.size for part in parts) + local_only_bytes - policy.retention_bytes
     for part in parts:
-        too_much = policy.retention_bytes >= 0 and excess >= part.size
-        if not too_much and not _is_old(newest_ms(part), now_ms, policy.retention_ms):
-            is_first = part is manifest.parts[0]
-            if isinstance(part, PageRef) and is_first and (excess > 0 or policy.retention_ms >= 0):
-                return RemotePlan(log_start, part)
-            break
-        excess -= part.size
-        log_start = part.end_offset
+        exceeds_size = has_size_limit and excess_bytes >= part.size
+        if exceeds_size or _is_old(newest_ms(part), now_ms, policy.retention_ms):
+            excess_bytes -= part.size
+            log_start = part.end_offset
+            continue
+        # This part must be kept. If it is a page, its first entries may still have expired, which only they can show.
+        may_hold_expired_entries = excess_bytes > 0 or policy.retention_ms >= 0
+        if isinstance(part, PageRef) and part is manifest.parts[0] and may_hold_expired_entries:
+            return RemotePlan(log_start, needs_page=part)
+        break
     return RemotePlan(log_start)
 
 

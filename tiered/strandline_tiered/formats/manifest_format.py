@@ -94,10 +94,11 @@ def decode_manifest(data: bytes) -> Manifest:
     """Decode a manifest. Raises FormatError or its subclass UnsupportedVersion."""
     reader = _Reader(unseal(MANIFEST_MAGIC, COMPACTED_VERSION, data))
     try:
-        topic_id, partition, epoch, sequence, *offsets, origins, epochs, parts = reader.unpack(_MANIFEST)
+        header = reader.unpack(_MANIFEST)
+        topic_id, partition, epoch, sequence, *offsets, origin_count, epoch_count, part_count = header
         log_start, end_offset, high_watermark, written_at_ms = offsets
-        reader.read_origins(origins)
-        history = tuple([EpochStart(*reader.unpack(_EPOCH)) for _ in reader.counted(epochs, _EPOCH)])
+        reader.read_origins(origin_count)
+        history = tuple([EpochStart(*reader.unpack(_EPOCH)) for _ in reader.counted(epoch_count, _EPOCH)])
         manifest = Manifest(
             UUID(bytes=topic_id),
             partition,
@@ -107,7 +108,7 @@ def decode_manifest(data: bytes) -> Manifest:
             high_watermark=high_watermark,
             written_at_ms=written_at_ms,
             epochs=history,
-            parts=tuple([_decode_part(reader) for _ in reader.counted(parts, _PAGE_REF)]),
+            parts=tuple([_decode_part(reader) for _ in reader.counted(part_count, _PAGE_REF)]),
         )
         if version_of(data) == COMPACTED_VERSION:
             manifest = replace(manifest, compacted=True, copied_at_ms=reader.unpack(_TIME)[0])
@@ -133,8 +134,8 @@ def decode_page(data: bytes) -> tuple[Entry, ...]:
     """Decode a page. Raises FormatError. Use `load_page` to also check it against its reference."""
     reader = _Reader(unseal(PAGE_MAGIC, VERSION, data))
     try:
-        origins, count = reader.unpack(_PAGE)
-        reader.read_origins(origins)
+        origin_count, count = reader.unpack(_PAGE)
+        reader.read_origins(origin_count)
         entries = tuple([_decode_entry(reader) for _ in reader.counted(count, _ENTRY)])
         reader.end()
         _check_page(entries)
@@ -231,7 +232,8 @@ class _Reader:
         self._data = data
         self._position = 0
         self._origins = [""]
-        self._used = 0
+        # The highest origin number that a part has used so far.
+        self._highest_origin = 0
 
     def unpack(self, layout: struct.Struct) -> tuple[Any, ...]:
         return layout.unpack(self._take(layout.size))
@@ -255,17 +257,18 @@ class _Reader:
 
     def origin(self, number: int) -> str:
         """Return the origin with this number. Origins must be numbered in order of first use."""
-        if number > self._used + 1 or number >= len(self._origins):
+        if number > self._highest_origin + 1 or number >= len(self._origins):
             raise FormatError(f"origin {number} of {len(self._origins) - 1}")
-        self._used = max(self._used, number)
+        self._highest_origin = max(self._highest_origin, number)
         return self._origins[number]
 
     def end(self) -> None:
-        if self._position != len(self._data) or self._used != len(self._origins) - 1:
+        if self._position != len(self._data) or self._highest_origin != len(self._origins) - 1:
             raise FormatError(f"{len(self._data) - self._position} trailing bytes, or an unused origin")
 
     def _take(self, size: int) -> memoryview:
-        start, self._position = self._position, self._position + size
+        start = self._position
+        self._position += size
         if self._position > len(self._data):
             raise FormatError(f"truncated at byte {len(self._data)}, in the field at byte {start}")
         return self._data[start : self._position]
@@ -295,19 +298,21 @@ def _decode_part(reader: _Reader) -> Part:
 
 
 def _decode_entry(reader: _Reader) -> Entry:
-    start, end, base, epoch, object_id, *sizes, first, last, flags, origin = reader.unpack(_ENTRY)
+    start, end, base_offset, epoch, object_id, *sizes, base_timestamp, max_timestamp, flags, origin = (
+        reader.unpack(_ENTRY)
+    )
     object_bytes, log_bytes, start_position = sizes
     if flags & ~_ABORTED_TRANSACTIONS:
         raise FormatError(f"unknown flags {flags:#x}")
     return Entry(
         start_offset=start,
         end_offset=end,
-        name=SegmentName(base, _not_negative(epoch), UUID(bytes=object_id)),
+        name=SegmentName(base_offset, _not_negative(epoch), UUID(bytes=object_id)),
         object_bytes=object_bytes,
         log_bytes=log_bytes,
         start_position=start_position,
-        base_timestamp=first,
-        max_timestamp=last,
+        base_timestamp=base_timestamp,
+        max_timestamp=max_timestamp,
         has_aborted_transactions=bool(flags & _ABORTED_TRANSACTIONS),
         origin=reader.origin(origin),
     )

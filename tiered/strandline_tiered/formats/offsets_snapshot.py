@@ -86,6 +86,7 @@ def encode_offsets(snapshot: OffsetsSnapshot) -> bytes:
 
 def encode_topic(topic: str, offsets: Mapping[int, CommittedOffset]) -> bytes:
     """Encode a group's offsets in one topic, for `OffsetsEncoder.add_group`."""
+    # Each offset is an array of the fields of `CommittedOffset`. The last field, the topic id, becomes a string.
     partitions = {
         str(partition): [*committed[:-1], None if committed.topic_id is None else str(committed.topic_id)]
         for partition, committed in offsets.items()
@@ -101,8 +102,8 @@ class OffsetsEncoder:
 
     def __init__(self, partition: int, name: OffsetsName, end_offset: int, *, written_at_ms: int) -> None:
         """See `OffsetsSnapshot`."""
-        self._open = bytearray(b'{"endOffset":%d,"groups":{' % end_offset)
-        self._end = b'},"leaderEpoch":%d,"partition":%d,"sequence":%d,"writtenAtMs":%d}' % (
+        self._open_part = bytearray(b'{"endOffset":%d,"groups":{' % end_offset)
+        self._trailer = b'},"leaderEpoch":%d,"partition":%d,"sequence":%d,"writtenAtMs":%d}' % (
             name.leader_epoch,
             partition,
             name.sequence,
@@ -115,19 +116,19 @@ class OffsetsEncoder:
         """Add a group with the results of `encode_topic`. Groups and topics must be added in ascending order."""
         head = b"%s%s:{" % (b"" if self._is_first else b",", orjson.dumps(group))
         self._is_first = False
-        self._open += head + b",".join(topics) + b"}"
-        if len(self._open) >= _PART_BYTES:
+        self._open_part += head + b",".join(topics) + b"}"
+        if len(self._open_part) >= _PART_BYTES:
             self._close_part()
 
     def finish(self) -> tuple[bytes, ...]:
         """Return the object in parts."""
-        self._open += self._end
+        self._open_part += self._trailer
         self._close_part()
         return header_of(MAGIC, VERSION, self._parts), *self._parts
 
     def _close_part(self) -> None:
-        self._parts.append(bytes(self._open))
-        self._open.clear()
+        self._parts.append(bytes(self._open_part))
+        self._open_part.clear()
 
 
 def decode_offsets(data: bytes) -> OffsetsSnapshot:
@@ -153,8 +154,8 @@ def decode_offsets(data: bytes) -> OffsetsSnapshot:
 
 def peek_end_offset(head: bytes) -> int | None:
     """Return the end offset from the first `HEAD_BYTES` of a snapshot, or None. The checksum is not verified."""
-    found = _END_OFFSET.match(head, envelope.HEADER_SIZE)
-    return None if found is None else int(found[1])
+    match = _END_OFFSET.match(head, envelope.HEADER_SIZE)
+    return None if match is None else int(match[1])
 
 
 def _offsets(group: str, topics: object) -> dict[TopicPartition, CommittedOffset]:

@@ -140,11 +140,15 @@ def encode_part(
     """
     topics: dict[str, list[Any]] = {}
     for (topic_id, index), cut in cuts.items():
-        row = [index, cut.end_offset, list(cut.manifest or ()), list(map(list, cut.open_transactions))]
+        manifest = [] if cut.manifest is None else list(cut.manifest)
+        transactions = [list(transaction) for transaction in cut.open_transactions]
+        row = [index, cut.end_offset, manifest, transactions]
         topics.setdefault(str(topic_id), []).append(row)
     sizes = [[str(topic_id), sum(map(len, pieces))] for (topic_id, _), pieces in offsets.items()]
     head = orjson.dumps({"cuts": topics, "offsets": sizes, "previous": list(previous), **name._asdict()})
-    body = (_LENGTH.pack(len(head)), head, *(piece for pieces in offsets.values() for piece in pieces))
+    body = [_LENGTH.pack(len(head)), head]
+    for pieces in offsets.values():
+        body.extend(pieces)
     return envelope.header_of(PART_MAGIC, VERSION, body), *body
 
 
@@ -198,13 +202,11 @@ async def load_newest_point(store: ObjectStore, cluster_id: UUID) -> Point | Non
     Raises FormatError if it is unreadable or lost. There is no fallback to a lower point, because its objects may be
     deleted. Also raises Rejected, Unavailable.
     """
-    found = await load_newest(
-        store, points_prefix(cluster_id), lambda key: parse_point_key(key) if key.endswith(".point") else None
-    )
-    if found is None:
+    newest = await load_newest(store, points_prefix(cluster_id), _name_if_point)
+    if newest is None:
         await _check_no_point_is_lost(store, cluster_id)
         return None
-    name, key, data = found
+    name, key, data = newest
     try:
         point = decode_point(data)
         if point.name != name:
@@ -214,13 +216,19 @@ async def load_newest_point(store: ObjectStore, cluster_id: UUID) -> Point | Non
     return point
 
 
+def _name_if_point(key: str) -> PointName | None:
+    """Return the name in the key of a point, or None for any other key, including that of a part."""
+    return parse_point_key(key) if key.endswith(".point") else None
+
+
 async def _check_no_point_is_lost(store: ObjectStore, cluster_id: UUID) -> None:
     """Raise FormatError if there is no point although a part names one."""
     prefix = points_prefix(cluster_id)
     keys = [info.key async for info in store.list(prefix) if parse_point_key(info.key)]
     if not keys or any(key.endswith(".point") for key in keys):
         return
-    # A point's own parts name its predecessor. The first point has none, and is named by a later part.
+    # Each part names the point before its own. The parts of the very first point name none, so the newest part is read
+    # as well as the oldest.
     for key in dict.fromkeys((keys[0], keys[-1])):
         try:
             fields, _ = _head_of(envelope.unseal(PART_MAGIC, VERSION, await store.get(key)))
@@ -248,5 +256,9 @@ async def load_parts(store: ObjectStore, cluster_id: UUID, point: Point) -> Part
 
 async def collect_points(store: ObjectStore, cluster_id: UUID, stored: PointName) -> None:
     """Delete the points and parts below `stored`. Raises Rejected, Unavailable."""
-    keys = [info.key async for info in store.list(points_prefix(cluster_id))]
-    await delete_all(store, [key for key in keys if (parse_point_key(key) or stored) < stored])
+    obsolete_keys: list[str] = []
+    async for info in store.list(points_prefix(cluster_id)):
+        name = parse_point_key(info.key)
+        if name is not None and name < stored:
+            obsolete_keys.append(info.key)
+    await delete_all(store, obsolete_keys)

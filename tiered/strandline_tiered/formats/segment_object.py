@@ -41,6 +41,8 @@ _HEAD = struct.Struct(">16siiqqqqQI")
 _SECTION = struct.Struct(">QI")
 _END = struct.Struct(">IHH8s")
 _SECTIONS = 6
+# The positions of the sections in the tail. The last section has the producers.
+_BLOCK_CHECKSUMS, _OFFSET_INDEX, _TIME_INDEX, _ABORTED, _EPOCHS = range(5)
 FOOTER_BYTES = _HEAD.size + _SECTIONS * _SECTION.size + _END.size
 
 _PARSED_TAIL_BYTES = 4096
@@ -114,16 +116,19 @@ class ChecksummedLog:
 
     def read(self, start: int, length: int) -> bytes | memoryview:
         """See `Source.read`."""
-        first, after = start // PIECE_BYTES, -(-(start + length) // PIECE_BYTES)
-        begin = first * PIECE_BYTES
-        data = memoryview(read_exactly(self._log, begin, min(after * PIECE_BYTES, self.size) - begin))
-        for number in range(first, after):
-            at = number * PIECE_BYTES - begin
+        # Checksums cover whole pieces, so the range is widened to piece boundaries.
+        first_piece = start // PIECE_BYTES
+        end_piece = _divide_rounding_up(start + length, PIECE_BYTES)
+        data_start = first_piece * PIECE_BYTES
+        data_end = min(end_piece * PIECE_BYTES, self.size)
+        data = memoryview(read_exactly(self._log, data_start, data_end - data_start))
+        for number in range(first_piece, end_piece):
+            at = number * PIECE_BYTES - data_start
             if crc32c(data[at : at + PIECE_BYTES], self._state_before(number)) != self._states[number]:
                 raise OSError(
-                    errno.EIO, f"the log has changed near byte {begin + at} since it was first read"
+                    errno.EIO, f"the log has changed near byte {data_start + at} since it was first read"
                 )
-        return data[start - begin : start - begin + length]
+        return data[start - data_start : start - data_start + length]
 
 
 class SegmentObject:
@@ -144,6 +149,10 @@ class SegmentObject:
             return self._log.read(start, length)
         rest = self._tail.read(max(0, start - self.log_bytes), length - from_log)
         return b"".join((self._log.read(start, from_log), rest)) if from_log else rest
+
+
+def _divide_rounding_up(value: int, unit: int) -> int:
+    return -(-value // unit)
 
 
 def build(info: SegmentInfo, log: Source, companions: Companions) -> SegmentObject:
@@ -181,19 +190,24 @@ def indexes_of(
 
 def indexes_below(companions: Companions, offsets: int) -> tuple[bytes, bytes, int]:
     """Return the indexes for an object with only the first `offsets` offsets, and their largest timestamp or -1."""
-    by_offset = [entry for entry in _OFFSET_ENTRY.iter_unpack(companions.offset_index) if entry[0] < offsets]
-    by_time = [entry for entry in _TIME_ENTRY.iter_unpack(companions.time_index) if entry[1] < offsets]
+    positions = [
+        at for relative, at in _OFFSET_ENTRY.iter_unpack(companions.offset_index) if relative < offsets
+    ]
+    timestamps = [
+        time for time, relative in _TIME_ENTRY.iter_unpack(companions.time_index) if relative < offsets
+    ]
     return (
-        companions.offset_index[: len(by_offset) * _OFFSET_ENTRY.size],
-        companions.time_index[: len(by_time) * _TIME_ENTRY.size],
-        by_time[-1][0] if by_time else -1,
+        companions.offset_index[: len(positions) * _OFFSET_ENTRY.size],
+        companions.time_index[: len(timestamps) * _TIME_ENTRY.size],
+        timestamps[-1] if timestamps else -1,
     )
 
 
 def object_bytes_of(log_bytes: int, companions: Companions) -> int:
     """Return the size of the object that `build` returns."""
     offset_index, time_index, aborted, epochs, producers = companions
-    fixed_bytes = -(-log_bytes // BLOCK_BYTES) * _CHECKSUM.size + len(epochs) * _EPOCH.size + FOOTER_BYTES
+    block_count = _divide_rounding_up(log_bytes, BLOCK_BYTES)
+    fixed_bytes = block_count * _CHECKSUM.size + len(epochs) * _EPOCH.size + FOOTER_BYTES
     return log_bytes + fixed_bytes + sum(map(len, (offset_index, time_index, aborted, producers)))
 
 
@@ -215,7 +229,7 @@ class Footer:
     @property
     def has_aborted(self) -> bool:
         """Whether any aborted transaction overlaps the segment."""
-        start, end, _ = self.section_ranges[3]
+        start, end, _ = self.section_ranges[_ABORTED]
         return end > start
 
 
@@ -243,10 +257,13 @@ def parse_footer(data: Buffer, object_bytes: int) -> Footer:
         position += section_bytes
     if position + FOOTER_BYTES != object_bytes:
         raise FormatError(f"sections end at {position}, the object has {object_bytes} bytes")
-    blocks = ranges[0][1] - ranges[0][0]
-    if block_bytes == 0 or blocks != -(-log_bytes // block_bytes) * _CHECKSUM.size:
+    checksums_start, checksums_end, _ = ranges[_BLOCK_CHECKSUMS]
+    checksum_bytes = checksums_end - checksums_start
+    if block_bytes == 0 or checksum_bytes != _divide_rounding_up(log_bytes, block_bytes) * _CHECKSUM.size:
         raise FormatError("the number of checksums differs from the number of blocks")
-    for (start, end, _), size in zip(ranges[1:], (8, 12, ABORTED_ENTRY_BYTES, _EPOCH.size, 1), strict=True):
+    # Each remaining section consists of whole entries. The producer snapshot may have any length.
+    entry_sizes = (_OFFSET_ENTRY.size, _TIME_ENTRY.size, ABORTED_ENTRY_BYTES, _EPOCH.size, 1)
+    for (start, end, _), size in zip(ranges[1:], entry_sizes, strict=True):
         if (end - start) % size:
             raise FormatError(f"a section has {end - start} bytes, which is not a multiple of {size}")
     return Footer(SegmentInfo(UUID(bytes=topic_id), *numbers), log_bytes, block_bytes, tuple(ranges))
@@ -272,7 +289,7 @@ class Tail:
     @property
     def aborted_transactions(self) -> memoryview:
         """See `Companions.aborted_transactions`."""
-        return self._sections[3]
+        return self._sections[_ABORTED]
 
     def summary(self) -> Tail:
         """Return a copy with only the checksums and the aborted transactions, which is all that a scan needs."""
@@ -283,7 +300,7 @@ class Tail:
 
     def offset_entry(self, offset: int) -> tuple[int, int] | None:
         """Return (last offset, position) of the last indexed batch that ends at or below `offset`, if there is one."""
-        base, index = self.footer.info.base_offset, self._sections[1]
+        base, index = self.footer.info.base_offset, self._sections[_OFFSET_INDEX]
         entries = range(len(index) // _OFFSET_ENTRY.size)
         count = bisect_right(entries, offset - base, key=_field(_OFFSET_ENTRY, index, 0))
         if count == 0:
@@ -293,7 +310,7 @@ class Tail:
 
     def time_entry(self, timestamp: int) -> tuple[int, int] | None:
         """Return (largest timestamp, last offset) of the last indexed batch that is older than `timestamp` (ms)."""
-        index = self._sections[2]
+        index = self._sections[_TIME_INDEX]
         entries = range(len(index) // _TIME_ENTRY.size)
         count = bisect_left(entries, timestamp, key=_field(_TIME_ENTRY, index, 0))
         if count == 0:
@@ -304,9 +321,11 @@ class Tail:
     def index_entries(self) -> tuple[Iterator[tuple[int, int]], Iterator[tuple[int, int]]]:
         """Return all entries of both indexes, in the forms of `offset_entry` and `time_entry`."""
         base = self.footer.info.base_offset
+        offset_entries = _OFFSET_ENTRY.iter_unpack(self._sections[_OFFSET_INDEX])
+        time_entries = _TIME_ENTRY.iter_unpack(self._sections[_TIME_INDEX])
         return (
-            ((base + relative, at) for relative, at in _OFFSET_ENTRY.iter_unpack(self._sections[1])),
-            ((time, base + relative) for time, relative in _TIME_ENTRY.iter_unpack(self._sections[2])),
+            ((base + relative, at) for relative, at in offset_entries),
+            ((time, base + relative) for time, relative in time_entries),
         )
 
     def position_of(self, offset: int) -> int:
@@ -328,17 +347,19 @@ class Tail:
         view = memoryview(data)
         if start + len(view) > log_bytes:
             raise FormatError(f"bytes up to {start + len(view)} of a log of {log_bytes}")
-        first = -(-start // block_bytes)
-        for block in range(first, len(self._sections[0]) // _CHECKSUM.size):
+        first = -(-start // block_bytes)  # Rounds up, to the first block that begins within `data`.
+        for block in range(first, len(self._sections[_BLOCK_CHECKSUMS]) // _CHECKSUM.size):
             begin, end = block * block_bytes, min((block + 1) * block_bytes, log_bytes)
             if end > start + len(view):
                 return
-            (expected,) = _CHECKSUM.unpack_from(self._sections[0], block * _CHECKSUM.size)
+            (expected,) = _CHECKSUM.unpack_from(self._sections[_BLOCK_CHECKSUMS], block * _CHECKSUM.size)
             if crc32c(view[begin - start : end - start]) != expected:
                 raise FormatError(f"the log's bytes [{begin}, {end}) fail their checksum")
 
 
 def _field(entry: struct.Struct, index: memoryview, field: int) -> Callable[[int], int]:
+    """Return a function that reads one field of the n-th entry of an index, as the key of a binary search."""
+
     def read(number: int) -> int:
         value: int = entry.unpack_from(index, number * entry.size)[field]
         return value
@@ -357,7 +378,7 @@ def parse_tail(data: Buffer, object_bytes: int) -> Tail:
     for section, (start, _, checksum) in zip(sections, footer.section_ranges, strict=True):
         if crc32c(section) != checksum:
             raise FormatError(f"the section at {start} fails its checksum")
-    _history(sections[4])
+    _history(sections[_EPOCHS])  # Only validates the epochs.
     return Tail(footer, sections, len(data))
 
 

@@ -1,4 +1,8 @@
-"""The metadata of a share group's start offset in a snapshot: the delivery state of later records, and leader epochs."""
+"""The metadata of a share group's start offset in a snapshot: the delivery state of later records, and leader epochs.
+
+The metadata is a list of words. `10-14:2:1` is a range: offsets 10 to 14 are in delivery state 2, and were delivered once.
+`3@12` says that leader epoch 3 begins at offset 12.
+"""
 
 from __future__ import annotations
 
@@ -25,10 +29,15 @@ def decode_ranges(metadata: str) -> tuple[list[Range], list[tuple[int, int]]]:
     """Return the ranges and the leader epochs in an offset's metadata. Raises FormatError."""
     ranges, epochs = [], []
     for text in metadata.split():
-        if match := _RANGE.fullmatch(text):
-            ranges.append((int(match[1]), int(match[2]), int(match[3]), int(match[4])))
-        elif match := _EPOCH.fullmatch(text):
-            epochs.append((int(match[1]), int(match[2])))
+        range_match = _RANGE.fullmatch(text)
+        if range_match is not None:
+            first, last, state, count = map(int, range_match.groups())
+            ranges.append((first, last, state, count))
+            continue
+        epoch_match = _EPOCH.fullmatch(text)
+        if epoch_match is not None:
+            epoch, start_offset = map(int, epoch_match.groups())
+            epochs.append((epoch, start_offset))
         else:
             raise FormatError(f"SLGO: {text[:60]!r} is neither a range nor an epoch of a share partition")
     return ranges, epochs

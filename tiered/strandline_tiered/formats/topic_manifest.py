@@ -103,9 +103,11 @@ def decode_topic_manifest(data: bytes) -> TopicManifest:
     return manifest
 
 
-def same_definition(one: TopicManifest, other: TopicManifest) -> bool:
+def same_definition(first: TopicManifest, second: TopicManifest) -> bool:
     """Whether two manifests are equal apart from their name, topic epoch and write time."""
-    return one == replace(other, name=one.name, topic_epoch=one.topic_epoch, written_at_ms=one.written_at_ms)
+    return first == replace(
+        second, name=first.name, topic_epoch=first.topic_epoch, written_at_ms=first.written_at_ms
+    )
 
 
 def final_tombstone(topic: TopicKeys) -> TopicManifest:
@@ -127,5 +129,12 @@ def final_tombstone(topic: TopicKeys) -> TopicManifest:
 
 def swept(topic: TopicKeys, keys: Iterable[str]) -> list[str]:
     """Return the keys of a purged topic that a sweep deletes: all except the final tombstone."""
-    last = topic.key(FINAL)
-    return [key for key in keys if key != last and (parsed := parse_key(key)) and parsed.topic == topic]
+    tombstone_key = topic.key(FINAL)
+    obsolete: list[str] = []
+    for key in keys:
+        if key == tombstone_key:
+            continue
+        parsed = parse_key(key)
+        if parsed is not None and parsed.topic == topic:
+            obsolete.append(key)
+    return obsolete
