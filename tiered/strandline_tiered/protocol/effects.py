@@ -107,10 +107,10 @@ class BucketEffects:
 
     async def _list(self, below: str, after: str = "") -> tuple[Name, ...]:
         keys = self._keys
-        found = [
+        names = [
             keys.parse(info.key) async for info in self._store.list(f"{keys.prefix}{below}", after=after)
         ]
-        return tuple(name for name in found if name is not None)
+        return tuple(name for name in names if name is not None)
 
     async def _read_manifest(self, effect: ReadManifest, key: str) -> Event:
         try:

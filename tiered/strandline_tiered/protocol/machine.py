@@ -1,8 +1,8 @@
 """The tiering protocol of one leader epoch, as a pure state machine (design 7.3).
 
 Successive leaders own a partition's prefix in turn, even though a deposed leader's requests may land at any later time.
-The interface is `step(state, event, context) -> (state, effects)`. `protocol_messages` defines the events and effects,
-and `protocol_rules` the safety rules that the model checker disables one by one.
+The interface is `step(state, event, context) -> (state, effects)`. `messages` defines the events and effects,
+and `rules` the safety rules that the model checker disables one by one.
 
 1. A new leader first stores its *claim*. Only then does it list the manifests and load the newest one below its epoch.
 2. The leader uploads segments from that manifest's end offset. It writes its own manifests one at a time, each with a
@@ -23,7 +23,9 @@ Without such an election, a mismatch means that the log or the manifest comes fr
 A compacted log is uploaded through `replacement`s instead of step 2, and its local records are never released (design
 7.5). An append and a rewrite may be in progress at the same time, so that a long rewrite does not delay new records.
 
-The *draft* is the content of the next manifest. It is private to the leader until it is published.
+The *draft* is the content of the next manifest. It is private to the leader until it is published. To *spill* is to move
+old entries from the draft into a page, and to *unspill* is to load them back. A *scrub* lists the whole partition and
+deletes the objects that nothing references.
 """
 
 from __future__ import annotations
@@ -190,54 +192,65 @@ class Garbage:
 
 @dataclass(frozen=True, slots=True)
 class ArchiverState:
-    """The tiering state of one partition in one leader epoch.
-
-    - `may_write`: False if the leader resumed its epoch after a clean stop (design 3.3). It then only claims and reads.
-    - `recovering`: the election was unclean or may have lost data, and no leader has recovered since.
-    - `draft`: the content of the next manifest. `is_dirty` is true if it differs from the last one written.
-    - `published`: the newest manifest known to be in the bucket, initially the loaded one. Readers use it.
-    - `confirmed`: the newest manifest of this epoch after which a listing showed no successor.
-    - `loading`, `writing`, `confirming`: the manifest that is being read, stored or checked for a successor.
-    - `sequence`: the highest sequence used so far.
-    - `append`, `rewrite`: the replacements in progress. `retired_pages`: replaced pages whose entries are being read.
-    - `garbage`, `condemned`, `deleting`: objects that await a confirmation, may be deleted, or are being deleted.
-    - `repairing`: the part whose unusable objects are being replaced.
-    - `is_final_copy`: the topic is no longer compacted, and the rewrite in progress began after that change.
-    - `problem`: why the archiver is stuck. `rebuild_from`: the log start of a manifest that may be rebuilt instead.
-    - `mismatch`: set if the archiver is stuck because the log contradicts the manifest `loading`.
-    - `abandoned_below`: the offset below which an administrator deleted the records while the archiver was stuck.
-    """
+    """The tiering state of one partition in one leader epoch."""
 
     topic_id: UUID
     partition: int
     leader_epoch: int
     may_write: bool
+    """False if the leader resumed its epoch after a clean stop (design 3.3). It then only claims and reads."""
     recovering: bool
+    """The election was unclean or may have lost data, and no leader has recovered since."""
     phase: ArchiverPhase
+
     draft: Manifest | None = None
+    """The content of the next manifest."""
     is_dirty: bool = False
+    """The draft differs from the last manifest written, or must be written again."""
     published: Manifest | None = None
+    """The newest manifest known to be in the bucket, initially the loaded one. Readers use it."""
     confirmed: Manifest | None = None
+    """The newest manifest of this epoch after which a listing showed no successor."""
     sequence: int = 0
+    """The highest sequence used so far."""
     loading: ManifestName | None = None
+    """The manifest that is being read."""
     writing: Manifest | None = None
+    """The manifest that is being stored."""
     confirming: Manifest | None = None
+    """The manifest for which a successor check is in progress."""
+
     uploads: tuple[PendingUpload, ...] = ()
+    """The segment uploads that are not in the draft yet, in the order of their offsets."""
     append: Replacement | None = None
+    """The replacement in progress that starts at the draft's end."""
     rewrite: Replacement | None = None
+    """The replacement in progress that starts below the draft's end."""
     retired_pages: tuple[PageRef, ...] = ()
+    """Replaced pages whose entries are being read, because their objects are garbage too."""
     is_spilling: bool = False
     is_unspilling: bool = False
     is_scrubbing: bool = False
+
     garbage: tuple[Garbage, ...] = ()
+    """Unreferenced objects that await the confirmation of a manifest."""
     condemned: tuple[Name, ...] = ()
+    """Objects that may be deleted."""
     deleting: tuple[Name, ...] = ()
+    """The objects of the delete request in progress."""
+
     repairing: Part | None = None
+    """The part whose unusable objects are being replaced."""
     is_final_copy: bool = False
+    """The topic is no longer compacted, and the rewrite in progress began after that change."""
     problem: str = ""
+    """Why the archiver is stuck, or why retention cannot proceed."""
     rebuild_from: int | None = None
+    """Set if the archiver is stuck and may rebuild the manifest. It is the log start of the rebuilt manifest."""
     mismatch: Mismatch | None = None
+    """Set if the archiver is stuck because the log contradicts the manifest `loading`."""
     abandoned_below: int = 0
+    """The offset below which an administrator deleted the records while the archiver was stuck."""
 
     @property
     def tiered_through(self) -> int | None:
@@ -293,9 +306,9 @@ def step(state: ArchiverState, event: Event, context: Context) -> Step:
         if isinstance(effect, ResetLocalLog):
             # The old log is about to be discarded, so the rest of this step must not upload any of it.
             context = replace(context, local=_log_after_reset(effect, context.local))
-    if state.phase is ArchiverPhase.READY and state.may_write:
+    if _is_writer(state):
         # After every event, start whatever work has become possible. The order matters.
-        for move in (
+        for start_work in (
             _record_policy,
             _absorb_uploads,
             _absorb_replacements,
@@ -306,9 +319,14 @@ def step(state: ArchiverState, event: Event, context: Context) -> Step:
             _check_successor,
             _delete,
         ):
-            state, more = move(state, context)
-            effects += more
+            state, new_effects = start_work(state, context)
+            effects += new_effects
     return state, effects
+
+
+def _is_writer(state: ArchiverState) -> bool:
+    """Whether the leader has loaded a manifest and may change the bucket."""
+    return state.phase is ArchiverPhase.READY and state.may_write
 
 
 def _log_after_reset(reset: ResetLocalLog, old: LocalLog) -> LocalLog:
@@ -317,13 +335,9 @@ def _log_after_reset(reset: ResetLocalLog, old: LocalLog) -> LocalLog:
 
 
 def _handle(state: ArchiverState, event: Event, context: Context) -> Step:
+    """Apply one event. The guards discard results that belong to an earlier phase or request."""
     if state.phase in (ArchiverPhase.SUPERSEDED, ArchiverPhase.STUCK):
-        if state.phase is ArchiverPhase.STUCK and isinstance(event, RaiseLogStart):
-            return _abandon_records(state, event.log_start, context)
-        is_replaceable = state.rebuild_from is not None or state.mismatch is Mismatch.DIVERGED
-        if is_replaceable and isinstance(event, ManifestRebuilt):
-            return _rebuilt(state, event.manifest, context)
-        return state, ()
+        return _handle_stopped(state, event, context)
     if isinstance(event, RepairDue | Repaired | MetadataLost):
         return _handle_damage(state, event, context)
     match event:
@@ -352,11 +366,11 @@ def _handle(state: ArchiverState, event: Event, context: Context) -> Step:
             return _with_upload(state, entry), ()
         case RangeUploaded():
             return _with_range(state, event, context.rules), ()
-        case RewriteDue(start_offset) if state.phase is ArchiverPhase.READY and state.may_write:
+        case RewriteDue(start_offset) if _is_writer(state):
             return _begin_rewrite(state, start_offset, context.local), ()
-        case RaiseLogStart(log_start) if state.phase is ArchiverPhase.READY and state.may_write:
+        case RaiseLogStart(log_start) if _is_writer(state):
             return _raise_log_start(state, min(log_start, context.local.high_watermark), context), ()
-        case PageNeeded() if state.phase is ArchiverPhase.READY and state.may_write:
+        case PageNeeded() if _is_writer(state):
             return _need_page(state)
         case PageStored(page):
             return _page_stored(state, page, context), ()
@@ -370,12 +384,11 @@ def _handle(state: ArchiverState, event: Event, context: Context) -> Step:
             return _page_read(state, page, entries, context), ()
         case NotFound(ReadPage(page)):
             # Retention cannot proceed until the page is repaired, but all other work continues.
-            return replace(state, problem=f"{page.name} is missing from the bucket"), (
-                Report(f"{page.name} is missing from the bucket"),
-            )
+            problem = f"{page.name} is missing from the bucket"
+            return replace(state, problem=problem), (Report(problem),)
         case Damaged(ReadPage(page), problem):
             return replace(state, problem=problem), (Report(f"{page.name}: {problem}"),)
-        case ScrubDue() if state.phase is ArchiverPhase.READY and state.may_write and not state.is_scrubbing:
+        case ScrubDue() if _is_writer(state) and not state.is_scrubbing:
             return _scrub(state, context)
         case Deleted(names) if names == state.deleting:
             return replace(state, deleting=()), ()
@@ -383,6 +396,16 @@ def _handle(state: ArchiverState, event: Event, context: Context) -> Step:
             return _failed(state, effect)
         case _:  # LogChanged, and stale results
             return state, ()
+
+
+def _handle_stopped(state: ArchiverState, event: Event, context: Context) -> Step:
+    """Ignore every event, except for the two that can resume a stuck archiver."""
+    if state.phase is ArchiverPhase.STUCK and isinstance(event, RaiseLogStart):
+        return _abandon_records(state, event.log_start, context)
+    is_replaceable = state.rebuild_from is not None or state.mismatch is Mismatch.DIVERGED
+    if is_replaceable and isinstance(event, ManifestRebuilt):
+        return _rebuilt(state, event.manifest, context)
+    return state, ()
 
 
 def _handle_damage(
@@ -404,10 +427,8 @@ def _handle_damage(
             state = replace(state, repairing=None)
             assert state.draft is not None
             if old not in state.draft.parts:
-                return (
-                    state,
-                    (),
-                )  # retention or a rewrite has removed the part, and a scrub collects the new objects
+                # Retention or a rewrite has removed the part. A scrub collects the new objects.
+                return state, ()
             state = replace(
                 state,
                 draft=apply(state.draft, Mended(old, parts)),
@@ -419,6 +440,7 @@ def _handle_damage(
 
 
 def _failed(state: ArchiverState, effect: Effect) -> Step:
+    """Handle an effect that failed. Either repeat it at once, or clear its state so that it can be planned again."""
     match effect:
         case PutClaim() | ListManifests() | ReadManifest() | ReadPage():
             return state, (effect,)
@@ -449,13 +471,13 @@ def _listed(state: ArchiverState, names: tuple[Name, ...], context: Context) -> 
     rules = context.rules
     if state.may_write and rules.is_epoch_used(names, state.leader_epoch):
         return _superseded(state)
-    below = [
+    loadable = [
         name
         for name in names
         if isinstance(name, ManifestName) and rules.is_loadable(name, state.leader_epoch, state.may_write)
     ]
-    if below:
-        loading = max(below)
+    if loadable:
+        loading = max(loadable)
         return replace(state, phase=ArchiverPhase.LOADING, loading=loading), (ReadManifest(loading),)
     if rules.shows_successor(names, state.leader_epoch):
         # The successor may have collected all older manifests, so the bucket must not be treated as empty.
@@ -478,38 +500,39 @@ def _loaded(
             state, f"{manifest.name} belongs to topic id {manifest.topic_id}, partition {manifest.partition}"
         )
     if local.start_offset > max(manifest.upload_from, log_start):
-        ends = (
+        # Some records are neither in the bucket nor in the local log.
+        bucket_summary = (
             f"{manifest.name} ends at {manifest.end_offset}"
             if manifest.parts
             else "the bucket has no records"
         )
-        problem = f"{ends}, the local log begins at {local.start_offset}"
+        problem = f"{bucket_summary}, the local log begins at {local.start_offset}"
         return _stuck(_allow_rebuild(state, max(manifest.log_start, log_start), local), problem)
-    agreed = min(manifest.end_offset, local.end_offset)
+    # The offset up to which the local log and the manifest have the same records.
+    agreed_end = min(manifest.end_offset, local.end_offset)
     if local.start_offset < manifest.end_offset and manifest.epochs:
-        agreed = divergence_offset(manifest.epochs, manifest.end_offset, local.epochs, local.end_offset)
+        agreed_end = divergence_offset(manifest.epochs, manifest.end_offset, local.epochs, local.end_offset)
     effects: tuple[Effect, ...] = ()
-    needs_reset = rules.must_reset_log(agreed, manifest.end_offset)
-    # If the local log ends below the manifest's log start, new records would get offsets that are already deleted.
-    needs_reset = needs_reset or rules.must_reset_log(local.end_offset, manifest.upload_from)
+    needs_reset = rules.must_reset_log(agreed_end, manifest.end_offset)
+    if not needs_reset:
+        # If the local log ends below the manifest's log start, new records would get offsets that are already deleted.
+        needs_reset = rules.must_reset_log(local.end_offset, manifest.upload_from)
     if records_differ and not state.recovering:
         problem = f"{manifest.name} and the local log have different records at the same offsets"
         return _stuck(replace(state, mismatch=Mismatch.DIVERGED), problem)
     if needs_reset and not state.recovering:
-        problem = (
-            f"{manifest.name} ends at {manifest.end_offset}; the local log matches it only up to {agreed}"
-        )
-        if agreed >= manifest.end_offset:
-            problem = f"{manifest.name} has log start {manifest.log_start}; the local log ends at {local.end_offset}"
+        problem = _describe_mismatch(manifest, agreed_end, local)
         if rules.may_replace_manifest(local.is_whole_compacted_log, is_intact=True):
             return _start_new_copy(state, problem, context)
-        return _stuck(replace(state, mismatch=_mismatch(manifest, agreed, context)), problem)
+        return _stuck(replace(state, mismatch=_mismatch(manifest, agreed_end, context)), problem)
     # A compacted log may lack records that were superseded by records which the election has lost.
     is_incomplete = bool(manifest.parts) and local.end_offset < local.compaction.superseded_below
-    if needs_reset or (state.recovering and (is_incomplete or _is_blank(state, manifest, local))):
-        last = manifest.parts[-1] if manifest.parts else None
+    if state.recovering and (needs_reset or is_incomplete or _is_blank(state, manifest, local)):
+        last_part = manifest.parts[-1] if manifest.parts else None
         log_start = max(manifest.log_start, log_start)
-        effects = (ResetLocalLog(max(manifest.upload_from, log_start), log_start, manifest.epochs, last),)
+        effects = (
+            ResetLocalLog(max(manifest.upload_from, log_start), log_start, manifest.epochs, last_part),
+        )
     state = replace(
         state,
         phase=ArchiverPhase.READY,
@@ -522,6 +545,12 @@ def _loaded(
     if state.may_write:
         state = _raise_log_start(state, log_start, context)
     return state, effects
+
+
+def _describe_mismatch(manifest: Manifest, agreed_end: int, local: LocalLog) -> str:
+    if agreed_end >= manifest.end_offset:
+        return f"{manifest.name} has log start {manifest.log_start}; the local log ends at {local.end_offset}"
+    return f"{manifest.name} ends at {manifest.end_offset}; the local log matches it only up to {agreed_end}"
 
 
 def _mismatch(manifest: Manifest, agreed_end: int, context: Context) -> Mismatch:
@@ -610,14 +639,16 @@ def _record_policy(state: ArchiverState, context: Context) -> Step:
         state = replace(state, is_final_copy=False)
     if draft.compacted == is_compacted or (is_compacted and not context.may_mark_compacted):
         return state, ()
-    first = rewrite_starts(draft, local.start_offset, 0)[0]
-    superseded_below = local.compaction.superseded_below
-    if not is_compacted and context.rules.may_hold_removed_records(first, draft.end_offset, superseded_below):
-        if state.rewrite is None and not state.is_spilling:
-            state = replace(state, rewrite=Replacement(first, is_whole=True), is_final_copy=True)
-        return state, ()
-    if not is_compacted and state.append is not None:
-        return state, ()  # the append may have read records before the cleaner removed them
+    if not is_compacted:
+        # The topic has lost `compact`, and the draft is still marked.
+        rewrite_start = rewrite_starts(draft, local.start_offset, 0)[0]
+        superseded_below = local.compaction.superseded_below
+        if context.rules.may_hold_removed_records(rewrite_start, draft.end_offset, superseded_below):
+            if state.rewrite is None and not state.is_spilling:
+                state = replace(state, rewrite=Replacement(rewrite_start, is_whole=True), is_final_copy=True)
+            return state, ()
+        if state.append is not None:
+            return state, ()  # The append may have read records before the cleaner removed them.
     is_dirty = state.is_dirty or bool(draft.parts)
     return replace(state, draft=apply(draft, PolicyChanged(is_compacted)), is_dirty=is_dirty), ()
 
@@ -627,9 +658,13 @@ def _absorb_uploads(state: ArchiverState, context: Context) -> Step:
     assert state.draft is not None
     draft, uploads = state.draft, state.uploads
     obsolete: list[Name] = []
-    while uploads and uploads[0].entry is not None and uploads[0].start_offset <= draft.upload_from:
-        entry, uploads = uploads[0].entry, uploads[1:]
+    while uploads:
+        entry = uploads[0].entry
+        if entry is None or uploads[0].start_offset > draft.upload_from:
+            break  # The upload is still running, or an earlier range is missing.
+        uploads = uploads[1:]
         if entry.end_offset <= draft.upload_from:
+            # The draft no longer needs any record of this upload.
             obsolete.append(entry.name)
         else:
             draft = apply(draft, Uploaded(entry.clipped(draft.upload_from), context.local.epochs))
@@ -644,23 +679,19 @@ def _plan_uploads(state: ArchiverState, context: Context) -> Step:
     local = context.local
     if _needs_replacements(state.draft, local):
         return state, ()
-    end = context.rules.uploadable_end(local.high_watermark, local.last_stable_offset)
+    uploadable_end = context.rules.uploadable_end(local.high_watermark, local.last_stable_offset)
     cursor = state.draft.upload_from
     uploads = list(state.uploads)
     planned: list[Effect] = []
     while True:
-        pending = next(
-            (upload for upload in uploads if upload.start_offset <= cursor < upload.end_offset), None
-        )
+        pending = _upload_at(uploads, cursor)
         if pending is not None:
             cursor = pending.end_offset
             continue
         if len(uploads) >= context.max_uploads:
             break
-        segment = next(
-            (sealed for sealed in local.sealed if sealed.base_offset <= cursor < sealed.end_offset), None
-        )
-        if segment is None or segment.end_offset > end:
+        segment = _segment_at(local.sealed, cursor)
+        if segment is None or segment.end_offset > uploadable_end:
             break
         uploads.append(PendingUpload(cursor, segment.end_offset))
         planned.append(Upload(cursor, segment))
@@ -670,22 +701,35 @@ def _plan_uploads(state: ArchiverState, context: Context) -> Step:
     return replace(state, uploads=tuple(uploads)), tuple(planned)
 
 
+def _upload_at(uploads: Sequence[PendingUpload], offset: int) -> PendingUpload | None:
+    for upload in uploads:
+        if upload.start_offset <= offset < upload.end_offset:
+            return upload
+    return None
+
+
+def _segment_at(segments: Sequence[SealedSegment], offset: int) -> SealedSegment | None:
+    for segment in segments:
+        if segment.base_offset <= offset < segment.end_offset:
+            return segment
+    return None
+
+
 def _with_upload(state: ArchiverState, entry: Entry) -> ArchiverState:
     """Record that an upload has finished."""
-    return replace(
-        state,
-        uploads=tuple(
-            replace(pending, entry=entry)
-            if (pending.start_offset, pending.end_offset) == (entry.start_offset, entry.end_offset)
-            else pending
-            for pending in state.uploads
-        ),
-    )
+    uploads = list(state.uploads)
+    for index, pending in enumerate(state.uploads):
+        if (pending.start_offset, pending.end_offset) == (entry.start_offset, entry.end_offset):
+            uploads[index] = replace(pending, entry=entry)
+    return replace(state, uploads=tuple(uploads))
 
 
 def _needs_replacements(draft: Manifest, local: LocalLog) -> bool:
     """Whether the cleaner may change, or has changed, the records that are not uploaded yet."""
-    return local.is_compacted or draft.compacted or max(local.compaction[:2]) > draft.upload_from
+    if local.is_compacted or draft.compacted:
+        return True
+    cleaned_below = max(local.compaction.superseded_below, local.compaction.removed_below)
+    return cleaned_below > draft.upload_from
 
 
 def _replacement_of(state: ArchiverState, effect: UploadRange) -> Replacement:
@@ -733,11 +777,11 @@ def _absorb_replacements(state: ArchiverState, context: Context) -> Step:
         if is_overtaken or is_offloaded:
             state = _with_garbage(state, [entry.name for entry in replacement.entries], context.rules)
         elif replacement.is_complete(draft, context.rules):
-            state, more = _replace_suffix(state, replacement, context)
+            state, page_reads = _replace_suffix(state, replacement, context)
             if is_rewrite and state.is_final_copy:
                 assert state.draft is not None
                 state = replace(state, draft=apply(state.draft, PolicyChanged(compacted=False)))
-            effects += more
+            effects += page_reads
         else:
             continue
         state = _with_replacement(state, None, is_rewrite=is_rewrite)
@@ -748,9 +792,10 @@ def _replace_suffix(state: ArchiverState, replacement: Replacement, context: Con
     """Apply a replacement to the draft. The replaced pages are read, because their objects are garbage too."""
     draft = state.draft
     assert draft is not None
-    old = parts_above(draft, replacement.entries[0].start_offset)
-    pages = tuple(part for part in old if isinstance(part, PageRef))
-    read = (ReadPage(pages[0]),) if pages and not state.retired_pages else ()
+    replaced_parts = parts_above(draft, replacement.entries[0].start_offset)
+    pages = tuple(part for part in replaced_parts if isinstance(part, PageRef))
+    # Retired pages are read one at a time. If a read is in progress, `_retired_page_read` starts the next one.
+    page_reads = (ReadPage(pages[0]),) if pages and not state.retired_pages else ()
     whole_at_ms = context.now_ms if replacement.is_whole else None
     state = replace(
         state,
@@ -759,8 +804,8 @@ def _replace_suffix(state: ArchiverState, replacement: Replacement, context: Con
         is_unspilling=state.is_unspilling and draft.parts[0] not in pages,
         retired_pages=(*state.retired_pages, *pages),
     )
-    names = [part.name for part in old if isinstance(part, Entry) and not part.origin]
-    return _remove_expired_entries(_with_garbage(state, names, context.rules), context), read
+    names = [part.name for part in replaced_parts if isinstance(part, Entry) and not part.origin]
+    return _remove_expired_entries(_with_garbage(state, names, context.rules), context), page_reads
 
 
 def _is_replaced(state: ArchiverState, page: PageRef) -> bool:
@@ -770,11 +815,11 @@ def _is_replaced(state: ArchiverState, page: PageRef) -> bool:
 
 def _retired_page_read(state: ArchiverState, page: PageRef, entries: Sequence[Entry], rules: Rules) -> Step:
     """Record a replaced page and its objects as garbage, and read the next replaced page."""
-    rest = tuple(other for other in state.retired_pages if other != page)
+    remaining_pages = tuple(other for other in state.retired_pages if other != page)
     parts: tuple[Entry | PageRef, ...] = (*entries, page)
     names = [part.name for part in parts if not part.origin]
-    read = (ReadPage(rest[0]),) if rest and page == state.retired_pages[0] else ()
-    return _with_garbage(replace(state, retired_pages=rest), names, rules), read
+    page_reads = (ReadPage(remaining_pages[0]),) if remaining_pages and page == state.retired_pages[0] else ()
+    return _with_garbage(replace(state, retired_pages=remaining_pages), names, rules), page_reads
 
 
 def _plan_replacements(state: ArchiverState, context: Context) -> Step:
@@ -837,9 +882,12 @@ def _plan_pages(state: ArchiverState, context: Context) -> Step:
     if draft.parts and draft.parts[0].start_offset < draft.log_start:
         state, effects = _need_page(state)
     # A new page could contain the offset at which the rewrite starts.
-    may_spill = not state.is_spilling and state.rewrite is None and state.repairing is None
-    entries = spillable(draft, context.tail_entries, context.page_entries) if may_spill else ()
-    return (replace(state, is_spilling=True), (*effects, PutPage(entries))) if entries else (state, effects)
+    if state.is_spilling or state.rewrite is not None or state.repairing is not None:
+        return state, effects
+    entries = spillable(draft, context.tail_entries, context.page_entries)
+    if not entries:
+        return state, effects
+    return replace(state, is_spilling=True), (*effects, PutPage(entries))
 
 
 def _page_stored(state: ArchiverState, page: PageRef, context: Context) -> ArchiverState:
@@ -871,15 +919,18 @@ def _write(state: ArchiverState, context: Context) -> Step:
     assert state.published is not None
     if not state.is_dirty or state.writing is not None:
         return state, ()
-    former = ManifestName(state.leader_epoch, state.sequence) if state.sequence else state.published.name
-    stored = (
-        state.published.name.sequence if context.rules.is_own(state.published.name, state.leader_epoch) else 0
+    published_name = state.published.name
+    # The new manifest supersedes this leader's last attempt, or else the manifest that the leader loaded.
+    former = ManifestName(state.leader_epoch, state.sequence) if state.sequence else published_name
+    stored_sequence = (
+        published_name.sequence if context.rules.is_own(published_name, state.leader_epoch) else 0
     )
-    sequence = context.rules.next_sequence(state.sequence, stored)
+    sequence = context.rules.next_sequence(state.sequence, stored_sequence)
     name = ManifestName(state.leader_epoch, sequence)
     stamped = Stamped(name, context.local.high_watermark, context.now_ms)
     manifest = apply(state.draft, stamped)
     garbage = state.garbage
+    # Sequence 0 is the name of an empty manifest that was never written.
     if former.sequence > 0 and former < name:
         garbage = (*garbage, Garbage(former, sequence))[:MAX_CONDEMNED]
     state = replace(state, sequence=sequence, writing=manifest, is_dirty=False, garbage=garbage)
@@ -904,8 +955,8 @@ def _successor_checked(state: ArchiverState, names: tuple[Name, ...], context: C
         return _superseded(state)
     confirmed = state.confirming
     deletable = [item.name for item in state.garbage if item.since <= confirmed.name.sequence]
-    rest = tuple(item for item in state.garbage if item.since > confirmed.name.sequence)
-    state = replace(state, confirmed=confirmed, confirming=None, garbage=rest)
+    still_waiting = tuple(item for item in state.garbage if item.since > confirmed.name.sequence)
+    state = replace(state, confirmed=confirmed, confirming=None, garbage=still_waiting)
     state = replace(state, condemned=(*state.condemned, *deletable)[:MAX_CONDEMNED])
     return state, (Release(confirmed.end_offset, confirmed.log_start),)
 
@@ -918,9 +969,9 @@ def _delete(state: ArchiverState, context: Context) -> Step:
     names = tuple(name for name in state.condemned if deletable is None or name in deletable)[:MAX_DELETE]
     if not names:
         return state, ()
-    taken = set(names)
-    rest = tuple(name for name in state.condemned if name not in taken)
-    return replace(state, deleting=names, condemned=rest), (Delete(names),)
+    requested = set(names)
+    still_condemned = tuple(name for name in state.condemned if name not in requested)
+    return replace(state, deleting=names, condemned=still_condemned), (Delete(names),)
 
 
 def _scrub(state: ArchiverState, context: Context) -> Step:
@@ -940,8 +991,8 @@ def _scrubbed(
         return _superseded(state)
     state = replace(state, is_scrubbing=False)
     condemned = uncollected(state, names, paged, context.rules)
-    already = {*state.condemned, *state.deleting}
-    new = [name for name in condemned if name not in already]
+    already_queued = {*state.condemned, *state.deleting}
+    new = [name for name in condemned if name not in already_queued]
     return replace(state, condemned=(*state.condemned, *new)[:MAX_CONDEMNED]), ()
 
 
@@ -954,15 +1005,18 @@ def uncollected(
     `paged` holds the pages that the scrub has read and the objects of their entries. Any other page may reference any
     segment below its end, so these segments are kept.
     """
-    records = [
+    # The manifests and claims of lower epochs.
+    older_names = [
         name
         for name in names
         if isinstance(name, ManifestName | ClaimName) and name.leader_epoch < state.leader_epoch
     ]
-    if any(isinstance(name, ManifestName) for name in records):
-        return tuple(records)
-    manifests = (state.draft, state.published, state.writing, state.confirmed)
-    parts = [*state.retired_pages, *(part for manifest in manifests if manifest for part in manifest.parts)]
+    if any(isinstance(name, ManifestName) for name in older_names):
+        return tuple(older_names)
+    parts: list[Part] = [*state.retired_pages]
+    for manifest in (state.draft, state.published, state.writing, state.confirmed):
+        if manifest is not None:
+            parts.extend(manifest.parts)
     # Garbage waits for its own confirmation, because the listing may be older than the manifest that dropped it.
     kept = {*paged, *(part.name for part in parts), *(item.name for item in state.garbage)}
     unread = [part for part in parts if isinstance(part, PageRef) and part.name not in paged]
@@ -972,21 +1026,18 @@ def uncollected(
     def is_unused(name: Name) -> bool:
         if isinstance(name, ManifestName):
             return state.confirmed is not None and name < state.confirmed.name
-        return isinstance(name, PageName) or (
-            isinstance(name, SegmentName) and name.base_offset >= hidden_below
-        )
+        if isinstance(name, SegmentName):
+            return name.base_offset >= hidden_below
+        return isinstance(name, PageName)
 
-    objects = [
-        name
-        for name in names
-        if name not in kept
-        and is_unused(name)
-        and (
-            rules.is_collectable(name.leader_epoch, state.leader_epoch)
-            or (is_settled and name.leader_epoch == state.leader_epoch)
-        )
-    ]
-    return (*records, *objects)
+    def is_abandoned(name: Name) -> bool:
+        """Whether the leader that stored an unreferenced object can no longer publish it."""
+        if rules.is_collectable(name.leader_epoch, state.leader_epoch):
+            return True
+        return is_settled and name.leader_epoch == state.leader_epoch
+
+    objects = [name for name in names if name not in kept and is_unused(name) and is_abandoned(name)]
+    return (*older_names, *objects)
 
 
 def _is_settled(state: ArchiverState) -> bool:

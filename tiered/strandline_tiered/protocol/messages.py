@@ -217,7 +217,10 @@ class RewriteDue:
 
 @dataclass(frozen=True, slots=True)
 class RepairDue:
-    """A part of the draft, or an entry of that page, has an unusable object. The caller repeats it if it is ignored."""
+    """A part of the draft is missing or damaged. If the part is a page, the damage may be in a segment that it lists.
+
+    The protocol ignores this event while it cannot start a repair, so the caller must repeat the event.
+    """
 
     part: Part
 

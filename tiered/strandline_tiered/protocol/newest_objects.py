@@ -68,14 +68,17 @@ _AFTER_SLASH = chr(ord("/") + 1)
 
 def superseded(names: Iterable[NameT], stored: NameT) -> list[NameT]:
     """Return the names that may be deleted once `stored` is written: older ones beyond `RETAINED_VERSIONS`."""
-    smaller = sorted({name for name in names if name < stored})
-    return smaller[: max(len(smaller) - (RETAINED_VERSIONS - 1), 0)]
+    older = sorted({name for name in names if name < stored})
+    retained_count = RETAINED_VERSIONS - 1  # `stored` itself is one of the retained versions.
+    return older[: max(len(older) - retained_count, 0)]
 
 
 def _report_higher(names: Iterable[NameT | None], stored: NameT, outranked: Outranked) -> None:
+    """Call `outranked` with the epoch of the highest name, if it is above `stored`. A final tombstone is ignored."""
     highest = max((name for name in names if name is not None and name != FINAL), default=stored)
     if highest > stored and outranked is not None:
-        outranked(highest[0])
+        epoch, _ = highest
+        outranked(epoch)
 
 
 async def load_newest(
@@ -131,10 +134,10 @@ async def load_newest_offsets(store: ObjectStore, keys: PartitionKeys) -> Offset
         name = keys.parse(key)
         return name if isinstance(name, OffsetsName) else None
 
-    found = await load_newest(store, f"{keys.prefix}{OFFSETS}", parse)
-    if found is None:
+    newest = await load_newest(store, f"{keys.prefix}{OFFSETS}", parse)
+    if newest is None:
         return None
-    name, key, data = found
+    name, key, data = newest
     try:
         return offsets_of(keys, name, data)
     except FormatError as error:
@@ -166,8 +169,8 @@ async def collect_offsets(
     _report_higher(names, stored, outranked)
     kept = []
     if epoch_end is not None:
-        last = {name.leader_epoch: name for name in names if name.leader_epoch < stored.leader_epoch}
-        for epoch, name in last.items():
+        last_by_epoch = {name.leader_epoch: name for name in names if name.leader_epoch < stored.leader_epoch}
+        for epoch, name in last_by_epoch.items():
             with contextlib.suppress(NoSuchObject):  # Another leader has collected it.
                 end_offset = peek_end_offset(await store.get(keys.key(name), 0, HEAD_BYTES))
                 if end_offset is not None and end_offset > epoch_end(epoch):
@@ -181,10 +184,10 @@ async def load_newest_topic_manifest(store: ObjectStore, topic: TopicKeys) -> To
 
     Raises FormatError with the key if it is unreadable or belongs to another topic. Also raises Rejected, Unavailable.
     """
-    found = await load_newest(store, f"{topic.prefix}{TOPIC_MANIFESTS}", lambda key: _name_of(topic, key))
-    if found is None:
+    newest = await load_newest(store, f"{topic.prefix}{TOPIC_MANIFESTS}", lambda key: _name_of(topic, key))
+    if newest is None:
         return None
-    name, key, data = found
+    name, key, data = newest
     try:
         return topic_manifest_of(topic, name, data)
     except FormatError as error:
@@ -229,10 +232,10 @@ async def load_newest_record(store: ObjectStore, cluster_id: UUID) -> ClusterRec
     Raises FormatError with the key if it is unreadable. There is no fallback to an older record, because a revoked ACL
     would come back. Also raises Rejected, Unavailable.
     """
-    found = await load_newest(store, records_prefix(cluster_id), _record_name)
-    if found is None:
+    newest = await load_newest(store, records_prefix(cluster_id), _record_name)
+    if newest is None:
         return None
-    _, key, data = found
+    _, key, data = newest
     try:
         record = decode_record(data)
         if record.cluster_id != cluster_id:
@@ -275,7 +278,9 @@ async def list_topics(store: ObjectStore, cluster_id: UUID) -> AsyncIterator[Top
     while after is not None:
         topic: TopicKeys | None = None
         keys: list[str] = []
-        listing, after = store.list(prefix, after=after), None
+        listing = store.list(prefix, after=after)
+        # `after` stays None unless a large topic ends this listing. The next listing then starts after that topic.
+        after = None
         async for info in listing:
             parsed = parse_key(info.key)
             if parsed is None:
@@ -309,7 +314,10 @@ async def sweep_purged(store: ObjectStore, cluster_id: UUID, purged: Collection[
     count = 0
     async for listing in list_topics(store, cluster_id):
         topic = listing.topic
-        if topic.topic_id in purged and not (listing.is_whole and listing.keys == (topic.key(FINAL),)):
+        if topic.topic_id not in purged:
+            continue
+        has_only_tombstone = listing.is_whole and listing.keys == (topic.key(FINAL),)
+        if not has_only_tombstone:
             count += await sweep(store, topic)
     return count
 

@@ -1,5 +1,8 @@
 """Decides which condemned objects an archiver may delete while a restore point may need them (design 7.8). Pure.
 
+An object is *condemned* once no current manifest references it. The stored point may still name an older manifest that
+does, so the object must wait for a point whose attempt began after it was condemned:
+
     condemned --an attempt begins--> marked --the point of that attempt is stored--> deletable
 
 The brokers and the model checker share these transitions.
@@ -27,7 +30,8 @@ class Pins(NamedTuple):
     def with_attempt(self, attempt: PointName, condemned: Iterable[Name]) -> Pins:
         """Return the state when an attempt begins. Points are on from then on."""
         marked = frozenset(condemned)
-        return Pins(marked if self.deletable is None else marked & self.deletable, marked, attempt)
+        still_deletable = marked if self.deletable is None else marked & self.deletable
+        return Pins(still_deletable, marked, attempt)
 
     def with_point(self, stored: PointName) -> Pins:
         """Return the state when a point is known to be stored."""
@@ -37,4 +41,6 @@ class Pins(NamedTuple):
 
     def with_points_off(self, before_read: Pins) -> Pins:
         """Return the state after a consistent read has shown that points are off, unless an attempt began meanwhile."""
-        return Pins(None, attempt=self.attempt) if self.attempt == before_read.attempt else self
+        if self.attempt != before_read.attempt:
+            return self
+        return Pins(deletable=None, attempt=self.attempt)

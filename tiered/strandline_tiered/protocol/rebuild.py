@@ -38,15 +38,17 @@ async def find_entries(
     store: ObjectStore, keys: PartitionKeys, records: range, epochs: History, excluded: Collection[Name] = ()
 ) -> tuple[Entry, ...]:
     """Return contiguous entries from the start of `records` on, as far as the objects reach. Raises ObjectStoreError."""
-    sizes = {
-        name: info.size
-        async for info in store.list(keys.prefix)
-        if isinstance(name := keys.parse(info.key), SegmentName) and name not in excluded
-    }
+    sizes: dict[SegmentName, int] = {}
+    async for info in store.list(keys.prefix):
+        listed_name = keys.parse(info.key)
+        if isinstance(listed_name, SegmentName) and listed_name not in excluded:
+            sizes[listed_name] = info.size
     names = sorted(sizes)
-    earlier = sum(name.base_offset <= records.start for name in names)
-    waiting = deque(names[max(earlier - _EARLIER_OBJECTS, 0) :])
+    earlier_count = sum(name.base_offset <= records.start for name in names)
+    # The objects whose footers are not read yet, by base offset.
+    waiting = deque(names[max(earlier_count - _EARLIER_OBJECTS, 0) :])
     entries: list[Entry] = []
+    # `cursor` is the first offset that `entries` lacks, and `candidates` are the usable objects that contain it.
     candidates: list[Entry] = []
     cursor = records.start
     while cursor < records.stop:
@@ -61,8 +63,10 @@ async def find_entries(
             break
         # A later leader uploads only what the manifest lacks, so an earlier leader's object is the unreferenced one.
         candidates.sort(key=lambda entry: (entry.name.leader_epoch, entry.end_offset), reverse=True)
-        best = await _choose(store, keys, candidates, waiting[0].base_offset if waiting else records.stop)
+        next_base = waiting[0].base_offset if waiting else records.stop
+        best = await _choose(store, keys, candidates, next_base)
         if entries and entries[-1].name == best.name:
+            # The previous round shortened this object, but no other object replaces its end. Extend its entry.
             cursor = entries.pop().start_offset
         entries.append(best.clipped(cursor))
         cursor = best.end_offset
@@ -90,11 +94,19 @@ async def _describe(store: ObjectStore, keys: PartitionKeys, name: SegmentName, 
     except (NoSuchObject, FormatError):
         return None
     info = footer.info
-    if info[:4] != (keys.topic_id, keys.partition, name.leader_epoch, name.base_offset):
+    identity = (info.topic_id, info.partition, info.leader_epoch, info.base_offset)
+    if identity != (keys.topic_id, keys.partition, name.leader_epoch, name.base_offset):
         return None
-    timestamps = info.base_timestamp, info.max_timestamp
     return Entry(
-        info.base_offset, info.end_offset, name, size, footer.log_bytes, 0, *timestamps, footer.has_aborted
+        start_offset=info.base_offset,
+        end_offset=info.end_offset,
+        name=name,
+        object_bytes=size,
+        log_bytes=footer.log_bytes,
+        start_position=0,
+        base_timestamp=info.base_timestamp,
+        max_timestamp=info.max_timestamp,
+        has_aborted_transactions=footer.has_aborted,
     )
 
 
@@ -123,6 +135,9 @@ async def rebuild_manifest(
     end = entries[-1].end_offset
     history = without_before(extended((), epochs, end), records.start)
     manifest = replace(manifest, parts=entries, end_offset=end, high_watermark=end, epochs=history)
-    while spilled := spillable(manifest):
-        manifest = apply(manifest, Spilled(await store_page(store, keys, spilled, leader_epoch, new_id())))
-    return manifest
+    while True:
+        page_entries = spillable(manifest)
+        if not page_entries:
+            return manifest
+        page = await store_page(store, keys, page_entries, leader_epoch, new_id())
+        manifest = apply(manifest, Spilled(page))

@@ -47,7 +47,10 @@ class Replacement:
 
     def extended(self, entry: Entry, compaction: Compaction, rules: Rules) -> Replacement | None:
         """Return the replacement with one more object, or None if the object may lack a tombstone or marker."""
-        same_version = compaction.removals == self.compaction.removals if self.entries else self.is_whole
+        # The first object needs no earlier tombstones if no records precede it. A later object lacks none if the cleaner
+        # has removed none since the previous object was read.
+        has_same_removals = compaction.removals == self.compaction.removals
+        same_version = has_same_removals if self.entries else self.is_whole
         if not rules.has_needed_tombstones(entry.start_offset, compaction.removed_below, same_version):
             return None
         return replace(self, entries=(*self.entries, entry), compaction=compaction, is_uploading=False)
@@ -83,7 +86,7 @@ def worthwhile_rewrite(
     """
     step = len(starts) // _MAX_CANDIDATES + 1
     for start in (starts[0], *starts[1::step]):
-        stored = sum(part.size for part in manifest.parts if part.start_offset >= start)
-        if stored > 0 and stored >= REWRITE_FACTOR * local_bytes(start):
+        bucket_bytes = sum(part.size for part in manifest.parts if part.start_offset >= start)
+        if bucket_bytes > 0 and bucket_bytes >= REWRITE_FACTOR * local_bytes(start):
             return start
     return None

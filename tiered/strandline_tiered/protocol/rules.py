@@ -1,6 +1,6 @@
 """The safety rules of the tiering protocol (design 7.3, 7.5 and 11.7), as pure functions.
 
-They are separate from `protocol` so that the model checker in `tests/model/` can disable each one and show that it is
+They are separate from `machine` so that the model checker in `tests/model/` can disable each one and show that it is
 necessary.
 """
 
