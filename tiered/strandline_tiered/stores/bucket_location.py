@@ -32,7 +32,10 @@ class BucketLocation:
         if is_bucket_url(bucket):
             return cls(bucket.rstrip("/"), endpoint_url.rstrip("/") if endpoint_url else None)
         path = Path(bucket.removeprefix(DIRECTORY_SCHEME)).absolute()
-        return cls(f"{DIRECTORY_SCHEME}{os.path.realpath(path) if '..' in path.parts else path}")
+        if ".." in path.parts:
+            # The meaning of ".." depends on the links before it, so such a path is resolved.
+            return cls(f"{DIRECTORY_SCHEME}{os.path.realpath(path)}")
+        return cls(f"{DIRECTORY_SCHEME}{path}")
 
     @property
     def name(self) -> str:
@@ -45,7 +48,9 @@ class BucketLocation:
         return None if is_bucket_url(self.bucket) else Path(self.name)
 
     def _identity(self) -> tuple[str, str | None]:
-        return self.bucket if self.directory is None else os.path.realpath(self.directory), self.endpoint_url
+        if self.directory is None:
+            return self.bucket, self.endpoint_url
+        return os.path.realpath(self.directory), self.endpoint_url
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, BucketLocation) and self._identity() == other._identity()

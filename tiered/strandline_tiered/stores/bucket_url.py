@@ -61,11 +61,13 @@ class BucketUrl:
             raise ValueError(f"{url}: names no bucket")
         if provider is not Provider.AZURE:
             return cls(provider, name, prefix.rstrip("/"))
-        if (found := _AZURE_NAME.fullmatch(name)) is None:
+        match = _AZURE_NAME.fullmatch(name)
+        if match is None:
             raise ValueError(
                 f"{url}: expected az://CONTAINER@ACCOUNT[/PREFIX], with both names in lower case"
             )
-        return cls(provider, found[1], prefix.rstrip("/"), found[2])
+        container, account = match.groups()
+        return cls(provider, container, prefix.rstrip("/"), account)
 
     @property
     def location(self) -> str:

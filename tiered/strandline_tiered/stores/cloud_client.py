@@ -105,9 +105,8 @@ def client_arguments(config: CloudConfig) -> dict[str, Any]:
         settings["endpoint" if is_azure else "base_url"] = config.endpoint_url.rstrip("/")
         options["allow_http"] = config.endpoint_url.startswith("http://")
     if config.key_file is not None:
-        settings["account_key" if is_azure else "service_account_key"] = _read(
-            config.key_file, "NoCredentials"
-        )
+        key_setting = "account_key" if is_azure else "service_account_key"
+        settings[key_setting] = _read(config.key_file, "NoCredentials")
     if config.ca_file is not None:
         options["root_certificate"] = _read(config.ca_file, "UntrustedCertificate")
     return {"config": settings, "client_options": options, "retry_config": {"max_retries": 0}}
@@ -144,7 +143,9 @@ def _create_client(config: CloudConfig, arguments: dict[str, Any]) -> CloudClien
         return GCSStore(config.url.name, **arguments)
     except (BaseError, ValueError):
         # The library's message may quote the key.
-        sources = " or ".join(filter(None, (config.key_file or "the environment", config.ca_file)))
+        sources = config.key_file or "the environment"
+        if config.ca_file:
+            sources += f" or {config.ca_file}"
         raise Rejected("NoCredentials", f"{sources} holds an invalid key or certificate") from None
 
 
@@ -170,8 +171,8 @@ class CloudClientHolder:
         return self._client
 
     async def _reload(self) -> None:
-        found = signature(self._files)
-        if self._client is not None and found == self._files_signature:
+        files_signature = signature(self._files)
+        if self._client is not None and files_signature == self._files_signature:
             return
         try:
             client = await asyncio.to_thread(_create, self._config)
@@ -183,7 +184,7 @@ class CloudClientHolder:
             if self._client is not None:
                 logger.info("reloaded the bucket's credentials")
             self._client = client
-        self._files_signature = found
+        self._files_signature = files_signature
 
     def close(self) -> None:
         """Drop the client, which closes its connections after its last request."""
@@ -207,11 +208,15 @@ def _translate(operation: str, key: str, error: Exception) -> ObjectStoreError:
     from obstore.exceptions import AlreadyExistsError, InvalidPathError
 
     text = str(error)
-    status = int(found[1]) if (found := _STATUS.search(text)) else 0
-    code = found[1] if (found := _CODE.search(text)) else ""
+    status_match = _STATUS.search(text)
+    status = int(status_match[1]) if status_match else 0  # 0 means that the text has no HTTP status.
+    code_match = _CODE.search(text)
+    code = code_match[1] if code_match else ""
     # The text quotes the key and the URL. A topic's name, such as `TokenRequests`, must not decide the error's type.
     text = _PATH.sub("", text)
-    message = f"{operation} {key}: {code or type(error).__name__}{f' (HTTP {status})' if status else ''}"
+    message = f"{operation} {key}: {code or type(error).__name__}"
+    if status:
+        message += f" (HTTP {status})"
     if isinstance(error, InvalidPathError | ValueError):
         return InvalidKey(message)
     if code in _NO_BUCKET:

@@ -107,7 +107,7 @@ class CloudStore:
             for key in keys:
                 await self._put_whole(key, b"", if_absent=False)
             async for _ in self.list(directory):
-                pass
+                pass  # `list` raises Rejected if the keys are out of order.
         finally:
             # This also runs after the caller's timeout, and all uploads wait for it. Two empty objects may stay.
             with contextlib.suppress(ObjectStoreError, TimeoutError):
@@ -208,29 +208,35 @@ class CloudStore:
 
     async def list(self, prefix: str, *, after: str = "") -> AsyncIterator[ObjectInfo]:
         """See `ObjectStore.list`. Lists the enclosing directory from shortly before the first wanted key."""
-        directory = _plain_start(self._prefix + prefix).rpartition("/")[0]
-        offset = _plain_start(self._prefix + max(after, prefix[:-1])).rstrip("/")
+        full_prefix = self._prefix + prefix
+        directory = _plain_start(full_prefix).rpartition("/")[0]
+        # The start key is exclusive. Without its last character, the prefix sorts before every wanted key.
+        start_key = _plain_start(self._prefix + max(after, prefix[:-1])).rstrip("/")
+        is_inside = start_key.startswith(f"{directory}/") if directory else bool(start_key)
         client = (await self._client.current()).plain
-        previous = ""
+        previous_path = ""
         with foreign_errors("list", prefix):
-            is_inside = offset.startswith(f"{directory}/") if directory else bool(offset)
-            async for page in client.list(directory or None, offset=offset if is_inside else None):
+            async for page in client.list(directory or None, offset=start_key if is_inside else None):
                 for entry in page:
-                    # A folder is an empty object whose key ends in "/". obstore drops the slash, which can break the order.
-                    if not entry["size"] and entry["path"] < previous < f"{entry['path']}/":
-                        continue
-                    if entry["path"] < previous:
+                    path, size = entry["path"], entry["size"]
+                    if path < previous_path:
+                        # A folder is an empty object whose key ends in "/". obstore drops the slash, which can break
+                        # the order.
+                        is_folder = not size and previous_path < f"{path}/"
+                        if is_folder:
+                            continue
                         raise Rejected(
                             "UnorderedListing",
                             f"list {prefix}: the keys are not in order; use a storage account or bucket without a "
                             "hierarchical namespace",
                         )
-                    previous = entry["path"]
-                    if previous.startswith(self._prefix + prefix):
-                        if (key := previous.removeprefix(self._prefix)) > after:
-                            yield ObjectInfo(key, entry["size"])
-                    elif previous > self._prefix + prefix:
-                        return
+                    previous_path = path
+                    if path.startswith(full_prefix):
+                        key = path.removeprefix(self._prefix)
+                        if key > after:
+                            yield ObjectInfo(key, size)
+                    elif path > full_prefix:
+                        return  # The listing has passed all keys with the prefix.
 
     async def copy(self, source: ObjectInfo, key: str) -> None:
         """See `ObjectStore.copy`. Waits until the copy has its source's size, because a pending copy is empty."""
@@ -239,8 +245,11 @@ class CloudStore:
             await client.copy_async(self._prefix + source.key, self._prefix + key)
         for _ in range(COPY_POLLS):
             size = (await self.head(key)).size
+            if size == source.size:
+                return
             # A damaged source has another size than the caller expects. The caller's check reports that.
-            if size == source.size or size == (await self.head(source.key)).size:
+            actual_source = await self.head(source.key)
+            if size == actual_source.size:
                 return
             await asyncio.sleep(COPY_POLL_INTERVAL_S)
         raise Unavailable(f"copy {source.key}: the server has not finished the copy")
@@ -313,7 +322,10 @@ class _PartReader:
 
 def _plain_start(key: str) -> str:
     """Return a plain path that sorts at or shortly before `key`."""
-    found = _PLAIN_PATH.match(key)
-    assert found is not None, "the pattern matches an empty text"
-    # Callers skip a directory with a start key that ends in "~".
-    return f"{found[0]}zzzz" if key[found.end() :] >= "{" else found[0]
+    match = _PLAIN_PATH.match(key)
+    assert match is not None, "the pattern matches an empty text"
+    plain, rest = match[0], key[match.end() :]
+    # Callers skip a directory with a start key that ends in "~". Characters from "{" on sort after all plain ones.
+    if rest >= "{":
+        return f"{plain}zzzz"
+    return plain

@@ -99,19 +99,31 @@ class CountingStore:
         counts.failures += 1
         if isinstance(error, NoSuchObject | ObjectExists):
             self._responded(operation)
-        elif isinstance(error, ObjectStoreError):
-            counts.last_failure = str(error)
-            if not isinstance(error, SourceFailed | InvalidKey):
-                count, first = counts.failing.get(operation, (0, error))
-                counts.failing[operation] = FailingOperation(count + 1, first)
-                if not count and isinstance(error, Rejected) and counts.on_rejected is not None:
-                    counts.on_rejected()
+            return
+        if not isinstance(error, ObjectStoreError):
+            return  # A cancellation, for example, says nothing about the bucket.
+        counts.last_failure = str(error)
+        if isinstance(error, SourceFailed | InvalidKey):
+            return  # The cause lies in the request, not in the bucket.
+        failing = counts.failing.get(operation)
+        if failing is not None:
+            counts.failing[operation] = FailingOperation(failing.requests + 1, failing.error)
+            return
+        counts.failing[operation] = FailingOperation(1, error)
+        if isinstance(error, Rejected) and counts.on_rejected is not None:
+            counts.on_rejected()
+
+    def _put_requests(self, size: int) -> int:
+        """Return the number of requests that upload or copy an object of this size."""
+        if self._part_bytes is None or size <= self._part_bytes:
+            return 1
+        parts = -(-size // self._part_bytes)
+        return parts + 2  # One request starts a multipart upload, and one completes it.
 
     async def put(self, key: str, content: Content, *, if_absent: bool = False) -> bool:
         """See `ObjectStore.put`."""
         source = as_source(content)
-        parts = 1 if self._part_bytes is None else max(1, -(-source.size // self._part_bytes))
-        self.counts.puts += parts if parts == 1 else parts + 2
+        self.counts.puts += self._put_requests(source.size)
         self.counts.bytes_put += source.size
         with self._outcome("put"):
             return await self._store.put(key, source, if_absent=if_absent)
@@ -132,26 +144,27 @@ class CountingStore:
 
     async def list(self, prefix: str, *, after: str = "") -> AsyncIterator[ObjectInfo]:
         """See `ObjectStore.list`."""
-        found = 0
+        key_count = 0
         try:
             async for info in self._store.list(prefix, after=after):
-                self.counts.lists += found % KEYS_PER_LIST == 0
-                found += 1
+                if key_count % KEYS_PER_LIST == 0:
+                    self.counts.lists += 1  # This key begins a new page.
+                key_count += 1
                 yield info
         except GeneratorExit:
-            raise
+            raise  # The caller stopped early, which is not a failure.
         except BaseException as error:
             self._failed("list", error)
             raise
         else:
             self._responded("list")
         finally:
-            self.counts.lists += found == 0
+            if key_count == 0:
+                self.counts.lists += 1  # An empty or failed listing also took a request.
 
     async def copy(self, source: ObjectInfo, key: str) -> None:
         """See `ObjectStore.copy`. It is billed like a put, but causes no traffic."""
-        parts = 1 if self._part_bytes is None else max(1, -(-source.size // self._part_bytes))
-        self.counts.puts += parts if parts == 1 else parts + 2
+        self.counts.puts += self._put_requests(source.size)
         with self._outcome("put"):
             await self._store.copy(source, key)
 
@@ -189,7 +202,10 @@ class Prices:
         """Parse `name=number,...`. Omitted prices keep their defaults. Raises ValueError."""
         known = {member.name for member in fields(cls)}
         chosen: dict[str, float] = {}
-        for item in filter(None, (part.strip() for part in text.split(","))):
+        for part in text.split(","):
+            item = part.strip()
+            if not item:
+                continue
             name, equals, number = item.partition("=")
             if not equals or name.strip() not in known:
                 raise ValueError(f"{item!r}: prices are {', '.join(sorted(known))}")

@@ -53,7 +53,7 @@ class DirectoryStore:
 
     def __init__(self, root: str | Path) -> None:
         self._root = Path(root).absolute()
-        self._durable: dict[str, int] = {}
+        self._synced_inodes: dict[str, int] = {}
         """Directories whose own entries are synced. The inode reveals whether another process has recreated one.
 
         The keys are strings, because a `Path` is several times as large and may outlive its topic here.
@@ -118,7 +118,7 @@ class DirectoryStore:
                 file.flush()
                 sync_file(file.fileno())
             try:
-                self._name(Path(temporary), path, os.link if if_absent else os.replace)
+                self._publish(Path(temporary), path, os.link if if_absent else os.replace)
             except FileExistsError:
                 raise ObjectExists(key) from None
         finally:
@@ -140,19 +140,21 @@ class DirectoryStore:
                 shutil.copyfile(source, temporary)
                 with temporary.open("rb") as file:
                     sync_file(file.fileno())
-            self._name(temporary, path, os.replace)
+            self._publish(temporary, path, os.replace)
         finally:
             # If both names refer to the same file, `replace` does nothing and leaves the temporary name behind.
             temporary.unlink(missing_ok=True)
 
-    def _name(self, temporary: Path, path: Path, move: Callable[[Path, Path], None]) -> None:
+    def _publish(self, temporary: Path, path: Path, move: Callable[[Path, Path], None]) -> None:
         """Give a complete file its durable name."""
         for _ in range(_NAME_ATTEMPTS):
             try:
                 move(temporary, path)
             except FileNotFoundError:
+                # The directory does not exist yet, or a concurrent deletion has removed it.
                 for folder in takewhile(lambda parent: not parent.exists(), path.parents):
-                    self._durable.pop(str(folder), None)  # a new directory may reuse a removed one's inode
+                    # A new directory may reuse the inode of a removed one.
+                    self._synced_inodes.pop(str(folder), None)
                 with contextlib.suppress(FileNotFoundError, FileExistsError):
                     path.parent.mkdir(parents=True)
             else:
@@ -162,19 +164,19 @@ class DirectoryStore:
 
     def _sync_names(self, directory: Path) -> None:
         """Sync the directory of a new file, and its ancestors, which may also be new."""
-        found: dict[str, int] = {}
+        inodes: dict[str, int] = {}
         for folder in (directory, *directory.parents):
             descriptor = os.open(folder, os.O_RDONLY)
             try:
                 sync_file(descriptor)
-                found[str(folder)] = os.fstat(descriptor).st_ino
+                inodes[str(folder)] = os.fstat(descriptor).st_ino
             finally:
                 os.close(descriptor)
-            if folder == self._root or self._durable.get(str(folder)) == found[str(folder)]:
+            if folder == self._root or self._synced_inodes.get(str(folder)) == inodes[str(folder)]:
                 break
-        if len(self._durable) + len(found) > _MAX_SYNCED_DIRECTORIES:
-            self._durable.clear()
-        self._durable.update(found)
+        if len(self._synced_inodes) + len(inodes) > _MAX_SYNCED_DIRECTORIES:
+            self._synced_inodes.clear()
+        self._synced_inodes.update(inodes)
 
     def _get(self, key: str, start: int, end: int | None) -> bytes:
         try:
@@ -196,13 +198,13 @@ class DirectoryStore:
     def _list(self, prefix: str, after: str) -> Sequence[ObjectInfo]:
         # Only the directory that the prefix names is walked.
         folder = self._root / _to_path(prefix.rpartition("/")[0])
-        found = [
+        matches = [
             info
             for info in self._walk(folder)
             if info.key.startswith(prefix) and info.key.encode() > after.encode()
         ]
         self._check_root()
-        return sorted(found, key=lambda info: info.key.encode())
+        return sorted(matches, key=lambda info: info.key.encode())
 
     def _check_root(self) -> None:
         """Distinguish an unavailable bucket from a missing object. Raises OSError.
@@ -241,15 +243,16 @@ def _raise_unless_missing(error: OSError) -> None:
 
 def _to_path(key: str) -> str:
     """Return the relative path of a key. Components that are too long are split into several directories."""
+    # A character has at most four bytes in UTF-8.
     if len(key) <= _MAX_NAME_BYTES // 4:
         return key
     return "/".join(_split(part) for part in key.split("/"))
 
 
 def _split(part: str) -> str:
-    found = []
+    directories = []
     while len(part.encode()) > _MAX_NAME_BYTES:
         beginning = part.encode()[: _MAX_NAME_BYTES - 1].decode(errors="ignore")
-        found.append(f"{beginning}{_CONTINUATION}/")
+        directories.append(f"{beginning}{_CONTINUATION}/")
         part = part[len(beginning) :]
-    return "".join((*found, part))
+    return "".join((*directories, part))

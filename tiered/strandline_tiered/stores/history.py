@@ -90,9 +90,13 @@ class _View(ABC):
     async def _version(self, key: str) -> Version:
         if key not in self._chosen:
             async for versions in self._history.versions(key):
-                if versions[0].key == key and (readable := self._readable(versions)) is not None:
+                if versions[0].key != key:
+                    continue  # The listing also has longer keys with this prefix.
+                readable = self._readable(versions)
+                if readable is not None:
                     self._chosen[key] = readable
-        if (version := self._chosen.get(key)) is None:
+        version = self._chosen.get(key)
+        if version is None:
             raise NoSuchObject(key)
         if version.is_delete_marker:
             raise VersionLost(f"the version of {key} has expired or was removed")
@@ -149,14 +153,21 @@ class AsOfStore(_View):
         self._listings: dict[str, Sequence[ObjectInfo]] = {}
 
     def _readable(self, versions: Sequence[Version]) -> Version | None:
+        # Server clocks differ, so a referenced object may seem to be created too late or deleted too early.
         original = versions[0]
-        if not original.is_delete_marker and 0 <= original.modified_ms - self._time_ms < CLOCK_SKEW_MS:
+        created_after_ms = original.modified_ms - self._time_ms
+        if not original.is_delete_marker and 0 <= created_after_ms < CLOCK_SKEW_MS:
             return original
-        return _current_at(versions, self._time_ms) or _current_at(versions, self._time_ms - CLOCK_SKEW_MS)
+        current = _current_at(versions, self._time_ms)
+        if current is not None:
+            return current
+        return _current_at(versions, self._time_ms - CLOCK_SKEW_MS)
 
     async def list(self, prefix: str, *, after: str = "") -> AsyncIterator[ObjectInfo]:
         """See `ObjectStore.list`."""
-        if (remembered := self._remembered(prefix)) is not None:
+        remembered = self._remembered(prefix)
+        if remembered is not None:
+            # A NUL character gives the lowest key that sorts after `after`.
             start = bisect_left(remembered, max(prefix, f"{after}\0"), key=lambda info: info.key)
             for index in range(start, len(remembered)):
                 if not remembered[index].key.startswith(prefix):
@@ -184,15 +195,24 @@ class AsOfStore(_View):
         passed_series = None
         async for versions in self._history.versions(prefix, after=after):
             oldest = versions[0]
-            if (current := _current_at(versions, self._time_ms)) is not None:
+            current = _current_at(versions, self._time_ms)
+            if current is not None:
                 yield current
-            elif oldest.modified_ms >= self._time_ms and (series := series_of(oldest.key)) is not None:
-                if not oldest.is_delete_marker:
-                    passed_series = series
-                elif series != passed_series:
-                    yield oldest
+                continue
+            if oldest.modified_ms < self._time_ms:
+                continue  # The object was deleted before the time.
+            series = series_of(oldest.key)
+            if series is None:
+                continue  # A reader cannot mistake another object for this one.
+            if not oldest.is_delete_marker:
+                # The object was created after the time.
+                passed_series = series
+            elif series != passed_series:
+                # Only a later delete marker remains, so the object may have existed at the time.
+                yield oldest
 
 
 def _current_at(versions: Sequence[Version], time_ms: int) -> Version | None:
+    """Return the version that was current just before a time, or None if the object did not exist then."""
     earlier = [version for version in versions if version.modified_ms < time_ms]
     return earlier[-1] if earlier and not earlier[-1].is_delete_marker else None

@@ -21,6 +21,7 @@ T = TypeVar("T")
 _JOINT = "!/"
 """Separates the two halves of a component. No topic name contains `!`, which is safe in S3 keys."""
 _LONG_COMPONENT = re.compile(r"(?<![^/])([^/]{200})([^/]{56,})")
+"""A whole component of more than 255 characters, as its first 200 characters and the rest."""
 
 
 def _split(key: str) -> str:
@@ -65,6 +66,7 @@ class LongKeyStore:
     async def list(self, prefix: str, *, after: str = "") -> AsyncIterator[ObjectInfo]:
         """See `ObjectStore.list`."""
         if _split(prefix) != prefix:
+            # A long prefix matches the keys of only one form, so both forms are listed.
             with contextlib.suppress(InvalidKey):
                 async for info in self._store.list(prefix, after=after):
                     yield info
@@ -87,7 +89,9 @@ class LongKeyStore:
     async def delete(self, keys: Sequence[str]) -> None:
         """See `ObjectStore.delete`."""
         await self._store.delete([_split(key) for key in keys])
-        if long_keys := [key for key in keys if _split(key) != key]:
+        long_keys = [key for key in keys if _split(key) != key]
+        if long_keys:
+            # A server that accepts long components has these objects under their ordinary keys.
             with contextlib.suppress(InvalidKey):
                 await self._store.delete(long_keys)
 

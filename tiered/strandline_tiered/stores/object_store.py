@@ -239,5 +239,9 @@ def checksums(source: Source, start: int, length: int, *, md5: bool) -> tuple[st
 
 async def put_verified(store: ObjectStore, key: str, content: Sequence[bytes]) -> None:
     """Store a small object, and read it back unless the store has checked it. Raises ObjectStoreError."""
-    if not await store.put(key, content) and await store.get(key) != b"".join(content):
+    is_verified = await store.put(key, content)
+    if is_verified:
+        return
+    stored = await store.get(key)
+    if stored != b"".join(content):
         raise CorruptResponse(f"put {key}: the stored object differs from the upload")

@@ -68,7 +68,8 @@ def open_bucket(
             credentials_directory=credentials_directory,
         )
         s3 = S3Store(config, encryption)
-        store, history = LongKeyStore(s3), S3History(s3, config, retries)
+        store = LongKeyStore(s3)
+        history = S3History(s3, config, retries)
         part_bytes = config.part_bytes
     elif is_bucket_url(bucket):
         from strandline_tiered.stores.cloud_client import CloudConfig

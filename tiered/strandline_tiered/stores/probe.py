@@ -64,72 +64,75 @@ async def probe(
     `large_bytes` is the size of a multipart test upload and must exceed the store's part size. 0 skips that test.
     """
     key = f"{PROBE_PREFIX}/{(rng or random.Random()).getrandbits(128):032x}"  # noqa: S311 - no secret
-    found = Capabilities()
+    capabilities = Capabilities()
     try:
         try:
-            found = await _probe_small(store, key, found)
+            capabilities = await _probe_small(store, key, capabilities)
             if large_bytes:
-                found = await _probe_large(store, f"{key}-large", large_bytes, found)
+                capabilities = await _probe_large(store, f"{key}-large", large_bytes, capabilities)
         finally:
-            found = await _probe_delete(store, [key, f"{key}-large"], found)
+            capabilities = await _probe_delete(store, [key, f"{key}-large"], capabilities)
     except Rejected as rejected:
-        return replace(found, reason=rejected.reason, problem=str(rejected))
+        return replace(capabilities, reason=rejected.reason, problem=str(rejected))
     except Unavailable as error:
-        return replace(found, reason="Unavailable", problem=str(error))
+        return replace(capabilities, reason="Unavailable", problem=str(error))
     except ObjectStoreError as error:
-        return replace(found, reason="Unusable", problem=str(error))
-    return _check_required(found)
+        return replace(capabilities, reason="Unusable", problem=str(error))
+    return _check_required(capabilities)
 
 
-async def _probe_small(store: ObjectStore, key: str, found: Capabilities) -> Capabilities:
+async def _probe_small(store: ObjectStore, key: str, capabilities: Capabilities) -> Capabilities:
     content = bytes(number % 251 for number in range(SMALL_BYTES))
     await store.put(key, [content], if_absent=True)
-    found = replace(found, list_after_put=[info.key async for info in store.list(key)] == [key])
+    listed_keys = [info.key async for info in store.list(key)]
+    capabilities = replace(capabilities, list_after_put=listed_keys == [key])
     try:
-        found = replace(found, range_reads=await store.get(key, 100, 200) == content[100:200])
+        range_data = await store.get(key, 100, 200)
+        capabilities = replace(capabilities, range_reads=range_data == content[100:200])
     except Rejected as rejected:
         if rejected.reason != "NoRangeReads":
             raise
     try:
         await store.put(key, [content], if_absent=True)
     except ObjectExists:
-        return replace(found, conditional_writes=True)
-    return found
+        return replace(capabilities, conditional_writes=True)
+    return capabilities
 
 
-async def _probe_large(store: ObjectStore, key: str, size: int, found: Capabilities) -> Capabilities:
+async def _probe_large(store: ObjectStore, key: str, size: int, capabilities: Capabilities) -> Capabilities:
     piece = bytes(range(256)) * 4096
     parts = [piece] * (size // len(piece)) + [piece[: size % len(piece)]]
     try:
         await store.put(key, parts)
-        end = await store.get(key, size - 100, size)
+        last_bytes = await store.get(key, size - 100, size)
     except Rejected:
-        return replace(found, large_objects=False)
-    whole = (await store.head(key)).size == size
-    return replace(found, large_objects=whole and end == (piece + parts[-1])[-100:])
+        return replace(capabilities, large_objects=False)
+    has_full_size = (await store.head(key)).size == size
+    # The last part may be shorter than the 100 bytes that are compared.
+    expected_last_bytes = (piece + parts[-1])[-100:]
+    return replace(capabilities, large_objects=has_full_size and last_bytes == expected_last_bytes)
 
 
-async def _probe_delete(store: ObjectStore, keys: list[str], found: Capabilities) -> Capabilities:
+async def _probe_delete(store: ObjectStore, keys: list[str], capabilities: Capabilities) -> Capabilities:
     await store.delete(keys)
     try:
         await store.get(keys[0])
     except NoSuchObject:
-        return replace(found, delete=True)
-    return found
+        return replace(capabilities, delete=True)
+    return capabilities
 
 
-def _check_required(found: Capabilities) -> Capabilities:
+def _check_required(capabilities: Capabilities) -> Capabilities:
     """Mark the bucket as unusable if a required capability is missing."""
-    missing = [
-        words
-        for works, words in (
-            (found.range_reads, "range reads"),
-            (found.list_after_put, "read-after-write consistency for listings"),
-            (found.delete, "deletion"),
-            (found.large_objects is not False, "uploads in parts"),
-        )
-        if not works
-    ]
+    missing: list[str] = []
+    if not capabilities.range_reads:
+        missing.append("range reads")
+    if not capabilities.list_after_put:
+        missing.append("read-after-write consistency for listings")
+    if not capabilities.delete:
+        missing.append("deletion")
+    if capabilities.large_objects is False:
+        missing.append("uploads in parts")
     if missing:
-        return replace(found, reason="Unusable", problem=f"the bucket has no {', no '.join(missing)}")
-    return found
+        return replace(capabilities, reason="Unusable", problem=f"the bucket has no {', no '.join(missing)}")
+    return capabilities

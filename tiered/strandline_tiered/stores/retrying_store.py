@@ -74,26 +74,28 @@ class RetryingStore:
     async def put(self, key: str, content: Content, *, if_absent: bool = False) -> bool:
         """See `ObjectStore.put`."""
         source = as_source(content)
-        unknown = False
+        # Whether an earlier attempt ended with an unknown outcome, so that the object may be the result of this call.
+        may_have_landed = False
 
         async def attempt() -> bool:
-            nonlocal unknown
+            nonlocal may_have_landed
             try:
                 return await self._store.put(key, source, if_absent=if_absent)
             except ObjectExists:
-                if not (unknown and await self._has_content(key, source)):
-                    raise
-                return False
+                if may_have_landed and await self._has_content(key, source):
+                    return False  # The put succeeded, but the store confirmed no checksum.
+                raise
             except Unavailable:
                 # Some servers close the connection during the upload instead of reporting that the key exists.
-                if if_absent and unknown and await self._exists(key):
+                if if_absent and may_have_landed and await self._exists(key):
                     if await self._has_content(key, source):
                         return False
                     raise ObjectExists(f"{key} already exists") from None
-                unknown = True
+                may_have_landed = True
                 raise
             except BaseException:
-                unknown = True
+                # This includes the cancellation by the attempt's timeout.
+                may_have_landed = True
                 raise
 
         return await self.retry(f"put {key}", attempt, source.size)
@@ -122,8 +124,11 @@ class RetryingStore:
                 raise
 
         try:
-            while (info := await self.retry(f"list {prefix}", advance)) is not None:
-                after = info.key
+            while True:
+                info = await self.retry(f"list {prefix}", advance)
+                if info is None:
+                    return
+                after = info.key  # `advance` resumes here after a failure.
                 yield info
         finally:
             if isinstance(listing, AsyncGenerator):
@@ -155,8 +160,8 @@ class RetryingStore:
                 return False
             for start in range(0, source.size, COMPARED_BYTES):
                 length = min(COMPARED_BYTES, source.size - start)
-                theirs = await self._store.get(key, start, start + length)
-                if theirs != read_exactly(source, start, length):
+                stored = await self._store.get(key, start, start + length)
+                if stored != read_exactly(source, start, length):
                     return False
         except NoSuchObject:
             return False
@@ -165,27 +170,27 @@ class RetryingStore:
     async def retry(self, what: str, attempt: Callable[[], Awaitable[T]], size: int = 0) -> T:
         """Repeat a request that transfers `size` bytes until it succeeds or its deadline passes."""
         loop = asyncio.get_running_loop()
-        allowance = self._policy.allowance_s(size)
-        deadline = loop.time() + self._policy.deadline_s + allowance
+        allowance_s = self._policy.allowance_s(size)
+        deadline = loop.time() + self._policy.deadline_s + allowance_s
         failures = 0
         while True:
-            left = deadline - loop.time()
+            remaining_s = deadline - loop.time()
+            timeout_s = min(remaining_s, self._policy.attempt_timeout_s + allowance_s)
             try:
-                async with asyncio.timeout(min(left, self._policy.attempt_timeout_s + allowance)) as limit:
+                async with asyncio.timeout(timeout_s) as limit:
                     return await attempt()
             except TimeoutError:
                 if not limit.expired():
-                    raise
+                    raise  # The attempt itself raised this error.
                 failure = Unavailable(f"{what}: timed out")
             except Unavailable as error:
                 failure = error
             failures += 1
-            wait = max(
-                self._rng.uniform(0, self._policy.longest_wait(failures)), failure.retry_after_s or 0.0
-            )
-            if loop.time() + wait >= deadline:
+            backoff_s = self._rng.uniform(0, self._policy.longest_wait(failures))
+            wait_s = max(backoff_s, failure.retry_after_s or 0.0)
+            if loop.time() + wait_s >= deadline:
                 raise Unavailable(
                     f"{failure} (attempt {failures}, the last before the deadline)"
                 ) from failure
             self.retries += 1
-            await asyncio.sleep(wait)
+            await asyncio.sleep(wait_s)

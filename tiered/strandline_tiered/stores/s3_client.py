@@ -225,9 +225,8 @@ def error_from_response(operation: str, key: str, response: dict[str, Any]) -> O
     metadata = response.get("ResponseMetadata", {})
     status = metadata.get("HTTPStatusCode", 0)
     code = str(error.get("Code") or status)
-    message = (
-        f"{operation} {key}: {code} (HTTP {status}) {_shorten(str(error.get('Message') or ''))}".rstrip()
-    )
+    server_message = _shorten(str(error.get("Message") or ""))
+    message = f"{operation} {key}: {code} (HTTP {status}) {server_message}".rstrip()
     if code in _MISSING:
         return NoSuchObject(key)
     if code in _EXISTS:
@@ -271,9 +270,9 @@ class ClientHolder:
 
     def __init__(self, config: S3Config) -> None:
         self._config = config
-        self._files = files_of(config.credentials_directory) + (
-            (config.ca_file,) if config.ca_file is not None else ()
-        )
+        self._files = files_of(config.credentials_directory)
+        if config.ca_file is not None:
+            self._files += (config.ca_file,)
         self._open: _SharedClient | None = None
         self._creation_lock = asyncio.Lock()
         self._files_signature = signature(())
@@ -305,14 +304,16 @@ class ClientHolder:
         await asyncio.gather(*self._closing, return_exceptions=True)
 
     async def _current(self) -> _SharedClient:
-        if self._open is None or self._is_outdated():
+        if self._open is None or self._poll_for_reload():
             async with self._creation_lock:
-                if self._open is None or self._is_outdated():
+                # Another task may have replaced the client while this one waited for the lock.
+                if self._open is None or self._poll_for_reload():
                     await self._replace()
         assert self._open is not None, "`_replace` sets a client or raises"
         return self._open
 
-    def _is_outdated(self) -> bool:
+    def _poll_for_reload(self) -> bool:
+        """Check the files for changes if a check is due, and return whether the client must be replaced."""
         if self._now() >= self._next_check_at:
             self._next_check_at = self._now() + FILE_CHECK_INTERVAL_S
             self._needs_reload |= signature(self._files) != self._files_signature
@@ -321,7 +322,8 @@ class ClientHolder:
     async def _replace(self) -> None:
         """Create a new client. On failure keep the old one, because the files may be only partly written."""
         former = self._open
-        self._files_signature, self._needs_reload = signature(self._files), False
+        self._files_signature = signature(self._files)
+        self._needs_reload = False
         try:
             with foreign_errors("connect to", self._config.bucket):
                 self._open = await self._create()
@@ -354,11 +356,11 @@ class ClientHolder:
         config = self._config
         keys: dict[str, Any] = {}
         if config.credentials_directory is not None:
-            found = await asyncio.to_thread(read_directory, config.credentials_directory)
+            credentials = await asyncio.to_thread(read_directory, config.credentials_directory)
             keys = {
-                "aws_access_key_id": found.access_key,
-                "aws_secret_access_key": found.secret_key,
-                "aws_session_token": found.token,
+                "aws_access_key_id": credentials.access_key,
+                "aws_secret_access_key": credentials.secret_key,
+                "aws_session_token": credentials.token,
             }
         if config.ca_file is not None:
             await asyncio.to_thread(_check_certificates, config.ca_file)
@@ -452,6 +454,7 @@ SHARED_FILE = "credentials"
 ATTEMPTS = 3
 """Maximum number of reads of a directory that keeps changing. The last read is used as it is."""
 Signature: TypeAlias = tuple[tuple[int, int, int] | None, ...]
+"""The inode, size and modification time of each file, or None for a missing file."""
 
 
 class Credentials(NamedTuple):
@@ -467,15 +470,15 @@ class Credentials(NamedTuple):
 
 def signature(paths: Iterable[str]) -> Signature:
     """Return a fingerprint that changes when any of the files is written or replaced. A missing file yields None."""
-    found: list[tuple[int, int, int] | None] = []
+    fingerprints: list[tuple[int, int, int] | None] = []
     for path in paths:
         try:
             status = Path(path).stat()
         except OSError:
-            found.append(None)
+            fingerprints.append(None)
         else:
-            found.append((status.st_ino, status.st_size, status.st_mtime_ns))
-    return tuple(found)
+            fingerprints.append((status.st_ino, status.st_size, status.st_mtime_ns))
+    return tuple(fingerprints)
 
 
 def files_of(directory: str | None) -> tuple[str, ...]:
@@ -499,30 +502,34 @@ def read_directory(directory: str) -> Credentials:
     paths = files_of(directory)
     for _ in range(ATTEMPTS):
         before = signature(paths)
-        found = _read(directory)
+        credentials = _read(directory)
         if signature(paths) == before:
             break
-    missing = [name for name, value in zip(KEY_FILES[:2], found, strict=False) if not value]
+    missing = [name for name, value in zip(KEY_FILES[:2], credentials, strict=False) if not value]
     if missing:
         raise Rejected("NoCredentials", f"{directory} has no {' and no '.join(missing)}: check the Secret")
-    return found
+    return credentials
 
 
 def _read(directory: str) -> Credentials:
     keys: Sequence[str] = [_text(Path(directory, name)) for name in KEY_FILES]
     if not any(keys):
-        keys = _shared(_text(Path(directory, SHARED_FILE)))
-    return Credentials(keys[0], keys[1], keys[2] or None)
+        keys = _parse_shared_file(_text(Path(directory, SHARED_FILE)))
+    access_key, secret_key, token = keys
+    return Credentials(access_key, secret_key, token or None)
 
 
-def _shared(text: str) -> Sequence[str]:
+def _parse_shared_file(text: str) -> Sequence[str]:
     parser = configparser.RawConfigParser()
     try:
         parser.read_string(text)
     except configparser.Error as error:
         # The parser's message would quote the line, which may contain a secret.
         raise Rejected("NoCredentials", f"{SHARED_FILE} cannot be read: {type(error).__name__}") from None
-    profile = next((name for name in ("default", *parser.sections()) if parser.has_section(name)), "default")
+    profiles = parser.sections()
+    profile = "default"
+    if profiles and profile not in profiles:
+        profile = profiles[0]
     return [parser.get(profile, name.lower(), fallback="").strip() for name in KEY_FILES]
 
 

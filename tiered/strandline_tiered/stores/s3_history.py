@@ -61,17 +61,19 @@ class S3History:
 
     async def kept_days(self, prefix: str) -> int | None:
         """See `History.kept_days`."""
-        return min(filter(None, map(_kept_days, await self._rules(prefix))), default=None)
+        rules = await self._rules(prefix)
+        days_by_rule = [_kept_days(rule) for rule in rules]
+        return min((days for days in days_by_rule if days), default=None)
 
     async def readable_days(self, prefix: str) -> int | None:
         """See `History.readable_days`."""
-        days = [
-            transition.get("NoncurrentDays", 0)
-            for rule in await self._rules(prefix)
-            for transition in rule.get("NoncurrentVersionTransitions", ())
-            if transition.get("StorageClass") in _ARCHIVE_CLASSES
-            and not transition.get("NewerNoncurrentVersions")
-        ]
+        days: list[int] = []
+        for rule in await self._rules(prefix):
+            for transition in rule.get("NoncurrentVersionTransitions", ()):
+                is_archive = transition.get("StorageClass") in _ARCHIVE_CLASSES
+                spares_newest_versions = bool(transition.get("NewerNoncurrentVersions"))
+                if is_archive and not spares_newest_versions:
+                    days.append(transition.get("NoncurrentDays", 0))
         return min(days, default=None)
 
     async def _rules(self, prefix: str) -> list[Mapping[str, Any]]:
@@ -98,12 +100,17 @@ class S3History:
                         "listings may skip versions"
                     )
                 pending.setdefault(key, []).extend(entries)
-            point = point_key_of_part(max(pending)) if pending and page.is_truncated else None
-            if point is not None and point > last_yielded and point.startswith(prefix):
-                # An abandoned attempt leaves parts without a point.
-                pending.update(await self._list_key(point))
-            # The next page may have more versions of the last key.
-            for key in sorted(pending)[: -1 if page.is_truncated else None]:
+            if pending and page.is_truncated:
+                # If the page ends at a part, the next page may skip the part's point. See the top of this module.
+                point_key = point_key_of_part(max(pending))
+                if point_key is not None and point_key > last_yielded and point_key.startswith(prefix):
+                    # The result may be empty, because an abandoned attempt leaves parts without a point.
+                    pending.update(await self._list_key(point_key))
+            complete_keys = sorted(pending)
+            if page.is_truncated:
+                # The next page may have more versions of the last key.
+                complete_keys = complete_keys[:-1]
+            for key in complete_keys:
                 last_yielded = key
                 yield _oldest_first(key, pending.pop(key))
 
@@ -125,7 +132,8 @@ class S3History:
             if not page.is_truncated:
                 return
             names = [name for name in ("KeyMarker", "VersionIdMarker") if response.get(f"Next{name}")]
-            previous, markers = markers, {name: response[f"Next{name}"] for name in names}
+            previous = markers
+            markers = {name: response[f"Next{name}"] for name in names}
             if not markers or markers == previous:
                 raise CorruptResponse(f"list the versions of {prefix}: a truncated listing has no new marker")
 

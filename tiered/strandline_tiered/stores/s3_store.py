@@ -76,6 +76,7 @@ class S3Store:
         self._prefix = f"{config.prefix}/" if config.prefix else ""
         self._client = ClientHolder(config)
         self._uploader = Uploader(config, self._encryption_params)
+        # Each feature is assumed to work until the server rejects it and the request succeeds without it.
         self._conditional_writes = True
         self._batched_deletes = True
         self._checksum_reads = True
@@ -104,12 +105,11 @@ class S3Store:
         """See `ObjectStore.get`. Without `version_id`, it reads the current version."""
         version = {"VersionId": version_id} if version_id else {}
         if end is not None and end <= start:
-            await self.head(key)
+            await self.head(key)  # HTTP has no empty range, but a missing object must still raise.
             return b""
         if start or end is not None:
-            return await self._get(
-                key, start, end, {"Range": f"bytes={start}-{'' if end is None else end - 1}", **version}
-            )
+            last_byte = "" if end is None else str(end - 1)
+            return await self._get(key, start, end, {"Range": f"bytes={start}-{last_byte}", **version})
         if not self._checksum_reads or self._uploader.crc_verified is False:
             return await self._get(key, 0, None, version)
         try:
@@ -117,6 +117,7 @@ class S3Store:
         except Rejected as rejected:
             if rejected.reason not in UNKNOWN_HEADER:
                 raise
+        # The server may not know the checksum header. Stop sending it, unless an upload has shown that it has checksums.
         data = await self._get(key, 0, None, version)
         self._checksum_reads = self._uploader.crc_verified is True
         return data
@@ -249,7 +250,9 @@ def _expected_length(key: str, response: Any, start: int, end: int | None, *, ra
     total = content_range.rpartition("/")[2]
     if not content_range.startswith(f"bytes {start}-") or not total.isdecimal():
         raise CorruptResponse(f"get {key}: a response for {content_range!r} instead of bytes {start}-")
-    expected = (int(total) if end is None else min(end, int(total))) - start
+    object_bytes = int(total)
+    expected_end = object_bytes if end is None else min(end, object_bytes)
+    expected = expected_end - start
     if length != expected:
         raise CorruptResponse(f"get {key}: {length} bytes from {start} on instead of {expected}")
     return expected
@@ -262,9 +265,9 @@ def _verify(key: str, response: Any, data: bytes, expected: int, *, whole: bool)
     checksum = str(response.get("ChecksumCRC32C", ""))
     # A multipart checksum ends in "-<parts>" and is not the checksum of the whole object.
     if whole and checksum and "-" not in checksum:
-        ours = base64.b64encode(crc32c(data).to_bytes(4, "big")).decode()
-        if ours != checksum:
-            raise CorruptResponse(f"get {key}: a checksum of {ours} instead of {checksum}")
+        computed = base64.b64encode(crc32c(data).to_bytes(4, "big")).decode()
+        if computed != checksum:
+            raise CorruptResponse(f"get {key}: a checksum of {computed} instead of {checksum}")
 
 
 class Uploader:
@@ -313,11 +316,12 @@ class Uploader:
         self, client: S3Client, key: str, source: Source, part_bytes: int, condition: dict[str, Any]
     ) -> None:
         params: dict[str, Any] = {"Bucket": self._config.bucket, "Key": key}
+        checksum_params = {} if self.crc_verified is False else {"ChecksumAlgorithm": "CRC32C"}
         with foreign_errors("start the upload of", key):
             started = await client.create_multipart_upload(
                 **params,
                 **self._encryption_params,
-                **({} if self.crc_verified is False else {"ChecksumAlgorithm": "CRC32C"}),
+                **checksum_params,
             )
         params["UploadId"] = started["UploadId"]
         try:
@@ -354,10 +358,10 @@ class Uploader:
                 **params, PartNumber=number, Body=upload.body, **upload.checksums
             )
             upload.verify_response(response)
-            named = {"PartNumber": number, "ETag": response["ETag"]}
+            completed_part = {"PartNumber": number, "ETag": response["ETag"]}
             if "ChecksumCRC32C" in response:
-                named["ChecksumCRC32C"] = response["ChecksumCRC32C"]
-        return named
+                completed_part["ChecksumCRC32C"] = response["ChecksumCRC32C"]
+        return completed_part
 
 
 class _BodyUpload:
@@ -367,7 +371,8 @@ class _BodyUpload:
         self, uploader: Uploader, operation: str, key: str, source: Source, start: int, length: int
     ) -> None:
         self._uploader = uploader
-        self._what = (operation, key)
+        self._operation = operation
+        self._key = key
         self._range = (source, start, length)
         self.body = UploadBody(source, start, length)
         self.checksums: dict[str, Any] = {}
@@ -389,20 +394,20 @@ class _BodyUpload:
             return
         if self.body.failure is not None and not isinstance(error, asyncio.CancelledError):
             raise self.body.failure
-        with foreign_errors(*self._what):
+        with foreign_errors(self._operation, self._key):
             raise error
 
     def verify_response(self, response: Any) -> None:
         """Compare the server's checksum with ours. Raises CorruptResponse."""
-        theirs = response.get("ChecksumCRC32C")
-        ours = self.checksums.get("ChecksumCRC32C")
-        self._uploader.crc_verified = theirs is not None
-        if theirs is not None and ours is not None and theirs != ours:
+        server_checksum = response.get("ChecksumCRC32C")
+        sent_checksum = self.checksums.get("ChecksumCRC32C")
+        self._uploader.crc_verified = server_checksum is not None
+        if server_checksum is not None and sent_checksum is not None and server_checksum != sent_checksum:
             raise CorruptResponse(
-                f"{' '.join(self._what)}: the server has a checksum of {theirs} instead of {ours}"
+                f"{self._operation} {self._key}: the server has a checksum of {server_checksum} instead of {sent_checksum}"
             )
         if not response.get("ETag"):
-            raise CorruptResponse(f"{' '.join(self._what)}: the response has no ETag")
+            raise CorruptResponse(f"{self._operation} {self._key}: the response has no ETag")
 
 
 class UploadBody:
@@ -432,8 +437,8 @@ class UploadBody:
 
     def read(self, length: int | None = None) -> bytes:
         """Read like a file. botocore requires this method, but is not expected to call it."""
-        left = self._length - self._position
-        length = left if length is None or length < 0 else min(length, left)
+        remaining_bytes = self._length - self._position
+        length = remaining_bytes if length is None or length < 0 else min(length, remaining_bytes)
         data = bytes(read_exactly(self._source, self._start + self._position, length)) if length else b""
         self._position += length
         return data

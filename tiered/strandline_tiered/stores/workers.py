@@ -31,11 +31,12 @@ async def for_each(
 
     The first failure cancels the remaining work and is raised.
     """
-    taking = asyncio.Lock()
+    # An asynchronous generator must not be advanced by two tasks at once.
+    iterator_lock = asyncio.Lock()
 
     async def worker() -> None:
         while True:
-            async with taking:
+            async with iterator_lock:
                 try:
                     item = await anext(items)
                 except StopAsyncIteration:
