@@ -1,7 +1,8 @@
 """A broker with an empty volume waits for the cluster id.
 
-If the store was lost, the id comes from the other brokers' volumes. The recovery waits for every broker, so this one
-announces in a provisional Lease that it has no view (design section 11.5).
+Normally the operator assigns the id. If the store was lost, the id instead comes from the other brokers' volumes, when they
+write their views back. The controller starts that write-back only after every broker has announced its view. A broker with
+an empty volume therefore announces, in a provisional Lease, that it has no view (design section 11.5).
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ async def wait_for_cluster_id(
     store: ClusterStore, config: BrokerConfig, clock: Clock, rng: random.Random
 ) -> str:
     """Return the permanent cluster id, which outlives the Cluster object. Waits for the id, and for a restore."""
-    has_waited = False
+    has_logged = False
     while True:
         reason = "the operator has not assigned an id yet"
         try:
@@ -46,16 +47,16 @@ async def wait_for_cluster_id(
                 await _announce_empty_volume(store, config, state.recovery, clock, rng)
         except Unavailable as error:
             reason = str(error)
-        if not has_waited:
+        if not has_logged:
             logger.info("waiting for the id of Cluster %s: %s", config.cluster_name, reason)
-            has_waited = True
+            has_logged = True
         await asyncio.sleep(_RETRY_S)
 
 
 async def _announce_empty_volume(
     store: ClusterStore, config: BrokerConfig, recovery: Recovery, clock: Clock, rng: random.Random
 ) -> None:
-    """Hold the provisional Lease until this recovery ends. Raises Unavailable."""
+    """Hold the provisional Lease until this incident's write-back has ended. Raises Unavailable."""
     logger.info("the volume is empty; waiting for recovery %s to determine the cluster id", recovery.incident)
     lease = BrokerLease(
         broker_id=config.broker_id,

@@ -25,12 +25,15 @@ def against_state(known: ClusterState | None, stored: ClusterState | None) -> st
 
 
 def against_lease(known: BrokerLease | None, stored: BrokerLease) -> str:
-    """Compare two versions of any broker's Lease. A later holder may count from zero, if it follows a downgrade."""
-    if known is None or stored.uid != known.uid or stored.transitions > known.transitions:
+    """Compare two versions of any broker's Lease."""
+    if known is None or stored.uid != known.uid:
         return ""
-    return (
-        f"the Lease of broker {stored.broker_id} has an earlier stamp" if stored.stamp < known.stamp else ""
-    )
+    if stored.transitions > known.transitions:
+        # The Lease has a later holder, which counts its stamps from zero if it follows a downgrade.
+        return ""
+    if stored.stamp < known.stamp:
+        return f"the Lease of broker {stored.broker_id} has an earlier stamp"
+    return ""
 
 
 def against_slice(known: PartitionSet | None, stored: PartitionSet) -> str:
@@ -40,7 +43,7 @@ def against_slice(known: PartitionSet | None, stored: PartitionSet) -> str:
     if stored.topic_epoch < known.topic_epoch:
         return f"topic {stored.topic_name} has an earlier topic epoch"
     if isinstance(known.partitions, LazyPartitions) and isinstance(stored.partitions, LazyPartitions):
-        return ""
+        return ""  # this broker has no replica in either version
     pairs = zip(known.partitions, stored.partitions, strict=False)
     for index, (before, after) in enumerate(pairs, known.first_partition):
         if after.leader_epoch < before.leader_epoch or after.partition_epoch < before.partition_epoch:

@@ -1,10 +1,17 @@
 """Freezes a broker's view before it applies anything from an older store (design section 11.4).
 
-A restore of the store ends every watch. The view therefore calls `check` before it applies a list or the first event of a
-watch, and passes each object to `examine`. The Lease keeper passes each Lease that it is about to overwrite.
+If the store is restored from a backup, a broker that followed it would return to old leaders and epochs. The guard looks
+for *evidence* of such a rollback: a stored object that is older than the broker's copy. It then *freezes* the view, so that
+the broker keeps serving from the state that it knows, and `rollback.participant` takes over.
 
-The write that repairs the Lease's stamp also carries the announcement, so a crash cannot erase the evidence.
-`rollback.participant` takes over once the view is frozen.
+The guard has two callers:
+
+- The view calls `check` before it applies a list or the first event of a watch, because a restore ends every watch. It also
+  passes each object to `examine`.
+- The Lease keeper passes each Lease that it is about to overwrite, and lets the guard complete each Lease that it writes.
+
+A frozen broker *announces* that in its Lease, and the brokers that see the announcement freeze too. The announcement is in
+the same write that repairs the Lease's stamp (`rollback.stamp`), so a crash cannot erase the evidence.
 """
 
 from __future__ import annotations
@@ -84,7 +91,8 @@ class StoreGuard:
         if not self._has_view:
             return
         # An election may wait for this check, so the two reads run concurrently.
-        for error in await asyncio.gather(self._check_leases(), self._check_state(), return_exceptions=True):
+        errors = await asyncio.gather(self._check_leases(), self._check_state(), return_exceptions=True)
+        for error in errors:
             if error is not None:
                 raise error
         await self.check_startup()
@@ -111,8 +119,10 @@ class StoreGuard:
     async def check_startup(self) -> None:
         """Run `startup_check` unless it has run. A frozen view needs it too, because the volumes may also be old."""
         async with self._checking_startup:
-            if self.startup_check is not None and (reason := await self.startup_check()):
-                self._join(reason)
+            if self.startup_check is not None:
+                reason = await self.startup_check()
+                if reason:
+                    self._freeze_without_evidence(reason)
             self.startup_check = None
 
     def examine(self, kind: str, name: str, stored: Typed | None) -> None:
@@ -123,9 +133,10 @@ class StoreGuard:
         if kind == CLUSTER_STATE and name == view.cluster_name:
             self._examine_state(view.state, stored if isinstance(stored, ClusterState) else None)
         elif isinstance(stored, PartitionSet) and stored.topic_id not in view.purged_ids:
-            self._report(evidence.against_slice(self._known_slice(name), stored))
+            self._freeze_if_evidence(evidence.against_slice(self._known_slice(name), stored))
 
     def _known_slice(self, name: str) -> PartitionSet | None:
+        """Return the view's version of a slice, even if the store has lost that slice."""
         known = self._view.objects(PARTITION_SET).get(name)
         if isinstance(known, PartitionSet):
             return known
@@ -134,7 +145,8 @@ class StoreGuard:
 
     def _on_change(self, change: Change) -> None:
         if isinstance(change.new, BrokerLease) and self._has_view:
-            self._examine_lease(change.old if isinstance(change.old, BrokerLease) else None, change.new)
+            known = change.old if isinstance(change.old, BrokerLease) else None
+            self._examine_lease(known, change.new)
         elif change.kind == ACCESS_RULES and change.new is None:
             self._rules_lost_at = asyncio.get_running_loop().time()
 
@@ -161,7 +173,8 @@ class StoreGuard:
         )
 
     def _loss_report(self) -> LossReport:
-        state, lost = self._view.state, self._view.provenance.served_slices()
+        state = self._view.state
+        lost = self._view.provenance.served_slices()
         if state is None or not lost:
             return NO_LOSSES
         return LossReport.of(state.uid, lost, frozenset(state.abandoned_topic_ids))
@@ -172,24 +185,24 @@ class StoreGuard:
         self._stamp.confirm(lease.stamp)
         if not self._has_view:
             self._has_view = True
-            self._examine_state(view.state, view.state)  # the first list may have shown a recovery
-        if not view.is_frozen:
-            view.confirm_format_version()
-            if (
-                view.cluster is not None
-                and asyncio.get_running_loop().time() > self._rules_lost_at + _LOST_RULES_KEPT_S
-            ):
-                view.forget_lost(ACCESS_RULES)
+            self._examine_state(view.state, view.state)  # the first list may have shown a rollback
+        if view.is_frozen:
+            return
+        view.confirm_format_version()
+        keep_rules_until = self._rules_lost_at + _LOST_RULES_KEPT_S
+        if view.cluster is not None and asyncio.get_running_loop().time() > keep_rules_until:
+            view.forget_lost(ACCESS_RULES)
 
     # -- verdicts --
 
     def _examine_own_lease(self, stored: BrokerLease, confirmed: int) -> None:
+        """Check whether the volume or the store is the older copy. Raises Unavailable if it is the volume.
+
+        `confirmed` is the highest stamp that the Lease was known to have had before `stored` was read.
+        """
         stamp = self._stamp
-        if (
-            not self._is_volume_older
-            and stamp.saved
-            and is_volume_older(stamp.volume_id, stamp.value, stored)
-        ):
+        proves_old_volume = stamp.saved != 0 and is_volume_older(stamp.volume_id, stamp.value, stored)
+        if proves_old_volume and not self._is_volume_older:
             self._is_volume_older = True
             self._on_old_volume()
         if self._is_volume_older:
@@ -198,55 +211,59 @@ class StoreGuard:
             return
         self._inherit_announcement(stored)
         if stored.stamp < confirmed:
-            self._report(f"the Lease of broker {self._broker_id} has an earlier stamp than its volume")
+            self._freeze_if_evidence(
+                f"the Lease of broker {self._broker_id} has an earlier stamp than its volume"
+            )
 
     def _inherit_announcement(self, stored: BrokerLease) -> None:
         """Take over the evidence of an incarnation that crashed before it saved its frozen view."""
-        announced, frozen = stored.frozen, self._view.provenance.frozen
+        announced = stored.frozen
+        frozen = self._view.provenance.frozen
         if announced is None or stored.volume_id != self._stamp.volume_id or announced.era != self._era:
             return
         if frozen is None or frozen.evidence < announced.evidence:
             self._freeze(FrozenView(announced.era, announced.reason, announced.evidence))
 
     def _examine_lease(self, known: BrokerLease | None, stored: BrokerLease) -> None:
-        self._report(evidence.against_lease(known, stored))
+        """Freeze if any broker's Lease has gone back, or if its holder announces a frozen view."""
+        self._freeze_if_evidence(evidence.against_lease(known, stored))
         if stored.frozen is not None and stored.held and stored.frozen.era >= self._era:
-            self._join(stored.frozen.reason)
+            self._freeze_without_evidence(stored.frozen.reason)
 
     def _examine_state(self, known: ClusterState | None, stored: ClusterState | None) -> None:
+        """Freeze if the ClusterState has gone back, or shows a rollback that this broker has not taken part in."""
         recovery = recovery_of(stored)
         if recovery.is_frozen or recovery.era > self._era:
-            self._join("the ClusterState shows a recovery")
-        self._report(evidence.against_state(known, stored))
+            self._freeze_without_evidence("the ClusterState shows a recovery")
+        self._freeze_if_evidence(evidence.against_state(known, stored))
 
     @property
     def _era(self) -> int:
         return recovery_of(self._view.state).era
 
-    def _join(self, reason: str) -> None:
-        """Freeze without evidence."""
+    def _freeze_without_evidence(self, reason: str) -> None:
+        """Freeze for a rollback that this broker has not detected itself, unless the view is frozen already."""
         if not self._view.is_frozen:
             self._freeze(FrozenView(self._era, reason))
 
-    def _report(self, reason: str) -> None:
-        """Freeze with evidence, unless `reason` is empty."""
+    def _freeze_if_evidence(self, reason: str) -> None:
+        """Act on the result of a comparison. An empty `reason` means that the comparison found nothing."""
         if not reason:
             return
         frozen = self._view.provenance.frozen
-        if frozen is None and self._view.detects_rollbacks:
-            self._freeze(FrozenView(self._era, reason, Evidence.DIRECT))
-        elif frozen is None:
-            logger.error(
-                "the cluster store is older (%s), but a recovery needs format version 7 on all brokers",
-                reason,
-            )
-        elif frozen.evidence is Evidence.NONE:
-            # An announcement gets its versions after a full comparison with the store, which has found nothing.
-            self._freeze(
-                replace(
-                    frozen, reason=reason, evidence=Evidence.LATER if frozen.versions else Evidence.DIRECT
+        if frozen is None:
+            if self._view.detects_rollbacks:
+                self._freeze(FrozenView(self._era, reason, Evidence.DIRECT))
+            else:
+                logger.error(
+                    "the cluster store is older (%s), but a recovery needs format version 7 on all brokers",
+                    reason,
                 )
-            )
+        elif frozen.evidence is Evidence.NONE:
+            # The view froze without evidence. Once it has `versions`, it was compared in full with the store, and that
+            # comparison found nothing. The new evidence then comes from a second restore, and ranks lower.
+            strength = Evidence.LATER if frozen.versions else Evidence.DIRECT
+            self._freeze(replace(frozen, reason=reason, evidence=strength))
 
     def _freeze(self, frozen: FrozenView) -> None:
         if not self._view.is_frozen:

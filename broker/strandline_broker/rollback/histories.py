@@ -3,6 +3,11 @@
 A *witness* is a broker that shares the donor's history. It froze before it acted on the restored store. Every other broker
 is *overruled*. It may have accepted the restored store, and may have led partitions in epochs that the donor's history has
 also used (design section 11.5).
+
+For example, broker 2 is down from the time of a backup until the store is restored. If it then starts before the others, it
+finds nothing wrong with the store, and may become a leader there.
+
+In this module, `known` is a state from the donor's view, and `stored` is the same partition's state in the restored store.
 """
 
 from __future__ import annotations
@@ -22,13 +27,15 @@ EPOCH_GAP: Final = 1000
 
 
 def _eligible(state: PartitionState) -> frozenset[ReplicaRef]:
+    """Return the replicas that may be elected."""
     return frozenset((*state.isr, *state.elr))
 
 
-def _continues(known: PartitionState, stored: PartitionState, witnesses: Collection[int]) -> bool:
+def _store_continues_view(known: PartitionState, stored: PartitionState, witnesses: Collection[int]) -> bool:
     """Whether an overruled broker has led in both histories, and the store has its later changes of the ISR."""
+    has_same_leader = stored.leader == known.leader and stored.leader != NO_LEADER
     return (
-        stored.leader == known.leader != NO_LEADER
+        has_same_leader
         and stored.leader not in witnesses
         and stored.partition_epoch > known.partition_epoch
         and _eligible(stored) <= _eligible(known)
@@ -46,10 +53,14 @@ def has_diverged(
 
     Only the logs in `running` count, because an old store also lists brokers and volumes that were removed since.
     """
-    if any(broker_id in witnesses for broker_id in stored.isr_ids) or _continues(known, stored, witnesses):
+    has_witness_in_isr = any(broker_id in witnesses for broker_id in stored.isr_ids)
+    if has_witness_in_isr or _store_continues_view(known, stored, witnesses):
         return False
     overruled = [ref for ref in _eligible(stored) if ref.broker_id not in witnesses and ref in running]
-    return len(overruled) >= effective_min_isr(min_isr, stored) and not _eligible(known) <= _eligible(stored)
+    if len(overruled) < effective_min_isr(min_isr, stored):
+        return False  # too few replicas to acknowledge a record
+    # The records are at risk only if the donor's history can elect a replica that need not have them.
+    return bool(_eligible(known) - _eligible(stored))
 
 
 def recovered_partition(
@@ -57,7 +68,7 @@ def recovered_partition(
 ) -> PartitionState:
     """Return the state to write back, in epochs above both histories."""
     state = known
-    if _continues(known, stored, witnesses):
+    if _store_continues_view(known, stored, witnesses):
         state = stored
     elif stored.leader != known.leader and known.leader in witnesses:
         # The tails of overruled replicas may be in reused epochs. They can be truncated only outside the ISR and ELR.
@@ -75,10 +86,10 @@ def recovered_partition(
 
 def recovered_slice(known: PartitionSet, stored: PartitionSet, witnesses: Collection[int]) -> PartitionSet:
     """Return the slice to write back. Partitions that only the store has are kept."""
-    partitions = (
-        recovered_partition(before or after, after or before, witnesses)
-        for before, after in zip_longest(known.partitions, stored.partitions)
-    )
+    partitions = []
+    for in_view, in_store in zip_longest(known.partitions, stored.partitions):
+        # A partition that only one side has is compared with itself, which only raises its epochs.
+        partitions.append(recovered_partition(in_view or in_store, in_store or in_view, witnesses))
     topic_epoch = max(known.topic_epoch, stored.topic_epoch) + EPOCH_GAP
     return replace(known, partitions=tuple(partitions), topic_epoch=topic_epoch)
 
@@ -99,19 +110,27 @@ def overruled_logs(
     witnesses: Collection[int],
 ) -> OverruledLogs:
     """Compare an overruled broker's view with the recovered store. Replicas that may still be elected stay as they are."""
-    logs = OverruledLogs([], [])
+    logs = OverruledLogs(truncate=[], set_aside=[])
     recovered_by_name = {part.name: part for part in recovered}
     for part in known:
         if part.name not in recovered_by_name or not may_list(part, broker_id):
             continue
         pairs = zip(part.partitions, recovered_by_name[part.name].partitions, strict=False)
-        for index, (before, after) in enumerate(pairs, part.first_partition):
-            if broker_id not in before.replicas or any(
-                ref.broker_id == broker_id for ref in _eligible(after)
-            ):
+        for index, (own_state, recovered_state) in enumerate(pairs, part.first_partition):
+            if broker_id not in own_state.replicas:
                 continue
+            if any(ref.broker_id == broker_id for ref in _eligible(recovered_state)):
+                continue  # the replica may still be elected
+            # Here the recovered store has the donor's history, and this broker's view has the overruled one.
             has_acknowledged = has_diverged(
-                after, before, part.min_insync_replicas, witnesses, _eligible(before)
+                known=recovered_state,
+                stored=own_state,
+                min_isr=part.min_insync_replicas,
+                witnesses=witnesses,
+                running=_eligible(own_state),
             )
-            (logs.set_aside if has_acknowledged else logs.truncate).append((part.topic_id, index))
+            if has_acknowledged:
+                logs.set_aside.append((part.topic_id, index))
+            else:
+                logs.truncate.append((part.topic_id, index))
     return logs

@@ -1,5 +1,7 @@
 """A frozen broker writes its copies of lost PartitionSets back, and changes nothing else (design section 11.9).
 
+A PartitionSet, or *slice*, is lost if it has disappeared from the store although its topic was not purged.
+
 No single broker is the donor, because the newest view can have an outdated copy. For example, a broker that was down during
 an election and during the loss has current versions of all other objects. Every broker therefore writes its copies, and a
 copy replaces only an older copy from the same incident. All views are frozen, so no broker acts on a copy that is replaced.
@@ -39,13 +41,13 @@ _MAX_ATTEMPTS: Final = 8
 
 
 async def write_lost_slices(store: ClusterStore, view: ClusterView, incident: str) -> bool:
-    """Write the view's copies of missing slices. Return False if the recovery has ended. Raises StoreError.
+    """Write the view's copies of missing slices. Return False if the incident has ended. Raises StoreError.
 
-    The recovery is confirmed after the list, and each write tests what was listed, so a late write changes nothing.
+    The incident is confirmed after the list, and each write tests what was listed, so a late write changes nothing.
     """
     objects, _ = await store.list(PARTITION_SET, (LABEL_CLUSTER, view.cluster_name))
     state = await read_state(store, view.cluster_name)
-    if state is None or state.recovery.incident != incident or not state.recovery.is_frozen:
+    if state is None or not _is_in_progress(state, incident):
         return False
     stored = {obj["metadata"]["name"]: obj for obj in objects}
     copies = _copies_to_write(view, state, stored)
@@ -54,19 +56,26 @@ async def write_lost_slices(store: ClusterStore, view: ClusterView, incident: st
         for copy in copies:
             await _write(store, copy, stored.get(copy["metadata"]["name"]), incident)
 
-    writers = (write_remaining() for _ in range(_CONCURRENT_WRITES))
-    for outcome in await asyncio.gather(*writers, return_exceptions=True):
-        if outcome is not None:
-            raise outcome
+    # The writers share the iterator `copies`, so each copy is written once.
+    writers = [write_remaining() for _ in range(_CONCURRENT_WRITES)]
+    errors = await asyncio.gather(*writers, return_exceptions=True)
+    for error in errors:
+        if error is not None:
+            raise error
     return True
+
+
+def _is_in_progress(state: ClusterState, incident: str) -> bool:
+    return state.recovery.incident == incident and state.recovery.is_frozen
 
 
 def _copies_to_write(view: ClusterView, state: ClusterState, stored: dict[str, Object]) -> Iterator[Object]:
     """Yield the copies of lost slices, except those that would bring back a deleted or replaced topic."""
     incident = state.recovery.incident
+    # The specs of the slices that were never lost, by name.
     survivors = {name: obj["spec"] for name, obj in stored.items() if not _is_written_back(obj, incident)}
-    ended = {*state.purged_topic_ids, *state.abandoned_topic_ids}
-    deleted = {spec["topicId"] for spec in survivors.values() if spec.get("deleting")}
+    ended_ids = {*state.purged_topic_ids, *state.abandoned_topic_ids}
+    deleted_ids = {spec["topicId"] for spec in survivors.values() if spec.get("deleting")}
     ids_by_name = {
         spec["topicName"]: spec["topicId"] for spec in survivors.values() if not spec.get("deleting")
     }
@@ -75,19 +84,23 @@ def _copies_to_write(view: ClusterView, state: ClusterState, stored: dict[str, O
     for copy in itertools.chain(view.saved_objects(PARTITION_SET), lost):
         spec = copy["spec"]
         topic_id = spec["topicId"]
-        if copy["metadata"]["name"] in survivors or UUID(topic_id) in ended or has_never_run(spec):
+        if copy["metadata"]["name"] in survivors:
+            continue  # the slice was not lost
+        if UUID(topic_id) in ended_ids or has_never_run(spec):
             continue
         if not spec.get("deleting"):
-            holder = ids_by_name.get(spec["topicName"], topic_id)
-            if topic_id in deleted or holder != topic_id:
-                continue
+            if topic_id in deleted_ids:
+                continue  # a surviving slice shows that the topic was deleted since
+            if ids_by_name.get(spec["topicName"], topic_id) != topic_id:
+                continue  # another topic has the name now
             ids_by_name[spec["topicName"]] = topic_id
         yield copy
 
 
 async def _write(store: ClusterStore, copy: Object, stored: Object | None, incident: str) -> None:
     """Store a copy in epochs that fence all earlier writes, unless the store has the same or a newer copy."""
-    known, metadata = PartitionSet.from_object(copy), copy["metadata"]
+    known = PartitionSet.from_object(copy)
+    metadata = copy["metadata"]
     recovered = recovered_slice(known, known, witnesses=())
     annotations = {**(metadata.get("annotations") or {}), ANNOTATION_WRITTEN_BACK: incident}
     wanted = new_object(
@@ -104,9 +117,10 @@ async def _write(store: ClusterStore, copy: Object, stored: Object | None, incid
             elif _is_written_back(stored, incident) and _is_older(stored, recovered):
                 await _replace(store, stored, wanted)
         except (AlreadyExists, Conflict):
+            # Another broker was faster. Compare with its copy, unless the incident has ended meanwhile.
             stored = await store.get(PARTITION_SET, known.name)
             state = await read_state(store, known.cluster)
-            if state is None or state.recovery.incident != incident or not state.recovery.is_frozen:
+            if state is None or not _is_in_progress(state, incident):
                 return
         else:
             return
@@ -128,7 +142,9 @@ async def _replace(store: ClusterStore, stored: Object, wanted: Object) -> None:
 
 
 def _is_written_back(stored: Object, incident: str) -> bool:
-    return bool((stored["metadata"].get("annotations") or {}).get(ANNOTATION_WRITTEN_BACK) == incident)
+    """Return whether a broker has written this object back in this incident."""
+    annotations = stored["metadata"].get("annotations") or {}
+    return bool(annotations.get(ANNOTATION_WRITTEN_BACK) == incident)
 
 
 def _is_older(stored: Object, copy: PartitionSet) -> bool:

@@ -1,4 +1,8 @@
-"""A frozen broker's part in a recovery (design section 11.5).
+"""A frozen broker's part in undoing a rollback of the cluster store (design section 11.5).
+
+`rollback.guard` freezes the view when the store turns out to be an older copy. Each frozen broker then describes its view
+in its Lease. The controller chooses the brokers with the newest views as *donors*, and these write their objects back to
+the store. The last write starts a new *era*, in which all brokers follow the store again.
 
     frozen ──▶ compare the whole view with the store ──▶ announce the view for the controller's incident
            ──▶ write back the kinds for which this broker is the donor, or its copies of lost PartitionSets
@@ -53,7 +57,7 @@ _MAX_ERROR_LENGTH: Final = 300
 
 
 class Participant:
-    """The task that takes a frozen view through a recovery. `stop_process` makes the broker exit."""
+    """The task that takes a frozen view through a write-back. `stop_process` makes the broker exit."""
 
     def __init__(
         self,
@@ -78,14 +82,14 @@ class Participant:
         self._stop_process = stop_process
 
     async def run(self) -> None:
-        """Take part in each recovery, until cancelled or until a successor holds the Lease."""
+        """Take part in each write-back, until cancelled or until a successor holds the Lease."""
         with contextlib.suppress(LeaseLost):
             while True:
                 self._guard.has_frozen.clear()
-                await self._recover()
+                await self._run_until_thawed()
                 await self._guard.has_frozen.wait()
 
-    async def _recover(self) -> None:
+    async def _run_until_thawed(self) -> None:
         write_back = WriteBack(self._broker_id, self._store, self._view, self._clock)
         while self._view.is_frozen:
             await self._announce()
@@ -105,16 +109,19 @@ class Participant:
         return frozen
 
     def _note_error(self, error: str) -> None:
+        """Record why the last step failed, for the next announcement. An empty string means that it succeeded."""
         if self._view.is_frozen and error != self._frozen.error:
             if error:
                 logger.warning("a step of the recovery failed; retrying: %s", error)
             self._view.freeze(replace(self._frozen, error=error))
 
     async def _announce(self) -> None:
+        """Write the Lease if it does not show the current `FrozenView`. The guard adds that to every write."""
         if self._keeper.lease.frozen != self._view.provenance.frozen:
             await self._keeper.update()
 
     async def _step(self, write_back: WriteBack) -> None:
+        """Do what the current phase in the ClusterState requires of this broker. Raises StoreError."""
         if not self._frozen.versions:
             await self._describe_view()
         state = await read_state(self._store, self._view.cluster_name)
@@ -131,9 +138,10 @@ class Participant:
             await self._thaw(state)
 
     async def _write_lost(self, incident: str) -> None:
-        if self._frozen.wrote_lost_in != incident and await write_lost_slices(
-            self._store, self._view, incident
-        ):
+        if self._frozen.wrote_lost_in == incident:
+            return
+        has_written = await write_lost_slices(self._store, self._view, incident)
+        if has_written:
             self._view.freeze(replace(self._frozen, wrote_lost_in=incident))
 
     async def _describe_view(self) -> None:
@@ -142,15 +150,18 @@ class Participant:
         await self._list_leases()
         await self._guard.check()
         if self._frozen.evidence is Evidence.NONE:
-            for part in (await view.list_all()).partition_sets():
+            listing = await view.list_all()
+            for part in listing.partition_sets():
                 self._guard.examine(PARTITION_SET, part.name, part)
+
         brokers: set[int] = set()
-        digest = lost_epochs = 0
+        digest = 0
         async for part in in_steps(view.partition_sets()):
             brokers.update(*(state.replicas for state in part.partitions))
             digest ^= _digest_of(part)
-        lost = map(PartitionSet.from_object, map(orjson.loads, view.provenance.lost(PARTITION_SET)))
-        async for part in in_steps(lost):
+        lost_epochs = 0
+        lost_objects = map(orjson.loads, view.provenance.lost(PARTITION_SET))
+        async for part in in_steps(map(PartitionSet.from_object, lost_objects)):
             brokers.update(*(state.replicas for state in part.partitions))
             lost_epochs += sum(progress_of(part))
         view.freeze(
@@ -169,7 +180,9 @@ class Participant:
             raise Unavailable("the Leases cannot be listed")
 
     async def _thaw(self, state: ClusterState) -> None:
-        view, known = self._view, self._view.state
+        """Follow the store again, after a write-back has started the new era in `state`."""
+        view = self._view
+        known = view.state
         if known is not None and known.cluster_id not in ("", state.cluster_id):
             self._stop_process(
                 f"the volume belongs to cluster {known.cluster_id}, but the store now has {state.cluster_id}; "
@@ -182,7 +195,7 @@ class Participant:
         await self._keeper.update()
         current = await read_state(self._store, view.cluster_name)
         if current is None or current.recovery != state.recovery:
-            return
+            return  # the listing may not belong to `state`, so the next step starts again
         recovery = state.recovery
         if self._broker_id not in recovery.witnesses:
             logs = overruled_logs(
@@ -195,6 +208,5 @@ class Participant:
 
 def _digest_of(part: PartitionSet) -> int:
     """Return 64 bits that identify this version of a slice."""
-    return int.from_bytes(
-        hashlib.blake2b(f"{part.name} {progress_of(part)}".encode(), digest_size=8).digest()
-    )
+    version = f"{part.name} {progress_of(part)}"
+    return int.from_bytes(hashlib.blake2b(version.encode(), digest_size=8).digest())

@@ -2,6 +2,9 @@
 
 The broker writes each value to the volume first, and then to its Lease. It writes the next value only after the store has
 confirmed the last one. The Lease therefore always has the volume's value or the one before, unless one of them is old.
+
+For example, if the volume has stamp 7, the Lease has 6 or 7. A Lease with 9 shows that the volume is an older copy, and a
+Lease with 4 shows that the store is.
 """
 
 from __future__ import annotations
@@ -69,4 +72,6 @@ class VolumeStamp:
                 logger.warning("cannot write the volume's stamp: %s", error)
             self._is_failing = True
         else:
-            self.saved, self.value, self._is_failing = value, max(value, self.value), False
+            self.saved = value
+            self.value = max(value, self.value)  # `continue_from` may have raised it during the write
+            self._is_failing = False

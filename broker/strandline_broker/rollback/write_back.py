@@ -1,5 +1,8 @@
 """A donor writes one kind of its frozen view back to the store (design section 11.5).
 
+After a rollback of the store, the controller names a *donor* for each kind of object: a broker whose frozen view has the
+newest objects of that kind. The kinds are written in the order PartitionSets (*slices*), AccessRules, ClusterState.
+
 The donor lists the kind, confirms that it is still the donor, and then changes each object only at the listed resource
 version. The writes of a donor that was replaced therefore cannot land after those of its successor. Nothing is deleted.
 """
@@ -77,24 +80,37 @@ class WriteBack:
         if recovery.donors[kind] != Donor(self._broker_id, frozen.era, frozen.versions[kind]):
             return
         if recovery != self._attempted:
-            self._attempted, self._written = recovery, {}
+            self._attempted = recovery
+            self._written = {}
         stored = await self._list(kind)
         cluster = await self._store.get(CLUSTER, self._view.cluster_name)
         state = await read_state(self._store, self._view.cluster_name)
-        if state is None or state.recovery != recovery or cluster["metadata"].get("deletionTimestamp"):
+        if state is None or state.recovery != recovery:
+            return  # this broker may no longer be the donor
+        if cluster["metadata"].get("deletionTimestamp"):
             return
+
         logger.info("writing the %s objects of this broker's view back to the store", kind)
         if kind == CLUSTER_STATE:
+            # This object contains the record of the write-back, so no separate record follows.
             await self._write_all(kind, [self._recovered_state(state)], stored)
-            return
-        if kind == ACCESS_RULES:
+        elif kind == ACCESS_RULES:
             await self._write_all(kind, self._recovered_rules(stored, state), stored)
-        elif not recovery.is_chosen and (divergence := await self._find_divergence(stored, recovery, frozen)):
-            await self._record(state, replace(recovery, phase=RecoveryPhase.DIVERGED, divergence=divergence))
-            return
+            await self._record_written(state, kind)
         else:
-            await self._write_all(kind, self._recovered_slices(stored, recovery), stored)
-        await self._record(state, replace(recovery, written=(*recovery.written, kind)))
+            await self._write_slices(stored, state, frozen)
+
+    async def _write_slices(self, stored: _Objects, state: ClusterState, frozen: FrozenView) -> None:
+        """Write the slices back, or stop the write-back if the histories have diverged and the user has not chosen one."""
+        recovery = state.recovery
+        if not recovery.is_chosen:
+            divergence = await self._find_divergence(stored, recovery, frozen)
+            if divergence:
+                diverged = replace(recovery, phase=RecoveryPhase.DIVERGED, divergence=divergence)
+                await self._record(state, diverged)
+                return
+        await self._write_all(PARTITION_SET, self._recovered_slices(stored, recovery), stored)
+        await self._record_written(state, PARTITION_SET)
 
     # -- what to write --
 
@@ -104,10 +120,11 @@ class WriteBack:
         topic_ids = {name: str(topic.topic_id) for name, topic in self._view.topics.items()}
         for obj in map(orjson.loads, reversed(self._view.provenance.lost(PARTITION_SET))):
             spec = obj["spec"]
-            if (
-                spec.get("deleting")
-                or topic_ids.setdefault(spec["topicName"], spec["topicId"]) == spec["topicId"]
-            ):
+            if spec.get("deleting"):
+                yield obj  # a deleted topic does not occupy its name
+                continue
+            owner_of_name = topic_ids.setdefault(spec["topicName"], spec["topicId"])
+            if owner_of_name == spec["topicId"]:
                 yield obj
 
     async def _find_divergence(self, stored: _Objects, recovery: Recovery, frozen: FrozenView) -> str:
@@ -121,46 +138,52 @@ class WriteBack:
         for obj in self._known_slices():
             await asyncio.sleep(0)
             known = PartitionSet.from_object(obj)
-            other = _read_slice(stored.get(known.name)) or known
-            if (
-                is_minority
-                and other.topic_epoch > known.topic_epoch
-                and (other.config, other.deleting) != (known.config, known.deleting)
-            ):
+            in_store = _stored_version(known, stored)
+            if is_minority and _has_later_settings(in_store, known):
                 return f"changed topic {known.topic_name}"
-            pairs = zip(known.partitions, other.partitions, strict=False)
-            for index, (before, after) in enumerate(pairs, known.first_partition):
-                if has_diverged(before, after, other.min_insync_replicas, recovery.witnesses, running):
+            min_isr = in_store.min_insync_replicas
+            pairs = zip(known.partitions, in_store.partitions, strict=False)
+            for index, (known_state, stored_state) in enumerate(pairs, known.first_partition):
+                if has_diverged(known_state, stored_state, min_isr, recovery.witnesses, running):
                     return f"acknowledged records of {known.topic_name}-{index}"
-        if is_minority and _specs((await self._list(ACCESS_RULES)).values()) != _specs(
-            self._view.saved_objects(ACCESS_RULES)
-        ):
-            return "changed ACLs"
+        if is_minority:
+            stored_rules = await self._list(ACCESS_RULES)
+            if _specs(stored_rules.values()) != _specs(self._view.saved_objects(ACCESS_RULES)):
+                return "changed ACLs"
         return ""
 
     def _recovered_slices(self, stored: _Objects, recovery: Recovery) -> Iterator[Object]:
-        topic_ids, visible_names = set(), set()
+        """Yield the slices to write: first the view's, and then those of topics that only the store has."""
+        known_topic_ids = set()
+        visible_names = set()
         for obj in self._known_slices():
             known = PartitionSet.from_object(obj)
-            topic_ids.add(known.topic_id)
+            known_topic_ids.add(known.topic_id)
             if not known.deleting:
                 visible_names.add(known.topic_name)
-            other = _read_slice(stored.get(known.name)) or known
-            yield {**obj, "spec": recovered_slice(known, other, recovery.witnesses).spec_object()}
+            recovered = recovered_slice(known, _stored_version(known, stored), recovery.witnesses)
+            yield {**obj, "spec": recovered.spec_object()}
+
         now = datetime.fromtimestamp(self._clock.now_ms() / 1000, tz=UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
         for obj in stored.values():
-            if UUID(obj["spec"]["topicId"]) in topic_ids or (unknown := _read_slice(obj)) is None:
+            if UUID(obj["spec"]["topicId"]) in known_topic_ids:
                 continue
+            unknown = _read_slice(obj)
+            if unknown is None:
+                continue
+            # The topic stays. It is hidden if the view has purged it, or has another topic of that name.
             if unknown.topic_name in visible_names or unknown.topic_id in self._view.purged_ids:
                 unknown = mark_deleting(unknown, now)
             yield {**obj, "spec": recovered_slice(unknown, unknown, recovery.witnesses).spec_object()}
 
     def _recovered_rules(self, stored: _Objects, state: ClusterState) -> Iterator[Object]:
+        """Yield the view's AccessRules, and then those that only the store has, without their Allow rules."""
         view = self._view
         if not view.knows(ACCESS_RULES):
             return
         known = list(view.saved_objects(ACCESS_RULES))
         if view.state is not None and view.state.uid != state.uid:
+            # The ClusterState was deleted too, so these rules were lost with it, and not deleted by a client.
             known += map(orjson.loads, view.provenance.lost(ACCESS_RULES))
         yield from known
         for name in sorted(stored.keys() - _specs(known).keys()):
@@ -169,7 +192,7 @@ class WriteBack:
             yield {**stored[name], "spec": replace(unknown, rules=denials, groups=()).spec_object()}
 
     def _recovered_state(self, stored: ClusterState) -> Object:
-        """Return the view's ClusterState in a new era, with the hold."""
+        """Return the view's ClusterState in a new era, with a hold on the controller's destructive actions."""
         known = self._view.state or stored
         obj = next(self._view.saved_objects(CLUSTER_STATE), None) or stored.to_object()
         era = next_era(stored, self._view.leases, self._clock.now_ms(), above=known.recovery.era)
@@ -197,10 +220,10 @@ class WriteBack:
         cluster = self._view.last_cluster
         # During an earlier hold, the view's Cluster was already an old one.
         hold = known.recovery.hold or Hold(cluster.spec if cluster is not None else None)
+        has_other_users = known.users_version not in ("", stored.users_version)
         return replace(
             hold,
-            has_older_credentials=hold.has_older_credentials
-            or known.users_version not in ("", stored.users_version),
+            has_older_credentials=hold.has_older_credentials or has_other_users,
             is_recreated=hold.is_recreated or known.uid != stored.uid,
         )
 
@@ -217,19 +240,27 @@ class WriteBack:
             for obj in remaining:
                 await self._write(kind, obj, stored.get(obj["metadata"]["name"]))
 
-        writers = (write_remaining() for _ in range(_CONCURRENT_WRITES))
-        for outcome in await asyncio.gather(*writers, return_exceptions=True):
-            if outcome is not None:
-                raise outcome
+        # The writers share the iterator `remaining`, so each object is written once.
+        writers = [write_remaining() for _ in range(_CONCURRENT_WRITES)]
+        errors = await asyncio.gather(*writers, return_exceptions=True)
+        for error in errors:
+            if error is not None:
+                raise error
 
     async def _write(self, kind: str, wanted: Object, stored: Object | None) -> None:
+        """Create an object, or replace it if it is still at the resource version of `stored`."""
         metadata = wanted["metadata"]
-        name, labels, annotations = metadata["name"], metadata.get("labels"), metadata.get("annotations")
+        name = metadata["name"]
+        annotations = metadata.get("annotations")
         if stored is None:
-            result = await self._store.create(
-                kind, new_object(kind, name, wanted["spec"], labels=labels, annotations=annotations)
+            obj = new_object(
+                kind, name, wanted["spec"], labels=metadata.get("labels"), annotations=annotations
             )
-        elif (version := stored["metadata"]["resourceVersion"]) != self._written.get(name):
+            result = await self._store.create(kind, obj)
+        else:
+            version = stored["metadata"]["resourceVersion"]
+            if version == self._written.get(name):
+                return  # an earlier attempt has written the object
             operations = [{"op": "add", "path": "/spec", "value": wanted["spec"]}]
             if annotations:
                 operations.append({"op": "add", "path": "/metadata/annotations", "value": annotations})
@@ -237,15 +268,28 @@ class WriteBack:
             result = await self._store.patch_if(
                 kind, name, uid=stored["metadata"]["uid"], tests=tests, operations=operations
             )
-        else:
-            return
         self._written[name] = result["metadata"]["resourceVersion"]
+
+    async def _record_written(self, state: ClusterState, kind: str) -> None:
+        await self._record(state, replace(state.recovery, written=(*state.recovery.written, kind)))
 
     async def _record(self, state: ClusterState, recovery: Recovery) -> None:
         tests, operations = recovery_patch(state, recovery)
         await self._store.patch_if(
             CLUSTER_STATE, state.name, uid=state.uid, tests=tests, operations=operations
         )
+
+
+def _stored_version(known: PartitionSet, stored: _Objects) -> PartitionSet:
+    """Return the store's version of a slice, or `known` itself if that version is missing or malformed."""
+    return _read_slice(stored.get(known.name)) or known
+
+
+def _has_later_settings(in_store: PartitionSet, known: PartitionSet) -> bool:
+    """Return whether the store has a change of the topic's configuration, or of its deletion, that the view lacks."""
+    if in_store.topic_epoch <= known.topic_epoch:
+        return False
+    return in_store.config != known.config or in_store.deleting != known.deleting
 
 
 def _read_slice(obj: Object | None) -> PartitionSet | None:
