@@ -56,6 +56,7 @@ _BETWEEN_USERS = re.compile(r"(?<!\\);|,\s*(?=User:)")
 
 _REQUIRED = ("broker_id", "data_dir", "store")
 _TYPES: dict[str, type] = {"int": int, "int | None": int, "bool": bool, "str": str, "str | None": str}
+# Keys that belong in `Cluster.spec.config`, with their names there. They are known only to give a helpful error.
 _TOPIC_KEYS = {
     synonym.replace(".", "_"): config.name
     for config in TOPIC_CONFIGS.values()
@@ -238,18 +239,19 @@ class TieringConfig:
         bucket = self.tiering_bucket
         if bucket is None:
             return
-        path = bucket.removeprefix(DIRECTORY_PREFIX)
         if bucket.startswith(DIRECTORY_PREFIX):
-            if not path.strip():
-                raise ValueError("tiering_bucket: dir: needs a path, as in dir:/var/lib/strandline/bucket")
-        elif not is_bucket_url(bucket):
-            raise ValueError(f"tiering_bucket: {bucket!r} is neither dir:PATH nor {URL_FORMS}")
-        else:
-            try:
-                BucketUrl.parse(bucket)
-            except ValueError as error:
-                raise ValueError(f"tiering_bucket: {error}") from None
+            self._check_directory_bucket(bucket.removeprefix(DIRECTORY_PREFIX))
             return
+        if not is_bucket_url(bucket):
+            raise ValueError(f"tiering_bucket: {bucket!r} is neither dir:PATH nor {URL_FORMS}")
+        try:
+            BucketUrl.parse(bucket)
+        except ValueError as error:
+            raise ValueError(f"tiering_bucket: {error}") from None
+
+    def _check_directory_bucket(self, path: str) -> None:
+        if not path.strip():
+            raise ValueError("tiering_bucket: dir: needs a path, as in dir:/var/lib/strandline/bucket")
         if self.tiering_endpoint_url is not None:
             raise ValueError("tiering_endpoint_url: only an s3://, gs:// or az:// bucket has an endpoint")
         for name in ("tiering_ca_file", "tiering_credentials_directory"):
@@ -828,10 +830,32 @@ class BrokerConfig(TieringConfig):
     def __post_init__(self) -> None:
         """Validate required keys and the constraints between keys."""
         problems = [f"{name}: needed, and not set" for name in _REQUIRED if getattr(self, name) in ("", -1)]
-        if self.store and self.store != "kubernetes" and not self.store.removeprefix("sqlite:").strip():
-            problems.append("store: sqlite: needs a path, as in sqlite:/var/lib/strandline/cluster.db")
-        elif self.store and self.store != "kubernetes" and not self.store.startswith("sqlite:"):
-            problems.append(f"store: {self.store!r} is neither sqlite:PATH nor kubernetes")
+        problems += self._store_problems()
+        problems += self._timing_problems()
+        problems += self._class_name_problems()
+        for user in self._super_users:
+            if not user.startswith("User:"):
+                problems.append(f"super_users: {user!r} is not a principal; write User:{user}")
+        for check in (self.net_limits, self._check_listeners, self.check_tiering):
+            try:
+                check()
+            except ValueError as error:
+                problems.append(str(error))
+        if problems:
+            raise ConfigError("\n".join(problems))
+
+    def _store_problems(self) -> list[str]:
+        if not self.store or self.store == "kubernetes":
+            return []  # a missing store is reported with the other required keys
+        if not self.store.removeprefix("sqlite:").strip():
+            return ["store: sqlite: needs a path, as in sqlite:/var/lib/strandline/cluster.db"]
+        if not self.store.startswith("sqlite:"):
+            return [f"store: {self.store!r} is neither sqlite:PATH nor kubernetes"]
+        return []
+
+    def _timing_problems(self) -> list[str]:
+        """Return a message for each interval or delay that does not fit into its timeout."""
+        problems = []
         if self.lease_renew_ms * 2 > self.lease_duration_ms:
             problems.append(
                 f"lease_renew_ms: {self.lease_renew_ms} leaves no time for a retry within lease_duration_ms="
@@ -851,6 +875,11 @@ class BrokerConfig(TieringConfig):
                 f"replica_fetch_wait_max_ms: must not be above replica_lag_time_max_ms={self.replica_lag_time_max_ms}, "
                 "or followers would leave the ISR while they wait"
             )
+        return problems
+
+    def _class_name_problems(self) -> list[str]:
+        """Return a message for each of Kafka's class names that has no counterpart here."""
+        problems = []
         if self.replica_selector_class not in (None, LEADER_SELECTOR, RACK_AWARE_REPLICA_SELECTOR):
             problems.append(
                 f"replica_selector_class: {self.replica_selector_class!r} is neither {LEADER_SELECTOR} nor "
@@ -860,18 +889,7 @@ class BrokerConfig(TieringConfig):
             problems.append(
                 f"authorizer_class_name: {self.authorizer_class_name!r} is not {STANDARD_AUTHORIZER}, the only authorizer"
             )
-        problems += [
-            f"super_users: {user!r} is not a principal; write User:{user}"
-            for user in self._super_users
-            if not user.startswith("User:")
-        ]
-        for check in (self.net_limits, self._check_listeners, self.check_tiering):
-            try:
-                check()
-            except ValueError as error:
-                problems.append(str(error))
-        if problems:
-            raise ConfigError("\n".join(problems))
+        return problems
 
     @property
     def _super_users(self) -> list[str]:
@@ -921,15 +939,13 @@ class BrokerConfig(TieringConfig):
 
         Keys that Kafka does not have are shown as `strandline.<key>`.
         """
-        shown = {}
+        configs = {}
         for entry in fields(self):
             spec = spec_of(entry.metadata)
-            kind = _TYPES[str(entry.type)]
-            large = kind is int and (spec.maximum is None or spec.maximum > INT_MAX)
-            type_name = "BOOLEAN" if kind is bool else "STRING" if kind is str else "LONG" if large else "INT"
+            type_name = _kafka_type(_TYPES[str(entry.type)], spec)
             name = spec.kafka or f"strandline.{entry.name.replace('_', '.')}"
-            shown[name] = (_text(getattr(self, entry.name)), type_name, spec.doc, _text(entry.default))
-        return shown
+            configs[name] = (_text(getattr(self, entry.name)), type_name, spec.doc, _text(entry.default))
+        return configs
 
     @property
     def share_lock_range_ms(self) -> tuple[int, int]:
@@ -979,8 +995,24 @@ class BrokerConfig(TieringConfig):
         )
 
 
+def _kafka_type(kind: type, spec: KeySpec) -> str:
+    """Return the name of a key's type in DescribeConfigs."""
+    if kind is bool:
+        return "BOOLEAN"
+    if kind is str:
+        return "STRING"
+    if spec.maximum is None or spec.maximum > INT_MAX:
+        return "LONG"
+    return "INT"
+
+
 def _text(value: object) -> str | None:
-    return None if value is None else str(value).lower() if isinstance(value, bool) else str(value)
+    """Return a value as Kafka writes it, or None if it is unset."""
+    if value is None:
+        return None
+    if isinstance(value, bool):
+        return "true" if value else "false"
+    return str(value)
 
 
 def convert(name: str, kind: type, spec: KeySpec, raw: object) -> int | bool | str | None:
@@ -989,8 +1021,9 @@ def convert(name: str, kind: type, spec: KeySpec, raw: object) -> int | bool | s
         raw = ",".join(str(item) for item in raw)
     if isinstance(raw, dict):
         raise ValueError(f"{name}: expected one value, not a mapping")
-    text = ("true" if raw else "false") if isinstance(raw, bool) else "" if raw is None else str(raw).strip()
-    if not text and (kind is not str or spec.choices):
+    text = (_text(raw) or "").strip()
+    may_be_empty = kind is str and not spec.choices
+    if not text and not may_be_empty:
         raise ValueError(f"{name}: is empty; give it a value, or leave it out")
     if kind is bool:
         if text.lower() not in ("true", "false"):
@@ -1050,11 +1083,13 @@ def load(
     """
     problems: list[str] = []
     values: dict[str, object] = {}
-    for source, given in (
+    # A later source overrides an earlier one.
+    sources = [
         (str(file), from_file(file) if file is not None else {}),
         ("environment", from_environment(os.environ if environment is None else environment)),
         ("--set", from_assignments(assignments)),
-    ):
+    ]
+    for source, given in sources:
         for spelling, raw in given.items():
             try:
                 values |= parse_setting(spelling, raw)
@@ -1070,7 +1105,9 @@ def parse_setting(spelling: str, raw: object) -> dict[str, object]:
     name = _field_name(spelling)
     entry = _FIELDS[name]
     value = convert(name, _TYPES[str(entry.type)], spec_of(entry.metadata), raw)
-    return {name: None if value == "" and entry.default is None else value}
+    if value == "" and entry.default is None:
+        return {name: None}  # an empty value unsets an optional key
+    return {name: value}
 
 
 def from_file(path: str | Path) -> dict[str, object]:
@@ -1114,13 +1151,11 @@ def from_environment(environment: Mapping[str, str]) -> dict[str, object]:
     """Return the `STRANDLINE_` variables, except client options and those that Kubernetes sets for Services."""
     values: dict[str, object] = {}
     for variable, text in sorted(environment.items()):
-        name = variable.removeprefix(ENVIRONMENT_PREFIX)
-        if (
-            name == variable
-            or name in _CLIENT_OPTIONS
-            or _SERVICE_VARIABLE.fullmatch(variable)
-            or _SERVICE_ADDRESS.fullmatch(text)
-        ):
+        if not variable.startswith(ENVIRONMENT_PREFIX):
+            continue
+        if variable.removeprefix(ENVIRONMENT_PREFIX) in _CLIENT_OPTIONS:
+            continue
+        if _SERVICE_VARIABLE.fullmatch(variable) or _SERVICE_ADDRESS.fullmatch(text):
             continue
         values[variable] = text
     return values
@@ -1138,14 +1173,15 @@ def from_assignments(assignments: Sequence[str]) -> dict[str, object]:
 
 
 def _field_name(spelling: str) -> str:
-    normal = spelling.strip().removeprefix(ENVIRONMENT_PREFIX).lower().replace(".", "_").replace("-", "_")
-    name = KNOWN_KEYS.get(normal)
+    """Return the field that a key's spelling names. Raises ValueError with a user-facing message."""
+    normalized = spelling.strip().removeprefix(ENVIRONMENT_PREFIX).lower().replace(".", "_").replace("-", "_")
+    name = KNOWN_KEYS.get(normalized)
     if name is not None:
         return name
-    topic_key = _TOPIC_KEYS.get(normal)
+    topic_key = _TOPIC_KEYS.get(normalized)
     if topic_key is not None:
         or_topic = ", or on a Topic" if topic_key in TOPIC_CONFIGS else ""
         raise ValueError(
             f"{spelling} is not a broker's setting here: set {topic_key} in the Cluster's spec.config{or_topic}"
         )
-    raise ValueError(f"unknown key {spelling}{suggest(normal, (*KNOWN_KEYS, *_TOPIC_KEYS.values()))}")
+    raise ValueError(f"unknown key {spelling}{suggest(normalized, (*KNOWN_KEYS, *_TOPIC_KEYS.values()))}")

@@ -33,7 +33,11 @@ _SASL = (SASL_PLAINTEXT, SASL_SSL)
 CLIENT_AUTH = ("none", "requested", "required")
 WILDCARD_HOSTS = ("0.0.0.0", "::")  # noqa: S104 - recognised, not bound
 
-_ENDPOINT = re.compile(r"([A-Za-z0-9_-]+)://(?:\[([0-9A-Fa-f:.%]+)\]|([^\s:/\[\]]*)):([0-9]{1,5})")
+_ENDPOINT = re.compile(
+    r"(?P<name>[A-Za-z0-9_-]+)://"
+    r"(?:\[(?P<ipv6>[0-9A-Fa-f:.%]+)\]|(?P<host>[^\s:/\[\]]*))"
+    r":(?P<port>[0-9]{1,5})"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,17 +102,24 @@ class ResolvedListener:
         )
 
 
+def _split_list(text: str) -> list[str]:
+    """Return the items of a comma-separated list, without surrounding spaces and without empty items."""
+    items = [item.strip() for item in text.split(",")]
+    return [item for item in items if item]
+
+
 def parse_endpoints(text: str, key: str) -> tuple[ListenAddress, ...]:
     """Parse a comma-separated list of endpoints; `key` names the setting in errors. Raises ValueError."""
     endpoints = []
-    for item in filter(None, (part.strip() for part in text.split(","))):
+    for item in _split_list(text):
         match = _ENDPOINT.fullmatch(item)
         if match is None:
             raise ValueError(f"{key}: {item!r} is not NAME://host:port (IPv6 addresses go in brackets)")
-        port = int(match[4])
+        port = int(match["port"])
         if port > 65535:
             raise ValueError(f"{key}: port {port} of {item!r} is above 65535")
-        endpoints.append(ListenAddress(match[1].upper(), match[2] or match[3] or "", port))
+        host = match["ipv6"] or match["host"]
+        endpoints.append(ListenAddress(match["name"].upper(), host, port))
     names = [endpoint.name for endpoint in endpoints]
     for name in names:
         if names.count(name) > 1:
@@ -121,7 +132,7 @@ def parse_endpoints(text: str, key: str) -> tuple[ListenAddress, ...]:
 def parse_protocol_map(text: str) -> dict[str, str]:
     """Parse `NAME:PLAINTEXT,NAME:SASL_SSL`. Raises ValueError."""
     protocols = {name: name for name in SECURITY_PROTOCOLS}
-    for item in filter(None, (part.strip() for part in text.split(","))):
+    for item in _split_list(text):
         name, colon, protocol = item.partition(":")
         if not colon or not name.strip() or not protocol.strip():
             raise ValueError(f"listener_security_protocol_map: {item!r} is not NAME:PROTOCOL")
@@ -142,7 +153,7 @@ def parse_per_listener(text: str | None, key: str, names: tuple[str, ...]) -> di
     if "=" not in text:
         return dict.fromkeys(names, text.strip())
     values = {}
-    for item in filter(None, (part.strip() for part in text.split(","))):
+    for item in _split_list(text):
         name, equals, value = item.partition("=")
         name = name.strip().upper()
         if not equals or name not in names:
@@ -158,14 +169,15 @@ def parse_mechanisms(text: str, protocols: Mapping[str, str]) -> dict[str, tuple
     """
     key = "sasl_enabled_mechanisms"
     names = tuple(name for name, protocol in protocols.items() if protocol in _SASL)
-    texts = parse_per_listener(text if "=" in text else text.replace(",", "+"), key, names)
+    if "=" not in text:
+        text = text.replace(",", "+")  # one list for all listeners may use either separator
     mechanisms = {}
-    for name, listed in texts.items():
-        found = tuple(dict.fromkeys(item.strip().upper() for item in listed.split("+") if item.strip()))
-        for mechanism in found:
+    for name, listed in parse_per_listener(text, key, names).items():
+        enabled = [item.strip().upper() for item in listed.split("+") if item.strip()]
+        for mechanism in enabled:
             if mechanism not in MECHANISMS:
                 raise ValueError(f"{key}: {mechanism!r} is not supported; use {', '.join(MECHANISMS)}")
-        mechanisms[name] = found
+        mechanisms[name] = tuple(dict.fromkeys(enabled))  # without duplicates
     for name in names:
         if not mechanisms.get(name):
             raise ValueError(f"{key}: listener {name} needs at least one of {', '.join(MECHANISMS)}")
@@ -178,15 +190,18 @@ def parse_client_auth(text: str, protocols: Mapping[str, str]) -> dict[str, str]
     As in Kafka, a SASL_SSL listener requests client certificates only if it is named explicitly.
     """
     key = "ssl_client_auth"
-    found = parse_per_listener(text, key, tuple(name for name in protocols if protocols[name] in _TLS))
-    for name, value in found.items():
+    tls_listeners = tuple(name for name, protocol in protocols.items() if protocol in _TLS)
+    is_for_all_listeners = "=" not in text
+    modes = parse_per_listener(text, key, tls_listeners)
+    for name, value in modes.items():
         if value not in CLIENT_AUTH:
             raise ValueError(f"{key}: {value!r} is not one of {', '.join(CLIENT_AUTH)}")
-        if "=" not in text and protocols[name] == SASL_SSL:
-            found[name] = "none"
-    if not found and "=" not in text and text not in CLIENT_AUTH:
+        if is_for_all_listeners and protocols[name] == SASL_SSL:
+            modes[name] = "none"
+    # Without a TLS listener, the loop has not checked the value.
+    if not modes and is_for_all_listeners and text not in CLIENT_AUTH:
         raise ValueError(f"{key}: {text!r} is not one of {', '.join(CLIENT_AUTH)}")
-    return found
+    return modes
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -215,29 +230,16 @@ def resolve(settings: ListenerSettings, default_host: str) -> tuple[ResolvedList
     names = tuple(endpoint.name for endpoint in endpoints)
     _check_ports(endpoints)
     advertised = _advertised(settings.advertised_listeners, endpoints)
-    protocols = parse_protocol_map(settings.protocol_map)
-    internal = settings.inter_broker_listener_name
-    if internal is not None and internal.upper() not in names:
-        raise ValueError(
-            f"inter_broker_listener_name: {internal!r} is not one of the listeners {', '.join(names)}"
-        )
+    protocol_map = parse_protocol_map(settings.protocol_map)
+    internal_name = _internal_name(settings.inter_broker_listener_name, names)
     certificates = parse_per_listener(settings.certificate_files, "ssl_certificate_file", names)
     keys = parse_per_listener(settings.key_files, "ssl_key_file", names)
-    authorities = parse_per_listener(settings.client_ca_files, "ssl_client_ca_file", names)
-    if internal is not None:
-        protocols.setdefault(internal.upper(), PLAINTEXT)
-    for name in names:
-        if name not in protocols:
-            raise ValueError(f"listener_security_protocol_map: no security protocol for listener {name}")
-    protocols = {name: protocols[name] for name in names}
-    if internal is not None and protocols[internal.upper()] != PLAINTEXT:
-        raise ValueError(
-            f"listener {internal.upper()} is between brokers, which have their own authentication and encryption "
-            "(inter_broker_token_file, inter_broker_encryption): leave it out of listener_security_protocol_map"
-        )
+    client_cas = parse_per_listener(settings.client_ca_files, "ssl_client_ca_file", names)
+    protocols = _protocols_of(names, protocol_map, internal_name)
     client_auth = parse_client_auth(settings.client_auth, protocols)
     mechanisms = parse_mechanisms(settings.sasl_mechanisms, protocols)
-    result = []
+
+    listeners = []
     for endpoint in endpoints:
         name = endpoint.name
         tls = protocols[name] in _TLS
@@ -246,28 +248,58 @@ def resolve(settings: ListenerSettings, default_host: str) -> tuple[ResolvedList
                 f"listener {name} is {protocols[name]}: set ssl_certificate_file and ssl_key_file for it"
             )
         auth_mode = client_auth.get(name, "none")
-        if auth_mode != "none" and not authorities.get(name):
+        if auth_mode != "none" and not client_cas.get(name):
             raise ValueError(f"ssl_client_auth={auth_mode}: set ssl_client_ca_file for listener {name}")
-        shown = advertised[name]
-        result.append(
+        listeners.append(
             ResolvedListener(
                 name=name,
                 host=endpoint.host,  # as in Kafka, an empty host means all IPv4 and IPv6 addresses
                 port=endpoint.port,
-                advertised_host=shown.host or default_host,
-                advertised_port=shown.port,
+                advertised_host=advertised[name].host or default_host,
+                advertised_port=advertised[name].port,
                 security_protocol=protocols[name],
-                internal=internal is not None and name == internal.upper(),
+                internal=name == internal_name,
                 certificate_file=certificates.get(name) if tls else None,
                 key_file=keys.get(name) if tls else None,
-                client_ca_file=authorities.get(name) if tls else None,
+                client_ca_file=client_cas.get(name) if tls else None,
                 client_auth=auth_mode,
                 sasl_mechanisms=mechanisms.get(name, ()),
             )
         )
-    if all(listener.internal for listener in result):
+    if all(listener.internal for listener in listeners):
         raise ValueError("listeners: the only listener is the one between brokers; clients need one as well")
-    return tuple(result)
+    return tuple(listeners)
+
+
+def _internal_name(configured: str | None, names: tuple[str, ...]) -> str | None:
+    """Return the name of the inter-broker listener in upper case, or None if there is none. Raises ValueError."""
+    if configured is None:
+        return None
+    if configured.upper() not in names:
+        raise ValueError(
+            f"inter_broker_listener_name: {configured!r} is not one of the listeners {', '.join(names)}"
+        )
+    return configured.upper()
+
+
+def _protocols_of(
+    names: tuple[str, ...], protocol_map: Mapping[str, str], internal_name: str | None
+) -> dict[str, str]:
+    """Return the security protocol of each listener. The inter-broker listener needs no entry. Raises ValueError."""
+    protocols = {}
+    for name in names:
+        if name in protocol_map:
+            protocols[name] = protocol_map[name]
+        elif name == internal_name:
+            protocols[name] = PLAINTEXT
+        else:
+            raise ValueError(f"listener_security_protocol_map: no security protocol for listener {name}")
+    if internal_name is not None and protocols[internal_name] != PLAINTEXT:
+        raise ValueError(
+            f"listener {internal_name} is between brokers, which have their own authentication and encryption "
+            "(inter_broker_token_file, inter_broker_encryption): leave it out of listener_security_protocol_map"
+        )
+    return protocols
 
 
 def _check_ports(endpoints: tuple[ListenAddress, ...]) -> None:
@@ -280,18 +312,19 @@ def _check_ports(endpoints: tuple[ListenAddress, ...]) -> None:
 
 
 def _advertised(text: str | None, endpoints: tuple[ListenAddress, ...]) -> Mapping[str, ListenAddress]:
+    """Return each listener's advertised address, which defaults to the address that it listens on."""
     advertised = {endpoint.name: endpoint for endpoint in endpoints}
-    for shown in parse_endpoints(text or "", "advertised_listeners"):
-        if shown.name not in advertised:
+    for address in parse_endpoints(text or "", "advertised_listeners"):
+        if address.name not in advertised:
             raise ValueError(
-                f"advertised_listeners: {shown.name} is not one of the listeners {', '.join(advertised)}"
+                f"advertised_listeners: {address.name} is not one of the listeners {', '.join(advertised)}"
             )
-        advertised[shown.name] = shown
-    for shown in advertised.values():
-        if shown.host in WILDCARD_HOSTS:
+        advertised[address.name] = address
+    for address in advertised.values():
+        if address.host in WILDCARD_HOSTS:
             raise ValueError(
-                f"advertised_listeners: clients cannot connect to {shown.host}; set a host for {shown.name} "
+                f"advertised_listeners: clients cannot connect to {address.host}; set a host for {address.name} "
                 "that they can reach, for example "
-                f"{shown.name}://localhost:{shown.port}"
+                f"{address.name}://localhost:{address.port}"
             )
     return advertised

@@ -118,6 +118,7 @@ class LeaseKeeper:
         self._rng = rng if rng is not None else random.SystemRandom()
         self._now = now
         self._guard = guard
+        # Makes a renewal fail unless the stored stamp is that of the last write. Empty before the first write.
         self._stamp_tests: list[Test] = []
         self._lock = asyncio.Lock()
         self._lost = False
@@ -259,52 +260,64 @@ class LeaseKeeper:
             try:
                 current = await self._store.get(LEASE, self._lease.name)
             except NotFound:
-                self._start_holding(transitions=0)
-                self._complete()
-                try:
-                    self._adopt(
-                        await self._store.create(LEASE, dataclasses.replace(self._lease, uid="").to_object())
-                    )
-                except AlreadyExists:
-                    continue
+                is_stored = await self._try_create()
+            else:
+                is_stored = await self._try_overwrite(current, take_over=take_over)
+            if is_stored:
                 return
-            spec = current.get("spec") or {}
-            holder = spec.get("holderIdentity")
-            stored = _parse(current)
-            if holder and holder != self._lease.incarnation and not (take_over or self._is_restored(stored)):
-                self._report_lost(current)
-                raise LeaseLost(self._lease.name)
-            if self._guard is not None and stored is not None:
-                self._guard.before_overwrite(stored)
-            self._complete()
-            if take_over:
-                self._lease = dataclasses.replace(self._lease, retired=stored.retired if stored else 0)
-            if holder != self._lease.incarnation:
-                self._start_holding(transitions=spec.get("leaseTransitions", 0) + 1)
-            try:
-                self._adopt(await self._overwrite(current, holder))
-            except (Conflict, NotFound):
-                continue
-            return
         raise Unavailable(f"the lease {self._lease.name} could not be acquired because it keeps changing")
+
+    async def _try_create(self) -> bool:
+        """Create the Lease. Return False if another process has created it first."""
+        self._start_holding(transitions=0)
+        self._complete()
+        try:
+            created = await self._store.create(LEASE, dataclasses.replace(self._lease, uid="").to_object())
+        except AlreadyExists:
+            return False
+        self._adopt(created)
+        return True
+
+    async def _try_overwrite(self, current: Object, *, take_over: bool) -> bool:
+        """Overwrite the stored Lease. Return False if it has changed since `current` was read. Raises LeaseLost."""
+        spec = current.get("spec") or {}
+        holder = spec.get("holderIdentity")
+        stored = _parse(current)
+        has_other_holder = bool(holder) and holder != self._lease.incarnation
+        if has_other_holder and not take_over and not self._is_restored(stored):
+            self._report_lost(current)
+            raise LeaseLost(self._lease.name)
+
+        if self._guard is not None and stored is not None:
+            self._guard.before_overwrite(stored)
+        self._complete()
+        if take_over:
+            self._lease = dataclasses.replace(self._lease, retired=stored.retired if stored else 0)
+        if holder != self._lease.incarnation:
+            self._start_holding(transitions=spec.get("leaseTransitions", 0) + 1)
+        try:
+            written = await self._overwrite(current, holder)
+        except (Conflict, NotFound):
+            return False
+        self._adopt(written)
+        return True
 
     def _is_restored(self, stored: BrokerLease | None) -> bool:
         return self._guard is not None and stored is not None and self._guard.is_restored(stored, self._lease)
 
     def _complete(self) -> None:
+        """Add the guard's fields to the Lease, before each write."""
         if self._guard is not None:
             self._lease = self._guard.complete(self._lease)
 
     async def _overwrite(self, current: Object, holder: str | None) -> Object:
-        metadata, ours = current["metadata"], self._lease.to_object()["metadata"]
-        operations: list[Operation] = [
-            {
-                "op": "add",
-                "path": f"/metadata/{field}",
-                "value": {**(metadata.get(field) or {}), **ours.get(field, {})},
-            }
-            for field in ("labels", "annotations")
-        ]
+        """Replace the spec, and keep the labels and annotations that others have added."""
+        metadata = current["metadata"]
+        own_metadata = self._lease.to_object()["metadata"]
+        operations: list[Operation] = []
+        for field in ("labels", "annotations"):
+            merged = {**(metadata.get(field) or {}), **own_metadata.get(field, {})}
+            operations.append({"op": "add", "path": f"/metadata/{field}", "value": merged})
         operations.append({"op": "add", "path": "/spec", "value": self._lease.spec_object()})
         return await self._store.patch_if(
             LEASE,
@@ -321,6 +334,7 @@ class LeaseKeeper:
         )
 
     def _adopt(self, stored: Object) -> None:
+        """Record a successful write. `stored` is the store's response."""
         metadata = stored["metadata"]
         self._lease = dataclasses.replace(
             self._lease,
@@ -368,6 +382,7 @@ class Pulse:
         self._used_s = used_s
         self._max_busy_s = max_busy_s
         self._probe_sent_at: float | None = None
+        # The last sample of the CPU time, and when that time last grew. The first sample always counts as growth.
         self._last_used_s = -1.0
         self._worked_at = 0.0
 
@@ -378,7 +393,8 @@ class Pulse:
             self._schedule(self._acknowledge_probe)
         used_s = self._used_s()
         if used_s > self._last_used_s:
-            self._last_used_s, self._worked_at = used_s, now
+            self._last_used_s = used_s
+            self._worked_at = now
 
     def unresponsive_s(self, now: float) -> float:
         """Return how long the current probe has been outstanding."""
@@ -436,7 +452,8 @@ class LeaseThread:
             logger.exception("the lease thread failed; a busy event loop may now let the lease expire")
 
     async def _run(self, keeper: LeaseKeeper, pulse: Pulse) -> None:
-        self._loop, self._running = asyncio.get_running_loop(), asyncio.current_task()
+        self._loop = asyncio.get_running_loop()
+        self._running = asyncio.current_task()
         interval_s = keeper.renew_interval_s
         repeated_at = float("-inf")
         is_hung = False
@@ -446,18 +463,22 @@ class LeaseThread:
                 await asyncio.sleep(interval_s / _CHECKS_PER_INTERVAL)
                 now = self._loop.time()
                 pulse.probe(now)
-                due = max(keeper.renewed_at + (1 + _LATE_FRACTION) * interval_s, repeated_at + interval_s)
-                if not keeper.lease.uid or now < due:
-                    continue
-                was_hung, is_hung = is_hung, not pulse.is_alive(now, idle_s=interval_s)
+                keeper_late_at = keeper.renewed_at + (1 + _LATE_FRACTION) * interval_s
+                due_at = max(keeper_late_at, repeated_at + interval_s)
+                if not keeper.lease.uid or now < due_at:
+                    continue  # the Lease is not acquired yet, or needs no renewal
+                was_hung = is_hung
+                is_hung = not pulse.is_alive(now, idle_s=interval_s)
                 if is_hung:
                     if not was_hung:
                         logger.warning(
                             "not renewing lease %s, because the event loop is hung", keeper.lease.name
                         )
                     continue
-                store = store if store is not None else await self._open_store()
-                if await _try_renewal(keeper, store):
+                if store is None:
+                    store = await self._open_store()
+                is_settled = await _try_renewal(keeper, store)
+                if is_settled:
                     repeated_at = now
         finally:
             if store is not None:

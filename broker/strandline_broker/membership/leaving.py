@@ -7,6 +7,8 @@ stored before the next begins, so either process can resume after a crash:
     retired ──a later list confirms that: the controller stores `removing`──▶ may be removed
     retired ──a partition lists it again: the controller stores another round──▶ emptied
 
+A *round* numbers one attempt to leave, so that a retirement from an earlier attempt does not count for a later one.
+
 A delayed write can place a replica on a leaving broker at any time, because no write can test a PartitionSet and a
 ClusterState together. A retired broker therefore neither leads nor follows, even if a partition lists it. That way it
 cannot acknowledge a record that its removal would lose.
@@ -30,7 +32,7 @@ if TYPE_CHECKING:
     )
 
 
-def names(state: PartitionState, broker_id: int) -> bool:
+def has_replica_on(state: PartitionState, broker_id: int) -> bool:
     """Whether a broker is among a partition's current or requested replicas."""
     return broker_id in state.replicas or broker_id in state.target
 
@@ -43,13 +45,13 @@ def retirement_round(
     `partition_sets` must include those of deleted topics, because these can be undeleted with their records.
     """
     entry = state.leaving.get(broker_id) if state is not None else None
-    if entry is None or any(
-        names(partition, broker_id)
-        for part in partition_sets
-        if may_list(part, broker_id)
-        for partition in part.partitions
-    ):
+    if entry is None:
         return 0
+    for part in partition_sets:
+        if not may_list(part, broker_id):
+            continue
+        if any(has_replica_on(partition, broker_id) for partition in part.partitions):
+            return 0
     return entry.round
 
 

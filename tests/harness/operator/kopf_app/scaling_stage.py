@@ -22,7 +22,7 @@ from tests.simulation.seams import SimThreads
 from tests.simulation.store import MemoryStore
 from tests.simulation.store_server import StoreServer
 
-from strandline_broker.membership.leaving import names, retirement_round
+from strandline_broker.membership.leaving import has_replica_on, retirement_round
 from strandline_cluster import transitions
 from strandline_cluster.kubernetes_api import KubernetesApi
 from strandline_cluster.model import (
@@ -126,7 +126,9 @@ class Stage:
             is_suspension = not places and suspension_of(state).is_stopped
             for broker_id in range(places, self.places[-1] if self.places and not is_suspension else 0):
                 assert may_remove(state, broker_id)
-                assert not [one for part in self.parts() for one in part.partitions if names(one, broker_id)]
+                assert not [
+                    one for part in self.parts() for one in part.partitions if has_replica_on(one, broker_id)
+                ]
             self.places.append(places)
         self.written()
 
