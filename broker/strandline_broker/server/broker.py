@@ -56,9 +56,7 @@ from strandline_broker.server import certificate_watch, log_dirs
 from strandline_broker.server.bucket_services import BucketServices
 from strandline_broker.server.cleaning import CleaningService
 from strandline_broker.server.coordinators import Coordinators
-from strandline_broker.server.disk_health import (
-    DiskHealthWatch,
-)
+from strandline_broker.server.disk_health import DiskHealthWatch
 from strandline_broker.server.disk_space import DiskSpace
 from strandline_broker.server.endpoints import Endpoints
 from strandline_broker.server.full_disk import free_full_disk

@@ -52,6 +52,8 @@ _PLACES: Final = {
 
 
 class _Certificate(NamedTuple):
+    """Certificates are ordered by their expiry, so `min` returns the one that expires first."""
+
     expiry_ms: int
     warning_ms: int
     """When the warning begins."""
@@ -59,8 +61,9 @@ class _Certificate(NamedTuple):
 
 
 class CertificateWatch:
-    """`listeners` returns the loaded files by listener name. `ca_paths` has the other CA files, if they are set.
+    """Checks the certificates of one broker.
 
+    `listeners` returns the loaded files by listener name. `ca_paths` has the other CA files, if they are set.
     `hosts` returns the advertised host of each listener.
     """
 
@@ -89,14 +92,18 @@ class CertificateWatch:
             await self._check_name(listener, files.chain)
             if files.client_cas:
                 cas = await asyncio.to_thread(_parse, files.client_cas, Use.CLIENT_CA)
+                # All clients fail only when the last of the CAs has expired.
                 self._report(Use.CLIENT_CA, listener, cas, essential=max(cas, default=None))
         for use, path in self._ca_paths.items():
             pem = await asyncio.to_thread(path.read_bytes)
-            self._report(use, "", await asyncio.to_thread(_parse, pem, use), essential=None)
+            cas = await asyncio.to_thread(_parse, pem, use)
+            self._report(use, "", cas, essential=None)
 
     async def _check_name(self, listener: str, chain: bytes) -> None:
         host = self._hosts().get(listener)
-        if host and await asyncio.to_thread(covers, chain, host) is False:
+        # None means that the host or the result is unknown.
+        is_covered = await asyncio.to_thread(covers, chain, host) if host else None
+        if is_covered is False:
             cause = f"the certificate of listener {listener} is not valid for the advertised host {host}"
             self._problems.report(Kind.CERTIFICATE_NAME_MISMATCH, cause, key=listener)
         else:
@@ -106,13 +113,20 @@ class CertificateWatch:
         self, use: Use, listener: str, certificates: Sequence[_Certificate], *, essential: _Certificate | None
     ) -> None:
         """Report one file. Clients fail once its `essential` certificate has expired."""
-        now_ms, key = self._now_ms(), f"{use} {listener}"
+        now_ms = self._now_ms()
+        key = f"{use} {listener}"
         self.expiries_s.pop((use.value, listener), None)
         if certificates:
             self.expiries_s[use.value, listener] = min(certificates).expiry_ms / 1000
-        expired = essential if essential is not None and essential.expiry_ms <= now_ms else None
-        ending = [certificate for certificate in certificates if certificate.warning_ms <= now_ms]
-        expiring = min(ending) if ending and expired is None else None
+
+        # A file has at most one of the two problems.
+        expired: _Certificate | None = None
+        expiring: _Certificate | None = None
+        if essential is not None and essential.expiry_ms <= now_ms:
+            expired = essential
+        else:
+            due = [certificate for certificate in certificates if certificate.warning_ms <= now_ms]
+            expiring = min(due, default=None)
         for kind, certificate in ((Kind.CERTIFICATE_EXPIRED, expired), (Kind.CERTIFICATE_EXPIRING, expiring)):
             if certificate is None:
                 self._problems.clear(kind, key=key)
@@ -148,4 +162,5 @@ def _parse(pem: bytes, use: Use) -> Sequence[_Certificate]:
     if len(certificates) > _MAX_PRIVATE_CAS:
         return [max(certificates)]
     # A renewed CA supersedes its former certificate.
-    return list({certificate.subject: certificate for certificate in sorted(certificates)}.values())
+    latest_by_subject = {certificate.subject: certificate for certificate in sorted(certificates)}
+    return list(latest_by_subject.values())

@@ -59,22 +59,30 @@ class Coordinators:
     ) -> None:
         """`connect` connects to a broker by id. `snapshots` provides committed offsets from the bucket, if there is one."""
         loop = asyncio.get_running_loop()
-        self._own_id, self._replicas, self._rng = config.broker_id, replicas, rng
-        # Only the calls that transactions and share fetches wait for use this.
+        self._own_id = config.broker_id
+        self._replicas = replicas
+        self._rng = rng
+        # Reports failed connections. It is used only for the calls that transactions and share fetches wait for.
         self._links = LinkWatch(connect, problems=replicas.problems, view=view, clock=clock)
         self._share_coordinator: ShareCoordinator | None = None
         self._share_state: ShareStateClient | None = None
-        self._create_share_coordinator: Callable[[], ShareCoordinator] = lambda: _import_share_coordinator()(
-            store=store,
-            view=view,
-            replicas=replicas,
-            clock=clock,
-            rng=rng,
-            loop=loop,
-            run_blocking=run_blocking,
-            commit_timeout_ms=config.offsets_commit_timeout_ms,
-            snapshots=snapshots,
-        )
+
+        def create_share_coordinator() -> ShareCoordinator:
+            from strandline_broker.coordinator.share import ShareCoordinator
+
+            return ShareCoordinator(
+                store=store,
+                view=view,
+                replicas=replicas,
+                clock=clock,
+                rng=rng,
+                loop=loop,
+                run_blocking=run_blocking,
+                commit_timeout_ms=config.offsets_commit_timeout_ms,
+                snapshots=snapshots,
+            )
+
+        self._create_share_coordinator = create_share_coordinator
         self.groups = GroupCoordinator(
             config.group_config(),
             own_id=config.broker_id,
@@ -136,6 +144,7 @@ class Coordinators:
         return [*self.groups.active_slots(), *share]
 
     def _group_position(self, group_id: str) -> tuple[int, int] | None:
+        """Return the leader epoch and end offset of a group's offsets partition, or None if it is not led here."""
         try:
             partition = self._replicas.partition(CONSUMER_OFFSETS, self.groups.partition_of(group_id))
         except KafkaError:
@@ -146,6 +155,7 @@ class Coordinators:
         """Load the partitions that this broker now leads and unload the others. Call this after every role change."""
         self.groups.reconcile()
         self.transactions.reconcile()
+        # The first replica of the share state topic creates the share coordinator.
         if self._share_coordinator is not None or SHARE_GROUP_STATE in self._replicas.by_key:
             self.share_coordinator.reconcile()
 
@@ -166,9 +176,3 @@ class Coordinators:
         for part in (self._share_state, self._share_coordinator):
             if part is not None:
                 await part.close()
-
-
-def _import_share_coordinator() -> type[ShareCoordinator]:
-    from strandline_broker.coordinator.share import ShareCoordinator
-
-    return ShareCoordinator

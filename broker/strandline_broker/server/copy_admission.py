@@ -1,5 +1,8 @@
 """Supplies `replica.copy_room` with measurements, and reports the copies that wait for room (design section 6.11).
 
+A *copy* is a new replica that must fetch its partition from the leader, after a reassignment or on a replaced volume. It
+starts only when it fits on the volume.
+
 While this broker has new replicas, a *round* runs about once a second. It requests the sizes of the copies from their
 leaders, measures the volume, and lets `CopyRoom` decide. Without new replicas, nothing runs.
 """
@@ -24,6 +27,7 @@ from strandline_broker.replica.copy_sizes import COPY_SIZE, bytes_from
 from strandline_broker.replica.disk_pressure import NEVER
 from strandline_broker.replica.replacements import Replacements
 from strandline_broker.wire.apis import ApiKey
+from strandline_cluster.model import NO_LEADER
 from strandline_cluster.transitions import effective_min_isr
 from strandline_cluster.validation.quantity import size
 
@@ -114,7 +118,9 @@ class CopyAdmission:
         state = topic.partition(index) if topic is not None else None
         if state is None or self._own.broker_id not in state.replicas:
             return None
-        return None if self._own in state.isr or self._own in state.elr else state
+        if self._own in state.isr or self._own in state.elr:
+            return None
+        return state
 
     def _urgency_of(self, partition: Partition) -> Urgency | None:
         """Return the urgency of a followed replica, or None if the replica is not new."""
@@ -125,7 +131,8 @@ class CopyAdmission:
         is_added = self._own.broker_id in state.adding
         if not is_added and key not in self._replacements:
             return None
-        topic = self._view.visible_or_hidden(key[0])
+        topic_id, _ = key
+        topic = self._view.visible_or_hidden(topic_id)
         part = topic.partition_set(partition.index) if topic is not None else None
         if part is not None and len(state.isr) < effective_min_isr(part.min_insync_replicas, state):
             return Urgency.AWAITED
@@ -149,7 +156,8 @@ class CopyAdmission:
 
     def _close_links(self) -> None:
         while self._links:
-            self._links.popitem()[1].close()
+            _, link = self._links.popitem()
+            link.close()
 
     async def _round(self, connect: Callable[[int], Awaitable[PeerConnection]]) -> None:
         self._replacements.retain(lambda partition: self._state_if_behind(partition) is not None)
@@ -160,7 +168,8 @@ class CopyAdmission:
             room = await self._measure()
             self.room.decide(room, self._deletable_bytes(), copied_bytes, self._clock.monotonic())
         now = self._clock.monotonic()
-        self._report.update([copy.partition for copy in self.room.waiting(now)], self.room.lacking_bytes, now)
+        waiting = [copy.partition for copy in self.room.waiting(now)]
+        self._report.update(waiting, self.room.lacking_bytes, now)
         await self._replacements.save(self._run_blocking)
 
     async def _measure(self) -> Room | None:
@@ -175,13 +184,14 @@ class CopyAdmission:
 
     async def _request_sizes(self, connect: Callable[[int], Awaitable[PeerConnection]]) -> None:
         """Update the sizes that are missing or old. A copy keeps its last size if its leader does not respond."""
-        oldest = self._clock.monotonic() - max(ROUND_INTERVAL_S, len(self.room) * _SIZE_AGE_PER_COPY_S)
+        max_age_s = max(ROUND_INTERVAL_S, len(self.room) * _SIZE_AGE_PER_COPY_S)
+        outdated_at = self._clock.monotonic() - max_age_s
         copies_by_leader: dict[int, list[Copy]] = defaultdict(list)
         for copy in self.room:
             leader_id = copy.partition.leader_id
-            if leader_id not in (-1, self._own.broker_id) and (
-                copy.sized_at is None or copy.sized_at <= oldest
-            ):
+            if leader_id in (NO_LEADER, self._own.broker_id):
+                continue
+            if copy.sized_at is None or copy.sized_at <= outdated_at:
                 copies_by_leader[leader_id].append(copy)
 
         async def request_from(leader_id: int, copies: Sequence[Copy]) -> None:
@@ -197,6 +207,7 @@ class CopyAdmission:
         )
 
     async def _request_batch(self, link: BrokerLink, copies: Sequence[Copy]) -> None:
+        """Request the sizes of some copies with ListOffsets, which returns each size in the field `timestamp`."""
         body = request_body(
             (copy.partition.topic_id.hex(), copy.partition.index, COPY_SIZE) for copy in copies
         )
@@ -226,11 +237,12 @@ class ShortageReport:
     def update(self, waiting: Sequence[Partition], lacking_bytes: int, now: float) -> None:
         """Report the partitions that have waited for `REPORT_AFTER_S`, and clear the problems of all others."""
         self._waiting_since = {partition: self._waiting_since.get(partition, now) for partition in waiting}
-        due = dict.fromkeys(
-            None if partition.hidden else _id_of(partition)
-            for partition, since in self._waiting_since.items()
-            if now - since >= REPORT_AFTER_S
-        )
+        # An ordered set of the problems to report.
+        due: dict[PartitionId | None, None] = {}
+        for partition, since in self._waiting_since.items():
+            if now - since >= REPORT_AFTER_S:
+                key = None if partition.hidden else _id_of(partition)
+                due[key] = None
         if abs(lacking_bytes - self._shown_bytes) > _REPORTED_PRECISION * self._shown_bytes:
             self._shown_bytes = lacking_bytes
         cause = self._cause()
@@ -241,9 +253,9 @@ class ShortageReport:
         for ended in self._reported.difference(due):
             self._problems.clear(Kind.NO_ROOM_FOR_REPLICA, ended)
         for key in due:
-            note = (
-                ", which include those of deleted topics that can still be undeleted" if key is None else ""
-            )
+            note = ""
+            if key is None:
+                note = ", which include those of deleted topics that can still be undeleted"
             self._problems.report(Kind.NO_ROOM_FOR_REPLICA, cause + note, key)
         self._reported = set(due)
 

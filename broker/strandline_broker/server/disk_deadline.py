@@ -36,8 +36,10 @@ DEADLINE_PER_TRIAL: Final = 4.0
 
 def most_brokers_unwritable(view: ClusterCache, own_id: int) -> bool:
     """Return whether more than half of the running brokers cannot write, counting this one."""
-    others = [lease.writable for lease in view.leases.values() if lease.held and lease.broker_id != own_id]
-    return 2 * (others.count(False) + 1) > len(others) + 1
+    others = [lease for lease in view.leases.values() if lease.held and lease.broker_id != own_id]
+    running_count = len(others) + 1
+    unwritable_count = sum(not lease.writable for lease in others) + 1
+    return 2 * unwritable_count > running_count
 
 
 class DiskDeadline:
@@ -61,9 +63,13 @@ class DiskDeadline:
         self._is_slowness_shared = is_slowness_shared
         self.deadline_s = DEADLINE_S
         self.is_stalled = False
-        self._was_shared = self._was_blocked = False
+        # Whether most brokers have been unwritable at some time during the current stall.
+        self._was_shared = False
+        # Whether the event loop was blocked before the last check.
+        self._was_blocked = False
         # When each token was first seen.
         self._since: dict[Hashable, float] = {}
+        # The tokens of `other_jobs` at the last check.
         self._jobs: set[Hashable] = set()
         self._trial: asyncio.Task[None] | None = None
         # The duration of a trial that has finished since the last check.
@@ -87,28 +93,57 @@ class DiskDeadline:
         # Results wait while the event loop is blocked or the process is paused, so one such delay does not count.
         excused_s = blocked_s if was_blocked and not self._was_blocked else 0.0
         self._was_blocked = was_blocked
-        tokens = [*self._awaited(), *([self._trial] if self._trial is not None else ())]
-        self._since = {token: self._since.get(token, now - excused_s) + excused_s for token in tokens}
-        longest_s = now - min(self._since.values(), default=now)
-        earlier_jobs, self._jobs = self._jobs, set(self._other_jobs())
-        trial_s, self._trial_s = self._trial_s, None
-        if longest_s >= self.deadline_s:
-            self.is_stalled = True
-        elif trial_s is not None and max(longest_s, trial_s) * DEADLINE_PER_TRIAL <= self.deadline_s:
-            self.is_stalled = self._was_shared = False
-        if self.is_stalled:
-            self._was_shared = self._was_shared or self._is_slowness_shared()
-        is_doubtful = was_blocked or not self._jobs.isdisjoint(earlier_jobs)
-        if self._trial is None and (self.is_stalled or is_doubtful or self.deadline_s > DEADLINE_S):
+        longest_wait_s = self._update_waits(now, excused_s)
+
+        earlier_jobs = self._jobs
+        self._jobs = set(self._other_jobs())
+        has_slow_job = not self._jobs.isdisjoint(earlier_jobs)
+
+        self._update_stalled(longest_wait_s)
+
+        is_deadline_raised = self.deadline_s > DEADLINE_S
+        needs_trial = self.is_stalled or was_blocked or has_slow_job or is_deadline_raised
+        if needs_trial and self._trial is None:
             self._trial = asyncio.get_running_loop().create_task(self._time_trial())
 
+    def _update_waits(self, now: float, excused_s: float) -> float:
+        """Record the calls that are in progress. Return the longest time for which one of them has not advanced."""
+        tokens = list(self._awaited())
+        if self._trial is not None:
+            tokens.append(self._trial)
+        since = {}
+        for token in tokens:
+            # A new token starts at `now`. A known one moves forward by the excused time.
+            since[token] = self._since.get(token, now - excused_s) + excused_s
+        self._since = since
+        return now - min(since.values(), default=now)
+
+    def _update_stalled(self, longest_wait_s: float) -> None:
+        """Begin a stall if a call has missed the deadline. Only a fast trial ends a stall."""
+        trial_s = self._trial_s
+        self._trial_s = None
+        if longest_wait_s >= self.deadline_s:
+            self.is_stalled = True
+        elif trial_s is not None and max(longest_wait_s, trial_s) * DEADLINE_PER_TRIAL <= self.deadline_s:
+            self.is_stalled = False
+            self._was_shared = False
+        if self.is_stalled and not self._was_shared:
+            self._was_shared = self._is_slowness_shared()
+
     async def _time_trial(self) -> None:
+        """Time one trial write, and adapt the deadline to the result."""
         loop = asyncio.get_running_loop()
         started = loop.time()
-        with contextlib.suppress(
-            OSError
-        ):  # a disk that fails is not stalled, and `DiskHealthWatch` handles it
+        # A disk that fails is not stalled, and `DiskHealthWatch` handles it.
+        with contextlib.suppress(OSError):
             await self._write_trial()
-        self._trial, self._trial_s = None, loop.time() - started
-        fitting_s = max(DEADLINE_S, 2 * DEADLINE_PER_TRIAL * self._trial_s)
-        self.deadline_s = fitting_s if self._was_shared else min(self.deadline_s, fitting_s)
+        self._trial = None
+        self._trial_s = loop.time() - started
+
+        # A disk of this speed meets this deadline with a factor of two to spare.
+        fitting_deadline_s = max(DEADLINE_S, 2 * DEADLINE_PER_TRIAL * self._trial_s)
+        if self._was_shared:
+            self.deadline_s = fitting_deadline_s
+        else:
+            # The deadline of a broker that is slow on its own may only fall.
+            self.deadline_s = min(self.deadline_s, fitting_deadline_s)

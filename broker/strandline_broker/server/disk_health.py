@@ -65,6 +65,7 @@ class DiskHealth:
         """Whether the disk is unwritable because it is full."""
         self.failures = 0
         """How often the disk stopped being writable."""
+        # The current hold time, its end, and when the disk last became writable again.
         self._hold_s = 0.0
         self._not_before = 0.0
         self._returned_at = float("-inf")
@@ -115,6 +116,7 @@ class DiskHealthWatch:
         self._run_blocking = run_blocking
         self._announce = announce
         self._free_space = free_space
+        # The size to which the reserve file was shrunk during the current failure.
         self._released_to = RESERVE_BYTES
         self._not_writable = asyncio.Event()
         self.is_stalled = False
@@ -128,14 +130,19 @@ class DiskHealthWatch:
                 "descriptors",
                 f"a write failed because too many files are open; raise the limit (ulimit -n): {error}",
             )
-        elif self.health.failed(self._clock.monotonic(), full=error.errno in _FULL):
+            return
+        was_writable = self.health.failed(self._clock.monotonic(), full=error.errno in _FULL)
+        if was_writable:
             logger.error("the disk is not writable; other brokers will take over where they can: %s", error)
             self._not_writable.set()
 
     def set_stalled(self, is_stalled: bool) -> None:
         """Report whether calls to the disk are missing their deadline."""
         self.is_stalled = is_stalled
-        if is_stalled and self.health.failed(self._clock.monotonic()):
+        if not is_stalled:
+            return
+        was_writable = self.health.failed(self._clock.monotonic())
+        if was_writable:
             logger.error("the disk has stalled; other brokers will take over where they can")
             self._not_writable.set()
 
@@ -156,24 +163,28 @@ class DiskHealthWatch:
                 await reserving
             finally:
                 reserving.cancel()
-            while not self.health.writable:
-                if self.health.full and not published_full:
-                    published_full = True
-                    await self._publish(writable=False)  # the controller then purges deleted topics
-                await self.free_space()
-                await asyncio.sleep(self.health.next_trial_s(self._clock.monotonic()))
-                if self.is_stalled:
-                    continue
-                try:
-                    await self._run_blocking(self._try_to_write)
-                except OSError as error:
-                    logger.info("the disk is not writable yet: %s", error)
-                    self.health.failed(self._clock.monotonic(), full=error.errno in _FULL)
-                else:
-                    self.health.succeeded(self._clock.monotonic())
+            await self._wait_until_writable(published_full=published_full)
             logger.warning("the disk is writable again")
             self._not_writable.clear()
             await self._publish(writable=True)
+
+    async def _wait_until_writable(self, *, published_full: bool) -> None:
+        """Free space and try to write, until a trial succeeds. `published_full` is whether the Lease shows a full disk."""
+        while not self.health.writable:
+            if self.health.full and not published_full:
+                published_full = True
+                await self._publish(writable=False)  # the controller then purges deleted topics
+            await self.free_space()
+            await asyncio.sleep(self.health.next_trial_s(self._clock.monotonic()))
+            if self.is_stalled:
+                continue  # `DiskDeadline` decides when a stall is over
+            try:
+                await self._run_blocking(self._try_to_write)
+            except OSError as error:
+                logger.info("the disk is not writable yet: %s", error)
+                self.health.failed(self._clock.monotonic(), full=error.errno in _FULL)
+            else:
+                self.health.succeeded(self._clock.monotonic())
 
     async def free_space(self) -> None:
         """Delete expendable data if the disk is full. Also call this when the cluster state has changed."""
@@ -211,6 +222,7 @@ class DiskHealthWatch:
             logger.info("cannot release %s: %s", RESERVE_FILE, error)
 
     async def _keep_reserve(self) -> None:
+        """Create the reserve file at its full size, unless the disk is nearly full."""
         self._released_to = RESERVE_BYTES
 
         def write() -> None:

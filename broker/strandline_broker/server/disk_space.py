@@ -75,7 +75,7 @@ class DiskSpace:
         self.filled_by = ""
         """See `StorageReport.filled_by`."""
         self._run_blocking = run_blocking
-        self._failing = False
+        self._is_measuring_failing = False
         self._clock = clock
         self._has_measured = asyncio.Event()
         self._freeing_bytes = 0
@@ -101,17 +101,17 @@ class DiskSpace:
         try:
             measured = await self._run_blocking(lambda: (self._disk.free_bytes(), self._disk.total_bytes()))
         except OSError as error:
-            if not self._failing:
+            if not self._is_measuring_failing:
                 logger.warning("cannot measure disk usage: %s", error)
-            self._failing = True
+            self._is_measuring_failing = True
             return
-        self._failing = False
+        self._is_measuring_failing = False
         pressure = self.pressure
         free_bytes, total_bytes = cast("tuple[int, int]", measured)
         is_resized = total_bytes != pressure.total_bytes
         self._note_growth(0 if is_resized else max(pressure.free_bytes - free_bytes, 0))
-        changed = pressure.measured(free_bytes, total_bytes)
-        if changed:
+        has_level_changed = pressure.measured(free_bytes, total_bytes)
+        if has_level_changed:
             logger.log(
                 logging.INFO if pressure.level is Pressure.FREE else logging.WARNING,
                 "%.1f %% of the disk is used, %d bytes are free: %s",
@@ -119,20 +119,24 @@ class DiskSpace:
                 pressure.free_bytes,
                 _LEVEL_MESSAGES[pressure.level],
             )
-        if self._has_threshold:
-            sizes = await self._measure_logs()
-            self.filled_by = (
-                "" if pressure.level is Pressure.FREE else _filled_by(sizes, pressure.wanted_bytes)
-            )
-            for log, offset in plan_seals(sizes, pressure.room_bytes or 0, total_bytes).items():
-                self._request_seal(log, offset)
-            self._has_measured.set()
+        if not self._has_threshold:
+            return
+        sizes = await self._measure_logs()
+        if pressure.level is Pressure.FREE:
+            self.filled_by = ""
+        else:
+            self.filled_by = _filled_by(sizes, pressure.wanted_bytes)
+        seal_offsets = plan_seals(sizes, pressure.room_bytes or 0, total_bytes)
+        for log, offset in seal_offsets.items():
+            self._request_seal(log, offset)
+        self._has_measured.set()
 
     def _note_growth(self, grown_bytes: int) -> None:
         now = self._clock.monotonic()
-        elapsed_s, self._measured_at = max(now - self._measured_at, CHECK_INTERVAL_S), now
-        former_peak = self._growth_bytes_per_s * 0.5 ** (elapsed_s / GROWTH_HALF_LIFE_S)
-        self._growth_bytes_per_s = max(grown_bytes / elapsed_s, former_peak)
+        elapsed_s = max(now - self._measured_at, CHECK_INTERVAL_S)
+        self._measured_at = now
+        decayed_peak = self._growth_bytes_per_s * 0.5 ** (elapsed_s / GROWTH_HALF_LIFE_S)
+        self._growth_bytes_per_s = max(grown_bytes / elapsed_s, decayed_peak)
 
     async def _measure_logs(self) -> list[LocalBytes]:
         """Measure the tiered logs. Those that are too small for a seal matter only as the cause of disk pressure."""
@@ -155,14 +159,14 @@ class DiskSpace:
         now = self._clock.monotonic()
         if now >= self._freeing_until:
             self._freeing_bytes = 0
-        wanted = (
-            self.pressure.wanted_bytes_after(self._growth_bytes_per_s * LOOKAHEAD_S) - self._freeing_bytes
-        )
-        if wanted <= 0:
+        expected_growth_bytes = self._growth_bytes_per_s * LOOKAHEAD_S
+        wanted_bytes = self.pressure.wanted_bytes_after(expected_growth_bytes) - self._freeing_bytes
+        if wanted_bytes <= 0:
             return
-        freed = await self.retention.make_room(wanted)
-        if freed >= wanted and self._freeing_bytes == 0:
-            self._freeing_bytes, self._freeing_until = freed, now + ROOM_INTERVAL_S
+        freed_bytes = await self.retention.make_room(wanted_bytes)
+        if freed_bytes >= wanted_bytes and self._freeing_bytes == 0:
+            self._freeing_bytes = freed_bytes
+            self._freeing_until = now + ROOM_INTERVAL_S
 
 
 def _filled_by(sizes: Sequence[LocalBytes], wanted_bytes: int) -> str:

@@ -93,12 +93,12 @@ class Endpoints:
         if any(listener.sasl_mechanisms for listener in listeners):
             from strandline_broker.authentication.sasl import USERS_CHECK_INTERVAL_S, SaslService
 
-            names = frozenset(listener.name for listener in listeners if listener.sasl_mechanisms)
+            sasl_listeners = frozenset(listener.name for listener in listeners if listener.sasl_mechanisms)
             sasl = await SaslService.open(
                 config,
                 store=store,
                 view=view,
-                on_removed=lambda users: _end_sessions(server, names, users),
+                on_removed=lambda users: _end_sessions(server, sasl_listeners, users),
                 login_rejection=login_rejection,
                 clock=clock,
                 rng=rng,
@@ -133,7 +133,8 @@ class Endpoints:
         """Call `announce` whenever the placement file changes, until `tasks` is cancelled."""
 
         async def follow_placement() -> None:
-            if await self._placement.check():
+            has_changed = await self._placement.check()
+            if has_changed:
                 await announce(self.advertised())
 
         if self._config.placement_file:
@@ -168,13 +169,14 @@ class Placement:
         self, listeners: Iterable[ResolvedListener], bound: Callable[[str], tuple[str, int]]
     ) -> dict[str, Endpoint]:
         """Return the advertised address of each listener. `bound` returns the address on which a listener listens."""
-        configured = {
-            listener.name: Endpoint(
-                listener.advertised_host, listener.advertised_port or bound(listener.name)[1]
-            )
-            for listener in listeners
-        }
-        return {name: self.advertised.get(name, endpoint) for name, endpoint in configured.items()}
+        endpoints = {}
+        for listener in listeners:
+            port = listener.advertised_port
+            if port == 0:
+                _, port = bound(listener.name)
+            configured = Endpoint(listener.advertised_host, port)
+            endpoints[listener.name] = self.advertised.get(listener.name, configured)
+        return endpoints
 
 
 def parse_placement(text: str) -> Placement:
@@ -189,7 +191,9 @@ def parse_placement(text: str) -> Placement:
     except (AttributeError, KeyError, TypeError, ValueError) as error:
         raise ValueError(f"invalid placement: {error!r}") from error
     for host, port in advertised.values():
-        if not isinstance(host, str) or not host or not isinstance(port, int) or not 0 < port <= _MAX_PORT:
+        is_valid_host = isinstance(host, str) and host != ""
+        is_valid_port = isinstance(port, int) and 0 < port <= _MAX_PORT
+        if not is_valid_host or not is_valid_port:
             raise ValueError(f"invalid address: {host!r}, port {port!r}")
     if rack is not None and not isinstance(rack, str):
         raise ValueError(f"invalid rack: {rack!r}")
@@ -204,25 +208,29 @@ class PlacementFile:
     ) -> None:
         """`run_blocking` runs a function in a thread that may wait for a disk."""
         self._path = Path(path) if path else None
-        self._blocking = run_blocking
+        self._run_blocking = run_blocking
         self._text = ""
         self.current = Placement()
 
     async def wait(self, timeout_s: float) -> None:
         """Wait up to `timeout_s` for a placement. An unavailable operator must not keep a broker from starting."""
-        for waited in range(1 + round(timeout_s / _WAIT_INTERVAL_S) if self._path is not None else 0):
-            if waited:
+        if self._path is None:
+            return
+        retries = round(timeout_s / _WAIT_INTERVAL_S)
+        for attempt in range(1 + retries):
+            if attempt > 0:
                 await asyncio.sleep(_WAIT_INTERVAL_S)
-            if await self.check():
+            has_placement = await self.check()
+            if has_placement:
                 return
-        if self._path is not None and timeout_s > 0:
+        if timeout_s > 0:
             logger.warning("%s has no placement; using the configured rack and addresses", self._path)
 
     async def check(self) -> bool:
         """Read the file; return whether there is a new placement."""
         if self._path is None:
             return False
-        text = str(await self._blocking(self._read)).strip()
+        text = str(await self._run_blocking(self._read)).strip()
         if text in ("", self._text):
             return False
         self._text = text  # even if invalid, so that the error is logged only once

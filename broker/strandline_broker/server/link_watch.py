@@ -63,25 +63,29 @@ class LinkWatch:
         try:
             connection = await self._connect(broker_id)
         except (PeerError, asyncio.CancelledError):  # the caller's timeout cancels an attempt that hangs
-            self._extend(broker_id)
+            self._extend_streak(broker_id)
             raise
-        self._end(broker_id)
+        self._end_streak(broker_id)
         return connection
 
     def expire(self) -> None:
         """End the streaks of brokers that have stopped or restarted, or that are no longer called."""
         now = self._clock.monotonic()
         for broker_id, streak in list(self._streaks.items()):
-            if streak.incarnation != self._incarnation(broker_id) or now - streak.last_at >= PRODUCE_QUIET_S:
-                self._end(broker_id)
+            has_process_ended = streak.incarnation != self._incarnation(broker_id)
+            is_idle = now - streak.last_at >= PRODUCE_QUIET_S
+            if has_process_ended or is_idle:
+                self._end_streak(broker_id)
 
     def _incarnation(self, broker_id: int) -> str:
         """Return the process that holds a broker's Lease, or an empty string."""
         lease = self._view.leases.get(broker_id)
         return lease.incarnation if lease is not None else ""
 
-    def _extend(self, broker_id: int) -> None:
-        incarnation, now = self._incarnation(broker_id), self._clock.monotonic()
+    def _extend_streak(self, broker_id: int) -> None:
+        """Record a failed attempt, and report the broker once the streak is long enough."""
+        incarnation = self._incarnation(broker_id)
+        now = self._clock.monotonic()
         if not incarnation:
             return  # the controller reports a broker that has stopped
         streak = self._streaks.setdefault(broker_id, _Streak(incarnation, now, now))
@@ -93,7 +97,7 @@ class LinkWatch:
             )
             self._problems.report(Kind.REQUESTS_FAILING, cause, key=_key(broker_id), next_step=_NEXT_STEP)
 
-    def _end(self, broker_id: int) -> None:
+    def _end_streak(self, broker_id: int) -> None:
         if self._streaks.pop(broker_id, None) is not None:
             self._problems.clear(Kind.REQUESTS_FAILING, key=_key(broker_id))
 

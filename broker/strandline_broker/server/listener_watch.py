@@ -25,7 +25,10 @@ QUIET_S: Final = 15.0
 
 
 class ListenerWatch:
-    """`newest_client_at` returns when the newest connection began that a listener has served, in loop time."""
+    """Keeps the problems of one broker's listeners up to date.
+
+    `newest_client_at` takes a listener's name. It returns the loop time at which the newest served connection began.
+    """
 
     def __init__(
         self, problems: Problems, outcomes: ListenerOutcomes, newest_client_at: Callable[[str], float]
@@ -52,8 +55,10 @@ class ListenerWatch:
         self._reported = set(lasting)
 
     def _end_streaks_with_new_clients(self) -> None:
+        """End the streaks of failed admissions on each listener that has admitted a client since they began."""
         keys = [key for key in self._streaks.current if CLOSE_CAUSES[key.reason].stage is Stage.ADMISSION]
-        admitted_at = {name: self._newest_client_at(name) for name in {key.listener for key in keys}}
+        listeners = {key.listener for key in keys}
+        admitted_at = {name: self._newest_client_at(name) for name in listeners}
         for key in keys:
             if admitted_at[key.listener] >= self._streaks.current[key].first_at:
                 self._streaks.end(key)
@@ -62,7 +67,8 @@ class ListenerWatch:
         entry = CLOSE_CAUSES[key.reason]
         effect = "admits no new client" if entry.stage is Stage.ADMISSION else "closes connections"
         cause = f"listener {key.listener} {effect}, because {entry.cause}"
-        if detail := self._outcomes.details[key]:
+        detail = self._outcomes.details[key]
+        if detail:
             cause += f" ({detail})"
         self._problems.report(
             Kind.CONNECTIONS_FAILING, cause, key=_problem_key(key), next_step=entry.next_step

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 from strandline_broker.api.context import LogDir, LogDirReplica
 from strandline_broker.errors import ErrorCode
@@ -28,17 +28,13 @@ async def describe(
     """Return the directory's size and free space in bytes, and the size of every replica in it."""
     directory = _absolute(path)
     replicas = sorted(map(_replica, partitions))
-    space: list[int] = []
-
-    def measure() -> None:
-        space[:] = disk.total_bytes(), disk.free_bytes()
-
     try:
-        await blocking(measure)  # a hanging disk must not block the event loop
+        # A hanging disk must not block the event loop.
+        measured = await blocking(lambda: (disk.total_bytes(), disk.free_bytes()))
     except OSError as error:
         logger.error("cannot measure the disk usage of %s: %s", directory, error)
         return LogDir(directory, ErrorCode.KAFKA_STORAGE_ERROR, _UNKNOWN, _UNKNOWN, ())
-    total_bytes, usable_bytes = space
+    total_bytes, usable_bytes = cast("tuple[int, int]", measured)
     return LogDir(directory, ErrorCode.NONE, total_bytes, usable_bytes, replicas)
 
 

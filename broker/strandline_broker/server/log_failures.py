@@ -67,7 +67,7 @@ class LogFailures:
         """
         self._before_retry()
         async with self._retrying:
-            unusable = any(self._replicas.unusable())
+            had_unusable = any(self._replicas.unusable())
             try:
                 await self._replicas.open_unopened()
             except OSError as error:
@@ -76,9 +76,10 @@ class LogFailures:
             for partition in failed:
                 if not partition.log.failed or self._is_stopping:
                     continue
-                if not await self._replicas.revive(partition, self._clock.now_ms()):
+                has_kept_records = await self._replicas.revive(partition, self._clock.now_ms())
+                if not has_kept_records:
                     await self._restart_after_loss(partition.topic, partition.index)
-        if failed or unusable:
+        if failed or had_unusable:
             self._after_retry()
 
     async def before_stop(self) -> None:
@@ -89,6 +90,7 @@ class LogFailures:
                 self._is_stopping = await self._record_loss(lost.topic, lost.index)
 
     async def _record_loss(self, topic: str, index: int) -> bool:
+        """Persist a new log generation. Return False if the disk prevents that."""
         try:
             await self._renew_generation()
         except OSError as error:
@@ -99,8 +101,9 @@ class LogFailures:
         return True
 
     async def _restart_after_loss(self, topic: str, index: int) -> None:
-        if not await self._record_loss(topic, index):
-            return
+        is_recorded = await self._record_loss(topic, index)
+        if not is_recorded:
+            return  # a restart would reuse the old generation
         self._is_stopping = True
         self._stop_process(
             f"the log of {topic}-{index} failed and lost records that other brokers rely on; this broker exits and "

@@ -1,4 +1,8 @@
-"""Keeps the broker's problems current: it adds those that follow from outcomes, and drops those of former partitions."""
+"""Keeps the broker's registry of problems (`problems`) up to date.
+
+Some problems show only over time, such as requests or connections that keep failing. This module periodically passes the
+counts of such failures to the watches that judge them. It also drops the problems of partitions that have left the broker.
+"""
 
 from __future__ import annotations
 
@@ -58,6 +62,7 @@ class ProblemWatch:
         self._is_writable = is_writable
         self._clock = clock
         self._writable_at = clock.monotonic()
+        # The partitions that `_report_stranded` has reported.
         self._stranded: list[PartitionId] = []
         self._outcomes = OutcomeWatch(problems, self._is_led, clock)
         self._errors = errors
@@ -125,8 +130,9 @@ class ProblemWatch:
                 )
 
     def _state(self, partition: PartitionId) -> PartitionState | None:
-        topic = self._view.visible_or_hidden(partition[0])
-        return topic.partition(partition[1]) if topic is not None else None
+        topic_id, index = partition
+        topic = self._view.visible_or_hidden(topic_id)
+        return topic.partition(index) if topic is not None else None
 
     def _is_hosted(self, partition: PartitionId) -> bool:
         state = self._state(partition)

@@ -1,14 +1,14 @@
 """Keeps replicas out of garbage collections, and frees the memory that purged topics leave behind.
 
-Only `run` uses this, because it affects the whole process.
+Only the module `run` uses this, because it affects the whole process.
 
 A closed replica is a reference cycle of about 150 objects. Python frees an old cycle only in a full collection, which is
 hours away at the broker's collection threshold. The caches that are keyed by names and ids are sized for a large cluster,
 so in a small one they keep the entries of deleted topics and groups for as long.
 
 A full collection would scan all open replicas, which blocks the event loop for too long if there are thousands. They are
-therefore frozen whenever their number reaches a new high. A frozen cycle is not freed until the next reclamation, so
-freezing only at a new high limits that memory.
+therefore *frozen* with `gc.freeze`, which hides them from collections, whenever their number reaches a new high. A frozen
+cycle is not freed until the next reclamation, so freezing only at a new high limits that memory.
 """
 
 from __future__ import annotations
@@ -54,11 +54,11 @@ class Reclaimer:
         gc.freeze()
 
     def _free_purged(self) -> None:
-        purged = len(self._view.purged_ids - self._reclaimed_ids)
-        if purged < MIN_PURGED_TOPICS:
+        purged_count = len(self._view.purged_ids - self._reclaimed_ids)
+        if purged_count < MIN_PURGED_TOPICS:
             return
-        partitions = sum(len(part.partitions) for part in self._view.partition_sets())
-        if purged * _PARTITIONS_PER_PURGED_TOPIC < partitions:
+        partition_count = sum(len(part.partitions) for part in self._view.partition_sets())
+        if purged_count * _PARTITIONS_PER_PURGED_TOPIC < partition_count:
             return
         self._reclaimed_ids = self._view.purged_ids
         primitives.clear_cached_strings()

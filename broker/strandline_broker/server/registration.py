@@ -65,30 +65,33 @@ async def wait_for_cluster_state(view: ClusterView, *, has_saved_state: bool) ->
     if not has_saved_state:
         await view.wait_fresh()
         return
+
+    def is_outcome_known(view: ClusterView) -> bool:
+        return view.fresh_since is not None or view.is_frozen or view.failures >= UNAVAILABLE_AFTER_FAILURES
+
+    def is_listing_over(view: ClusterView) -> bool:
+        return view.fresh_since is not None or not view.store_responds
+
     with contextlib.suppress(TimeoutError):
-        await view.wait_until(
-            lambda view: (
-                view.fresh_since is not None or view.is_frozen or view.failures >= UNAVAILABLE_AFTER_FAILURES
-            ),
-            STALE_AFTER_S,
-        )
+        await view.wait_until(is_outcome_known, STALE_AFTER_S)
+    # A store that responds may still be sending its lists.
     with contextlib.suppress(TimeoutError):
-        await view.wait_until(
-            lambda view: view.fresh_since is not None or not view.store_responds, view.list_allowance_s
-        )
+        await view.wait_until(is_listing_over, view.list_allowance_s)
     if view.fresh_since is None and not view.is_frozen:
         logger.warning("the cluster store is unavailable; serving from the last known cluster state")
 
 
 async def wait_for_acls(view: ClusterView) -> None:
     """Wait briefly for the current ACLs before clients connect. Saved ACLs suffice only while the store is unavailable."""
+
+    def has_usable_acls(view: ClusterView) -> bool:
+        if view.follows(ACCESS_RULES):
+            return True
+        is_serving_saved_state = view.fresh_since is None
+        return is_serving_saved_state and view.knows(ACCESS_RULES)
+
     with contextlib.suppress(TimeoutError):
-        await view.wait_until(
-            lambda view: (
-                view.follows(ACCESS_RULES) or (view.fresh_since is None and view.knows(ACCESS_RULES))
-            ),
-            STALE_AFTER_S,
-        )
+        await view.wait_until(has_usable_acls, STALE_AFTER_S)
     if view.last_cluster is None:
         logger.error(
             "Cluster %s does not exist, so clients may do only what ACLs allow; apply the Cluster again",
@@ -111,7 +114,8 @@ async def take_lease(
     """
     acquiring = asyncio.get_running_loop().create_task(keeper.acquire())
     try:
-        await asyncio.wait((acquiring,), timeout=STALE_AFTER_S if view.fresh_since is not None else 0.0)
+        is_store_available = view.fresh_since is not None
+        await asyncio.wait((acquiring,), timeout=STALE_AFTER_S if is_store_available else 0.0)
         await apply_roles()
         await acquiring
     finally:
@@ -213,7 +217,9 @@ class Registration:
         """
         while True:
             await view.wait_until(lambda _: replicas.retirement_round() > 0)
-            if not (await view.refresh(PARTITION_SET) and (leaving_round := await replicas.retire())):
+            is_refreshed = await view.refresh(PARTITION_SET)
+            leaving_round = await replicas.retire() if is_refreshed else 0
+            if not leaving_round:
                 await asyncio.sleep(RETIRE_RETRY_S)
                 continue
             logger.info("this broker has no partitions left and is retiring from the cluster")
@@ -245,5 +251,5 @@ class Registration:
 
     def _lost(self, successor: BrokerLease | None) -> None:
         held_by = successor.incarnation if successor is not None else "unknown"
-        own = self.keeper.lease.broker_id
-        self._on_lost(f"another process runs as broker {own} (incarnation {held_by})")
+        broker_id = self.keeper.lease.broker_id
+        self._on_lost(f"another process runs as broker {broker_id} (incarnation {held_by})")

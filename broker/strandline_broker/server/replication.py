@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 from uuid import UUID
 
@@ -26,7 +27,7 @@ from strandline_cluster.transitions import effective_min_isr, is_available_witho
 
 if TYPE_CHECKING:
     import random
-    from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+    from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping
 
     from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.log.log import Log
@@ -58,15 +59,30 @@ def is_awaited(view: ClusterCache, own: int) -> bool:
     other brokers, which should not happen before it is prepared.
     """
     live = live_brokers(view)
-    replicas = [
-        is_available_without(state, own, live=live, min_isr=slice_.min_insync_replicas)
-        for topic in view.topics.values()
-        for index, state in topic.partitions_on(own)
-        if (slice_ := topic.partition_set(index)) is not None
-    ]
+    replicas = list(_replicas_on(view, own))
     if not replicas:
         return view.state is None or view.state.spread_over is None
-    return not all(replicas)
+    return not all(
+        is_available_without(state, own, live=live, min_isr=min_isr) for state, min_isr in replicas
+    )
+
+
+def _replicas_on(view: ClusterCache, broker_id: int) -> Iterator[tuple[PartitionState, int]]:
+    """Yield the state and the configured minimum ISR size of each partition that has a replica on a broker."""
+    for topic in view.topics.values():
+        for index, state in topic.partitions_on(broker_id):
+            partition_set = topic.partition_set(index)
+            if partition_set is not None:
+                yield state, partition_set.min_insync_replicas
+
+
+class _PendingHandover(NamedTuple):
+    """What a draining broker still waits for."""
+
+    leaderships: int
+    """The partitions that it leads, although another broker could lead them."""
+    isr_memberships: int
+    """The ISRs that contain it, although they could spare it."""
 
 
 class Throttles(NamedTuple):
@@ -79,29 +95,26 @@ class Throttles(NamedTuple):
     def make(cls, broker_id: int, view: ClusterCache) -> Throttles:
         """Return unlimited throttles that read the lists of throttled replicas from the view."""
 
-        def replicas_of(name: str) -> Callable[[str], str]:
-            def look_up(topic: str) -> str:
-                found = view.topic_by_name(topic)
-                return found.config.get(name, "") if found is not None else ""
-
-            return look_up
+        def topic_setting(name: str, topic_name: str) -> str:
+            topic = view.topic_by_name(topic_name)
+            return topic.config.get(name, "") if topic is not None else ""
 
         return cls(
-            ReplicationThrottle(broker_id, replicas_of(LEADER_REPLICAS)),
-            ReplicationThrottle(broker_id, replicas_of(FOLLOWER_REPLICAS)),
+            ReplicationThrottle(broker_id, partial(topic_setting, LEADER_REPLICAS)),
+            ReplicationThrottle(broker_id, partial(topic_setting, FOLLOWER_REPLICAS)),
         )
 
 
 def make_copying(throttles: Throttles, view: ClusterCache) -> Copying:
     """Return the adaptive limits for replicas that have no configured throttle."""
 
-    def of_follower(partition: Partition, broker_id: int) -> Standing:
+    def follower_standing(partition: Partition, broker_id: int) -> Standing:
         leadership = partition.leadership
         if leadership is None:
             return Standing.IN_SYNC  # this broker has just stopped leading
         return standing(leadership.state, partition.min_isr, broker_id)
 
-    def own(partition: Partition, broker_id: int) -> Standing:
+    def own_standing(partition: Partition, broker_id: int) -> Standing:
         topic = view.topic_by_name(partition.topic)
         part = topic.partition_set(partition.index) if topic is not None else None
         state = topic.partition(partition.index) if topic is not None else None
@@ -109,7 +122,9 @@ def make_copying(throttles: Throttles, view: ClusterCache) -> Copying:
             return Standing.IN_SYNC  # the topic is gone
         return standing(state, effective_min_isr(part.min_insync_replicas, state), broker_id)
 
-    return Copying(CopyLimit(throttles.leader, of_follower), CopyLimit(throttles.follower, own))
+    return Copying(
+        CopyLimit(throttles.leader, follower_standing), CopyLimit(throttles.follower, own_standing)
+    )
 
 
 def _make_fetchers(
@@ -218,14 +233,18 @@ class Replication:
         open_blocking: Callable[[Callable[[], object]], Awaitable[object]],
     ) -> None:
         """`peers` is None without an inter-broker listener, and `bootstrap` is None without a bucket. Raises DiskError."""
-        self._config, self._view = config, view
+        self._config = config
+        self._view = view
         self._roles_changed = asyncio.Event()
         # The live brokers at the last role change. If they differ, all ISRs are checked.
         self._live: Mapping[int, BrokerIdentity] = {}
-        self._awaited = -1, False  # the view's version at the last `is_awaited`, and the result
+        # The last result of `is_awaited`, and the view's version at that time.
+        self._is_awaited = False
+        self._awaited_version: int | None = None
         self.throttles = Throttles.make(config.broker_id, view)
         self.copying = make_copying(self.throttles, view)
-        own, has_bucket = ReplicaRef(config.broker_id, volume.identity.generation), bootstrap is not None
+        own = ReplicaRef(config.broker_id, volume.identity.generation)
+        has_bucket = bootstrap is not None
         self.admission = CopyAdmission(
             config, own, view, logs, disk, clock, run_blocking, has_bucket=has_bucket
         )
@@ -240,7 +259,7 @@ class Replication:
             rng=rng,
             bootstrap=bootstrap,
         )
-        self.replicas = replicas = _make_replicas(
+        self.replicas = _make_replicas(
             config,
             volume,
             _load_attempts(disk),
@@ -253,8 +272,20 @@ class Replication:
             open_blocking=open_blocking,
             has_bucket=has_bucket,
         )
-        replicas.on_created = self.admission.note_created
-        self.keeper = IsrKeeper(
+        self.replicas.on_created = self.admission.note_created
+        self.keeper = self._make_isr_keeper(store, disk, clock, rng, run_blocking)
+        self.handler = self._make_handler(clock, rng)
+
+    def _make_isr_keeper(
+        self,
+        store: ClusterStore,
+        disk: Disk,
+        clock: Clock,
+        rng: random.Random,
+        run_blocking: Callable[[Callable[[], object]], Awaitable[object]],
+    ) -> IsrKeeper:
+        config, view, replicas = self._config, self._view, self.replicas
+        return IsrKeeper(
             store=store,
             view=view,
             clock=clock,
@@ -266,7 +297,6 @@ class Replication:
             persist=lambda image: disk.write_atomic(ATTEMPTS_FILE, image),
             run_blocking=run_blocking,
         )
-        self.handler = self._make_handler(clock, rng)
 
     def _make_handler(self, clock: Clock, rng: random.Random) -> ReplicaFetchHandler:
         config = self._config
@@ -305,17 +335,21 @@ class Replication:
             self.fetchers.request_seal(partition, offset)
 
     def _may_join(self, keys: Iterable[tuple[str | bytes, int]]) -> None:
-        found = (self.replicas.find_for_broker(*key) for key in keys)
-        self.keeper.wake(
-            [(UUID(bytes=replica.topic_id), replica.index) for replica in found if replica is not None]
-        )
+        """Wake the ISR keeper for the partitions in which a follower may now be added to the ISR."""
+        partition_ids = []
+        for topic, index in keys:
+            replica = self.replicas.find_for_broker(topic, index)
+            if replica is not None:
+                partition_ids.append((UUID(bytes=replica.topic_id), replica.index))
+        self.keeper.wake(partition_ids)
 
     def is_awaited(self) -> bool:
         """Return whether the cluster needs this starting broker urgently."""
         # Every Lease renewal causes a call, so the partitions are scanned only after a change.
-        if self._awaited[0] != self._view.version:
-            self._awaited = self._view.version, is_awaited(self._view, self._config.broker_id)
-        return self._awaited[1]
+        if self._awaited_version != self._view.version:
+            self._is_awaited = is_awaited(self._view, self._config.broker_id)
+            self._awaited_version = self._view.version
+        return self._is_awaited
 
     async def hand_over(self) -> None:
         """Wait, for at most `shutdown_timeout_ms`, until other brokers have taken over from this draining broker.
@@ -326,30 +360,34 @@ class Replication:
         """
         try:
             async with asyncio.timeout(self._config.shutdown_timeout_ms / 1000):
-                while any(left := self._still_needed()) and self._view.store_responds:
-                    logger.info("waiting for handover (leaderships: %d, ISR memberships: %d)", *left)
+                while True:
+                    pending = self._pending_handover()
+                    is_complete = pending.leaderships == 0 and pending.isr_memberships == 0
+                    if is_complete or not self._view.store_responds:
+                        return
+                    logger.info("waiting for handover (leaderships: %d, ISR memberships: %d)", *pending)
                     self._roles_changed.clear()
                     await self._roles_changed.wait()
         except TimeoutError:
             logger.warning(
                 "stopping before the handover is complete (leaderships: %d, ISR memberships: %d)",
-                *self._still_needed(),
+                *self._pending_handover(),
             )
 
-    def _still_needed(self) -> tuple[int, int]:
-        """Return how many led partitions another broker could lead, and how many ISRs could spare this broker."""
-        own = self._config.broker_id
+    def _pending_handover(self) -> _PendingHandover:
+        own_id = self._config.broker_id
         live = live_brokers(self._view)
-        ready = {broker_id for broker_id, broker in live.items() if broker_id != own and not broker.draining}
-        led = sum(
-            partition.leadership is not None and not ready.isdisjoint(partition.leadership.state.isr_ids)
-            for _, partition in self.replicas.led()
-            if not partition.hidden
-        )
-        followed = sum(
-            own in removable_followers(state, live=live, min_isr=slice_.min_insync_replicas)
-            for topic in self._view.topics.values()
-            for index, state in topic.partitions_on(own)
-            if (slice_ := topic.partition_set(index)) is not None
-        )
-        return led, followed
+        successors = {
+            broker_id for broker_id, broker in live.items() if broker_id != own_id and not broker.draining
+        }
+        leaderships = 0
+        for _, partition in self.replicas.led():
+            if partition.hidden or partition.leadership is None:
+                continue
+            if not successors.isdisjoint(partition.leadership.state.isr_ids):
+                leaderships += 1
+        isr_memberships = 0
+        for state, min_isr in _replicas_on(self._view, own_id):
+            if own_id in removable_followers(state, live=live, min_isr=min_isr):
+                isr_memberships += 1
+        return _PendingHandover(leaderships, isr_memberships)

@@ -27,8 +27,10 @@ _BY_PARTITION: Final = frozenset((ApiKey.PRODUCE, ApiKey.FETCH))
 def _kind_of(api: ApiKey, code: ErrorCode) -> Kind | None:
     """Return the kind of problem that an error is if it lasts, or None if this module does not report it."""
     cause = cause_of(api, code)
-    if cause.elsewhere is Blame.CLIENT or (api in _BY_PARTITION and cause.at_leader is Blame.CLUSTER):
+    if cause.elsewhere is Blame.CLIENT:
         return None
+    if api in _BY_PARTITION and cause.at_leader is Blame.CLUSTER:
+        return None  # `api.outcomes` reports it for the partition
     return Kind.REQUESTS_FAILING if cause.elsewhere is Blame.CLUSTER else Kind.ERRORS_RETURNED
 
 
@@ -52,7 +54,8 @@ class ResponseWatch:
         self._streaks.update(counts, now)
         reported = set()
         for api, code in self._streaks.lasting():
-            if (kind := _kind_of(api, code)) is not None:
+            kind = _kind_of(api, code)
+            if kind is not None:
                 cause = f"{api.display_name} requests fail with {code.name}"
                 self._problems.report(kind, cause, key=cause, next_step=cause_of(api, code).next_step)
                 reported.add((kind, cause))

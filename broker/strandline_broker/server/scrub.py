@@ -80,20 +80,29 @@ class VolumeScrub:
         logs = list(self._logs)
         first = self._rng.randrange(len(logs)) if logs else 0
         for log in logs[first:] + logs[:first]:
-            if (partition := self._replicas.partition_of(log)) is not None and not log.failed:
+            partition = self._replicas.partition_of(log)
+            if partition is not None and not log.failed:
                 await self._scrub_partition(partition)
                 await asyncio.sleep(_PAUSE_PER_LOG_S)
 
     async def _scrub_partition(self, partition: Partition) -> None:
-        log, problems, executor = partition.log, self._logs.problems, self._threads.verification
-        partition_id = (UUID(bytes=partition.topic_id), partition.index)
-        seen, is_intact = SeenTransactions(is_complete=True), True
+        """Verify one replica, and record the verification if it found no damage."""
+        log = partition.log
+        problems = self._logs.problems
+        executor = self._threads.verification
+        topic_id = UUID(bytes=partition.topic_id)
+        partition_id = (topic_id, partition.index)
+        seen = SeenTransactions(is_complete=True)
+        has_damage = False
         try:
-            await check_small_files(log, partition_id[0], executor)
+            await check_small_files(log, topic_id, executor)
             for segment in list(log.segments):
-                if not await check_segment(log, segment, executor, seen, _pace):
+                is_verified = await check_segment(log, segment, executor, seen, _pace)
+                if not is_verified:
                     # Retention may have deleted the segment, or the cleaner replaced it with one that it has verified.
-                    is_intact = is_intact and segment not in log.segments
+                    if segment in log.segments:
+                        has_damage = True
+                    # The transactions of this segment are unknown, so later segments cannot be checked against them.
                     seen = SeenTransactions()
         except KafkaError:
             return  # the log has failed or was closed
@@ -104,7 +113,7 @@ class VolumeScrub:
             )
             return
         problems.clear(Kind.REPLICA_DAMAGED, partition_id, key=_UNREADABLE)
-        if is_intact and not log.failed:
+        if not has_damage and not log.failed:
             problems.record_verification(partition_id, Tier.VOLUME)
 
     def _check_broker_files(self) -> None:

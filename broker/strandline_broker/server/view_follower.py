@@ -5,7 +5,7 @@ Create the `ViewFollower` before the view starts, so that it misses no change, a
 A cluster state that cannot be persisted is not applied, because a restart would load an older state than the broker has
 acted on. Until the disk is writable or a retry is due, the broker only gives up partitions that have a later leader epoch.
 
-`DynamicConfig` applies the settings that admin clients can change at runtime, which `cluster.broker_config` lists.
+`DynamicConfig` applies the settings that admin clients can change at runtime (`strandline_cluster.broker_config`).
 """
 
 from __future__ import annotations
@@ -54,6 +54,7 @@ class ViewFollower:
         self._replicas = replicas
         self._storage = storage
         self._changed = asyncio.Event()
+        # Set when the next round has succeeded. Each round replaces the event, so that later waiters need a later round.
         self._applied = asyncio.Event()
         view.on_change(self._on_change)
         replicas.request_reconcile = self.request_round
@@ -73,7 +74,8 @@ class ViewFollower:
             await self._changed.wait()
             self._changed.clear()
             self._dynamic_config.apply(self._view.state)
-            applied, self._applied = self._applied, asyncio.Event()
+            applied = self._applied
+            self._applied = asyncio.Event()
             try:
                 await self._replicas.reconcile()
                 applied.set()
@@ -81,16 +83,20 @@ class ViewFollower:
                 # The state was not applied. A later round retries it.
                 logger.error("cannot save the cluster state: %s", error)
                 self._storage.write_failed(error)
-                if self._storage.health.writable:
-                    # Too many files are open. This is transient, so the retry does not wait for the disk to recover.
-                    self._replicas.resign_deposed()
-                    await asyncio.sleep(DESCRIPTORS_INTERVAL_S)
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(RETRY_INTERVAL_S):
-                        await self._until_writable()
+                await self._wait_before_retry()
                 self._changed.set()
 
+    async def _wait_before_retry(self) -> None:
+        if self._storage.health.writable:
+            # Too many files are open. This is transient, so the retry does not wait for the disk to recover.
+            self._replicas.resign_deposed()
+            await asyncio.sleep(DESCRIPTORS_INTERVAL_S)
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(RETRY_INTERVAL_S):
+                await self._until_writable()
+
     async def _until_writable(self) -> None:
+        """Wait for a writable disk. After each change of the view, give up lost leaderships and try to free space."""
         while not self._storage.health.writable:
             self._replicas.resign_deposed()
             self._changed.clear()
@@ -117,7 +123,7 @@ class DynamicConfig:
         connection_limit: int = INT_MAX,
     ) -> None:
         """`connection_limit` is the process's upper limit for `max.connections`."""
-        self._most_connections = connection_limit
+        self._connection_limit = connection_limit
         self._broker_id = config.broker_id
         self._configured = {
             "max.connections": config.max_connections,
@@ -138,15 +144,15 @@ class DynamicConfig:
         logger.info("dynamic settings of this broker: %s", wanted or "none")
         self._applied = wanted
         values = self._configured | {name: int(text) for name, text in wanted.items()}
-        connections = min(values["max.connections"], self._most_connections)
-        from_one_address = values["max.connections.per.ip"]
+        connections = min(values["max.connections"], self._connection_limit)
+        connections_per_address = values["max.connections.per.ip"]
         if "max.connections" in wanted and "max.connections.per.ip" not in wanted:
             # As at startup, one address must not be able to use all connections.
-            from_one_address = min(from_one_address, max(1, connections // 2))
+            connections_per_address = min(connections_per_address, max(1, connections // 2))
         self._server.limits = dataclasses.replace(
             self._server.limits,
             max_connections=connections,
-            max_connections_per_address=from_one_address,
+            max_connections_per_address=connections_per_address,
         )
         self._logs.set_producer_expiration(values["producer.id.expiration.ms"])
         for name, throttle in self._throttles.items():

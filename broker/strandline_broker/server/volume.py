@@ -85,11 +85,13 @@ class Volume:
         self.identity = identity
         self.incarnation = incarnation
         self.resumable_incarnation = resumable
-        # The view version in the state file (-1 until this incarnation writes it), the size of the last full snapshot, and
-        # the size of the changes appended since.
-        self._saved_version = -1
-        self._snapshot_bytes = self._appended_bytes = 0
+        # The view version in the state file. None until this incarnation writes the file, and after a failed write.
+        self._saved_version: int | None = None
+        # The size of the last full snapshot in the state file, and of the changes that were appended since.
+        self._snapshot_bytes = 0
+        self._appended_bytes = 0
         self._cluster = ""
+        # The identity with the log generation for the next start, if that differs from this incarnation's.
         self._renewed: Identity | None = None
 
     @classmethod
@@ -106,7 +108,9 @@ class Volume:
     ) -> Volume:
         """Check identity, recover the logs, decide the log generation. Raises IdentityError, DiskError."""
         stored = load(disk)
-        cluster_id = config.cluster_id or (stored.cluster_id if stored is not None else "")
+        cluster_id = config.cluster_id
+        if not cluster_id and stored is not None:
+            cluster_id = stored.cluster_id
         if not cluster_id:
             cluster_id = await wait_for_cluster_id(store, config, clock, rng)
         opening = partial(
@@ -120,19 +124,21 @@ class Volume:
             "str | None", await blocking(partial(_consume_clean_stop, disk, identity.generation))
         )
         await blocking(logs.open)
-        before = identity.generation
+
+        former_generation = identity.generation
         identity = identity.after_start(
             rng,
             boot_id=boot_id,
             clean=logs.clean_start,
             replicated=config.flush == "Replicated",
         )
-        if identity.generation != before:
+        has_new_generation = identity.generation != former_generation
+        if has_new_generation:
             logger.warning(
                 "this volume may have lost acknowledged records: log generation %d", identity.generation
             )
         await blocking(partial(identity.save, disk))
-        if identity.generation != before or not logs.clean_start:
+        if has_new_generation or not logs.clean_start:
             resumable = None
         return cls(disk, identity, new_uuid(rng).hex[:12], resumable)
 
@@ -151,23 +157,29 @@ class Volume:
 
         Changes are appended to the file. It is rewritten once the appended changes are larger than the snapshot.
         """
-        version, self._cluster = view.version, view.cluster_name
-        changes = view.changed_since(self._saved_version) if self._saved_version >= 0 else None
+        version = view.version
+        self._cluster = view.cluster_name
+        changes = None
+        saved_version = self._saved_version
+        if saved_version is not None:
+            changes = view.changed_since(saved_version)
         if self._appended_bytes > max(self._snapshot_bytes, _APPENDED_MIN_BYTES):
             changes = None
+        # Without a list of changes, the job writes a whole snapshot.
         serialize = view.capture() if changes is None else view.capture_changes(changes)
 
         def save() -> None:
             image = serialize()
-            appended = 0 if changes is None else self._appended_bytes + len(image)
+            appended_bytes = 0 if changes is None else self._appended_bytes + len(image)
             # After a failure the end of the file is unknown, so the next job must rewrite the file.
-            self._saved_version = -1
-            if appended:
+            self._saved_version = None
+            if appended_bytes:
                 self._append(image)
             else:
                 self._disk.write_atomic(STATE_FILE, image)
                 self._snapshot_bytes = len(image)
-            self._saved_version, self._appended_bytes = version, appended
+            self._saved_version = version
+            self._appended_bytes = appended_bytes
 
         return save
 
@@ -206,11 +218,13 @@ class Volume:
         """Prepare the next start of a volume that has turned out to be an older copy. Raises DiskError."""
         self._renewed = _disown_history(self._disk, self.identity, rng)
         self.identity = replace(self.identity, stamp=0)
-        self._saved_version, self._appended_bytes = -1, 0
+        self._saved_version = None
+        self._appended_bytes = 0
 
     def save_again(self) -> None:
         """Write `meta.json` from memory, with the generation for the next start. Raises DiskError."""
-        replace(self.identity, generation=(self._renewed or self.identity).generation).save(self._disk)
+        next_start = self._renewed if self._renewed is not None else self.identity
+        replace(self.identity, generation=next_start.generation).save(self._disk)
 
     def mark_clean_stop(self) -> None:
         """Record that this incarnation ended in a clean stop, so that the next one may resume its epochs."""
@@ -225,11 +239,9 @@ class Volume:
 
 
 def _configured_bucket(config: BrokerConfig) -> BucketLocation | None:
-    return (
-        BucketLocation.of(config.tiering_bucket, config.tiering_endpoint_url)
-        if config.tiering_bucket
-        else None
-    )
+    if not config.tiering_bucket:
+        return None
+    return BucketLocation.of(config.tiering_bucket, config.tiering_endpoint_url)
 
 
 async def _check_bucket(identity: Identity, config: BrokerConfig) -> None:
@@ -321,22 +333,22 @@ def _disown_history(disk: Disk, identity: Identity, rng: random.Random) -> Ident
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """The contents of `meta.json`.
-
-    `generation` is in [1, 2**53). `boot_id` is the kernel boot of the last start, or "" if unknown. `replicated` is
-    whether the last start used `flush: Replicated`. `bucket` and `endpoint_url` are None until a bucket has been used.
-    """
+    """The contents of `meta.json`."""
 
     cluster_id: str
     broker_id: int
     volume_id: str
     generation: int
+    """The log generation, in [1, 2**53)."""
     boot_id: str = ""
+    """The kernel boot of the last start, or "" if unknown."""
     replicated: bool = False
+    """Whether the last start used `flush: Replicated`."""
     bucket: str | None = None
+    """None until a bucket has been used, as is `endpoint_url`."""
     endpoint_url: str | None = None
-    # See `rollback.stamp`. It is 0 on a new volume, and after an earlier version has run.
     stamp: int = 0
+    """See `rollback.stamp`. It is 0 on a new volume, and after an earlier version has run."""
 
     @property
     def bucket_location(self) -> BucketLocation | None:
@@ -354,10 +366,10 @@ class Identity:
         """
         identity = load(disk)
         if identity is None:
-            held = _data_without_identity(disk)
-            if held:
+            data_name = _data_without_identity(disk)
+            if data_name:
                 raise IdentityError(
-                    f"the volume holds data ({held}) but no {META_FILE}, so its owner is unknown"
+                    f"the volume holds data ({data_name}) but no {META_FILE}, so its owner is unknown"
                 )
             identity = cls(cluster_id, broker_id, str(new_uuid(rng)), new_id(rng), boot_id)
             identity.save(disk)
@@ -390,7 +402,9 @@ class Identity:
         """
         same_boot = bool(boot_id) and boot_id == self.boot_id
         renewed = replace(self, boot_id=boot_id, replicated=replicated)
-        if (self.replicated or replicated) and not clean and not same_boot:
+        acknowledged_before_sync = self.replicated or replicated
+        may_have_lost_page_cache = not clean and not same_boot
+        if acknowledged_before_sync and may_have_lost_page_cache:
             return replace(renewed, generation=new_id(rng))
         return renewed
 
@@ -404,15 +418,15 @@ def load(disk: Disk) -> Identity | None:
                 f"{META_FILE} has version {data['version']}, but this broker supports {VERSION}"
             )
         return Identity(
-            str(data["cluster_id"]),
-            int(data["broker_id"]),
-            str(data["volume_id"]),
-            int(data["generation"]),
-            str(data.get("boot_id", "")),
-            bool(data.get("replicated")),
-            data.get("bucket"),
-            data.get("endpoint_url"),
-            int(data.get("stamp", 0)),
+            cluster_id=str(data["cluster_id"]),
+            broker_id=int(data["broker_id"]),
+            volume_id=str(data["volume_id"]),
+            generation=int(data["generation"]),
+            boot_id=str(data.get("boot_id", "")),
+            replicated=bool(data.get("replicated")),
+            bucket=data.get("bucket"),
+            endpoint_url=data.get("endpoint_url"),
+            stamp=int(data.get("stamp", 0)),
         )
     except FileNotFoundError:
         return None
@@ -421,6 +435,7 @@ def load(disk: Disk) -> Identity | None:
 
 
 def _data_without_identity(disk: Disk) -> str:
+    """Return the name of any log or checkpoint on the volume, or an empty string."""
     for name in disk.listdir(""):
         if name in (RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS) or parse_log_directory(name) is not None:
             return name
