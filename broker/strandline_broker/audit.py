@@ -72,21 +72,27 @@ class Change(NamedTuple):
     details: Mapping[str, object] | None = None
 
 
+class _Allowance(NamedTuple):
+    """The lines that one kind of failure could still write at the monotonic time `counted_at`."""
+
+    lines: float
+    counted_at: float
+
+
 class AuditLog:
     """Writes the audit lines of one broker. Use it on the event loop's thread."""
 
     def __init__(self, clock: Clock, broker_id: int) -> None:
         self._clock = clock
         self._broker_id = broker_id
-        # For each kind of failure, the lines that it may still write, and the time of that count.
-        self._allowances: dict[_Event, tuple[float, float]] = {}
+        self._allowances: dict[_Event, _Allowance] = {}
         self._dropped: Counter[_Event] = Counter()
         self._report_timer: asyncio.TimerHandle | None = None
 
     def record_change(self, actor: Actor, operation: str, change: Change) -> None:
         """Record an administrative change, or an attempt that failed."""
         code = change.code
-        result = "unknown" if code is None or code in _UNCERTAIN else "failure" if code else "success"
+        result = _result_of(code)
         if result == "failure" and not self._admit("change"):
             return
         fields = {
@@ -128,16 +134,17 @@ class AuditLog:
         if not logger.isEnabledFor(logging.INFO):
             return False
         now = self._clock.monotonic()
-        lines, since = self._allowances.get(event, (BURST_LINES, now))
-        lines = min(BURST_LINES, lines + (now - since) * LINES_PER_S)
-        is_admitted = lines >= 1
-        self._allowances[event] = (lines - 1 if is_admitted else lines, now)
-        if not is_admitted:
-            self._dropped[event] += 1
-            if self._report_timer is None:
-                loop = asyncio.get_running_loop()
-                self._report_timer = loop.call_later(DROP_REPORT_DELAY_S, self.report_dropped)
-        return is_admitted
+        allowance = self._allowances.get(event, _Allowance(BURST_LINES, now))
+        lines = min(BURST_LINES, allowance.lines + (now - allowance.counted_at) * LINES_PER_S)
+        if lines >= 1:
+            self._allowances[event] = _Allowance(lines - 1, now)
+            return True
+        self._allowances[event] = _Allowance(lines, now)
+        self._dropped[event] += 1
+        if self._report_timer is None:
+            loop = asyncio.get_running_loop()
+            self._report_timer = loop.call_later(DROP_REPORT_DELAY_S, self.report_dropped)
+        return False
 
     def _write(
         self, event: str, fields: Mapping[str, object], details: Mapping[str, object] | None = None
@@ -145,6 +152,13 @@ class AuditLog:
         time = datetime.fromtimestamp(self._clock.now_ms() / 1000, UTC).isoformat(timespec="milliseconds")
         head = {"audit": event, "time": time.replace("+00:00", "Z"), "broker": self._broker_id, **fields}
         logger.info("%s", _encode(_shorten(head, MAX_TEXT_BYTES), details))
+
+
+def _result_of(code: int | None) -> str:
+    """Return the `result` field of a change with this error code."""
+    if code is None or code in _UNCERTAIN:
+        return "unknown"
+    return "failure" if code else "success"
 
 
 def _describe(actor: Actor) -> dict[str, object]:
@@ -173,6 +187,7 @@ def _shorten(value: object, text_bytes: int) -> object:
     """Return `value` with each string cut to `text_bytes` of JSON. A string that was cut ends with three dots."""
     if isinstance(value, str):
         text = value[:text_bytes]
+        # JSON escapes a character with up to 12 bytes, so the text may have to be shorter still.
         while len(json.dumps(text)) > text_bytes + len('""'):
             text = text[: len(text) * 3 // 4]
         return value if text == value else f"{text}..."
@@ -181,6 +196,11 @@ def _shorten(value: object, text_bytes: int) -> object:
     if isinstance(value, list | tuple):
         return [_shorten(item, text_bytes) for item in value]
     return value
+
+
+def _escape(match: re.Match[str]) -> str:
+    """Return Python's escape sequence for a control character, without the quotes that `ascii` adds."""
+    return ascii(match[0])[1:-1]
 
 
 class LogFormatter(logging.Formatter):
@@ -193,5 +213,5 @@ class LogFormatter(logging.Formatter):
         """Return an audit line unchanged. In other messages, indent further lines and escape control characters."""
         if record.name == logger.name:
             return record.getMessage()
-        text = _CONTROL_CHARACTER.sub(lambda match: ascii(match[0])[1:-1], super().format(record))
+        text = _CONTROL_CHARACTER.sub(_escape, super().format(record))
         return text.replace("\n", "\n  ").replace('"audit"', "'audit'")

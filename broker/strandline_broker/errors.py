@@ -215,8 +215,13 @@ class UnsupportedVersion(KafkaError):  # noqa: N818 - named as in Kafka
 
 def quoted(text: object) -> str:
     """Return client input in a form that is safe to log: truncated, on one line and without control characters."""
-    shown = repr(text if len(str(text)) <= QUOTED_CHARACTERS else str(text)[:QUOTED_CHARACTERS])
-    return shown if len(shown) <= QUOTED_CHARACTERS else f"{shown[: QUOTED_CHARACTERS - 3]}..."
+    if len(str(text)) > QUOTED_CHARACTERS:
+        text = str(text)[:QUOTED_CHARACTERS]
+    shown = repr(text)
+    # The quotes and escapes can make it too long again.
+    if len(shown) > QUOTED_CHARACTERS:
+        return f"{shown[: QUOTED_CHARACTERS - 3]}..."
+    return shown
 
 
 def quoted_all(texts: Collection[str]) -> str:

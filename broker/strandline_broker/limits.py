@@ -11,8 +11,19 @@ import logging
 import time
 from collections import Counter
 from collections.abc import Callable
+from dataclasses import dataclass
 
 from strandline_broker.errors import ErrorCode, KafkaError
+
+
+@dataclass(slots=True)
+class _Bucket:
+    """The token bucket of one kind of line. Each logged line takes one token."""
+
+    tokens: float
+    refilled_at: float
+    suppressed: int = 0
+    """The lines that were not logged since the last one that was."""
 
 
 class RateLimitedLog:
@@ -33,21 +44,25 @@ class RateLimitedLog:
         self._now = now
         self._burst = burst
         self._lines_per_s = lines_per_s
-        self._buckets: dict[str, tuple[float, float, int]] = {}
+        self._buckets: dict[str, _Bucket] = {}
 
     def log(self, level: int, kind: str, message: str, *, error: BaseException | None = None) -> None:
         """Log `message` with the traceback of `error`, unless this kind of line has exceeded its rate."""
         if not self._logger.isEnabledFor(level):
             return
         now = self._now()
-        tokens, since, suppressed = self._buckets.get(kind, (float(self._burst), now, 0))
-        tokens = min(float(self._burst), tokens + (now - since) * self._lines_per_s)
-        if tokens < 1:
-            self._buckets[kind] = (tokens, now, suppressed + 1)
+        bucket = self._buckets.get(kind)
+        if bucket is None:
+            bucket = self._buckets[kind] = _Bucket(tokens=self._burst, refilled_at=now)
+        bucket.tokens = min(self._burst, bucket.tokens + (now - bucket.refilled_at) * self._lines_per_s)
+        bucket.refilled_at = now
+        if bucket.tokens < 1:
+            bucket.suppressed += 1
             return
-        self._buckets[kind] = (tokens - 1, now, 0)
-        if suppressed:
-            message = f"{message} ({suppressed} more like this were not logged)"
+        bucket.tokens -= 1
+        if bucket.suppressed:
+            message = f"{message} ({bucket.suppressed} more like this were not logged)"
+            bucket.suppressed = 0
         self._logger.log(level, "%s", message, exc_info=error)
 
 

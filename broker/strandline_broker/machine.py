@@ -35,6 +35,8 @@ from strandline_broker.errors import ErrorCode
 #: A whole response body (for `wire.cold.encode_response`).
 Body: TypeAlias = Mapping[str, Any]
 TimerKey: TypeAlias = tuple[str, ...]
+#: A timer and its new deadline in milliseconds, or None to cancel the timer.
+TimerUpdate: TypeAlias = tuple[TimerKey, int | None]
 
 
 class Replayed(Protocol):
@@ -125,21 +127,24 @@ class Decision(NamedTuple):
 
 @dataclass(slots=True)
 class Effects:
-    """The outcome of one input.
-
-    `token` is set if and only if there are records. A timer's deadline is in milliseconds on the clock of `now_ms`, and
-    None cancels the timer. Setting a timer again replaces its deadline. `notes` are messages to log. The shard may add to
-    `committed` until it has learned the outcome of the records.
-    """
+    """The outcome of one input. The module's docstring gives the order in which the runtime applies it."""
 
     records: list[tuple[bytes, bytes | None]] = field(default_factory=list)
+    """The keys and values to append. A value of None is a tombstone."""
     replies: list[tuple[Ticket, Body]] = field(default_factory=list)
+    """The responses that do not wait for the records."""
     committed: list[tuple[Ticket, Body]] = field(default_factory=list)
-    timers: list[tuple[TimerKey, int | None]] = field(default_factory=list)
+    """The responses to send once the records are committed. The shard may add more until it has learned the outcome."""
+    timers: list[TimerUpdate] = field(default_factory=list)
+    """Deadlines on the clock of `now_ms`. Setting a timer again replaces its deadline."""
     token: object = None
+    """Identifies the records in `append_committed` and `append_failed`. It is set if and only if there are records."""
     notes: list[str] = field(default_factory=list)
+    """Messages to log."""
     producer: ProducerEpoch | None = None
+    """The producer to whose open transaction the records belong, if any."""
     decided: list[Decision] = field(default_factory=list)
+    """The transactions whose markers must be sent."""
 
 
 class StateMachine(Replayed, Protocol):
@@ -169,39 +174,48 @@ class StateMachine(Replayed, Protocol):
         ...
 
 
+@dataclass(slots=True)
+class _Timer:
+    deadline_ms: int
+    fires_at_ms: int
+    """When the runtime fires the timer. It is earlier than `deadline_ms` if the timer was postponed since."""
+
+
 class TimerTable:
     """Deadlines in milliseconds, by key. Methods return the entry to add to `Effects.timers`, if any."""
 
     __slots__ = ("_timers",)
 
     def __init__(self) -> None:
-        # key -> [actual deadline, deadline that the runtime knows]
-        self._timers: dict[TimerKey, list[int]] = {}
+        self._timers: dict[TimerKey, _Timer] = {}
 
     def __contains__(self, key: TimerKey) -> bool:
         return key in self._timers
 
-    def arm(self, key: TimerKey, deadline_ms: int) -> tuple[TimerKey, int | None] | None:
+    def arm(self, key: TimerKey, deadline_ms: int) -> TimerUpdate | None:
         """Set or move a timer."""
         timer = self._timers.get(key)
-        if timer is not None and timer[1] <= deadline_ms:
-            timer[0] = deadline_ms
+        if timer is not None and timer.fires_at_ms <= deadline_ms:
+            timer.deadline_ms = deadline_ms
             return None
-        self._timers[key] = [deadline_ms, deadline_ms]
+        self._timers[key] = _Timer(deadline_ms, fires_at_ms=deadline_ms)
         return key, deadline_ms
 
-    def cancel(self, key: TimerKey) -> tuple[TimerKey, int | None] | None:
+    def cancel(self, key: TimerKey) -> TimerUpdate | None:
         """Cancel a timer."""
-        return None if self._timers.pop(key, None) is None else (key, None)
+        if key not in self._timers:
+            return None
+        del self._timers[key]
+        return key, None
 
-    def fire(self, key: TimerKey, now_ms: int) -> tuple[bool, tuple[TimerKey, int | None] | None]:
+    def fire(self, key: TimerKey, now_ms: int) -> tuple[bool, TimerUpdate | None]:
         """Handle a fired timer. Return (True, None) and remove it if it is due, or else (False, the update to rearm it)."""
         timer = self._timers.get(key)
         if timer is None:
             return False, None
-        if now_ms < timer[0]:
-            timer[1] = timer[0]
-            return False, (key, timer[0])
+        if now_ms < timer.deadline_ms:
+            timer.fires_at_ms = timer.deadline_ms
+            return False, (key, timer.deadline_ms)
         del self._timers[key]
         return True, None
 

@@ -73,6 +73,7 @@ class Kind(StrEnum):
     """Another cluster was restored from this cluster's bucket and has replaced this cluster."""
 
 
+# The kinds that end for a partition when this broker stops leading it.
 _LEADER_ONLY: Final = frozenset(Kind) - {
     Kind.REPLICA_DAMAGED,
     Kind.CLEANER_STOPPED,
@@ -104,8 +105,10 @@ class Incident(NamedTuple):
     partition: PartitionId
     tier: Tier
     what: str
+    """Names the records or the file."""
     at_ms: int
     lost: bool
+    """True for a loss, and False for a repair."""
 
 
 class Problems:
@@ -113,6 +116,7 @@ class Problems:
 
     def __init__(self, now_ms: Callable[[], int]) -> None:
         self._now_ms = now_ms
+        # The problems of each kind, by the partition and the key that were passed to `report`.
         self._open: dict[Kind, dict[tuple[PartitionId | None, str], Problem]] = {kind: {} for kind in Kind}
         self._verified_ms: dict[PartitionId, dict[Tier, int]] = {}
         self.incidents: deque[Incident] = deque(maxlen=MAX_INCIDENTS)
@@ -137,9 +141,10 @@ class Problems:
         """
         problems = self._open[kind]
         former = problems.get((partition, key))
-        if former is not None or len(problems) < MAX_PROBLEMS_PER_KIND:
-            since_ms = former.since_ms if former is not None else self._now_ms()
-            problems[partition, key] = Problem(kind, partition, cause[:MAX_CAUSE], next_step, since_ms)
+        if former is None and len(problems) >= MAX_PROBLEMS_PER_KIND:
+            return
+        since_ms = former.since_ms if former is not None else self._now_ms()
+        problems[partition, key] = Problem(kind, partition, cause[:MAX_CAUSE], next_step, since_ms)
 
     def clear(self, kind: Kind, partition: PartitionId | None = None, *, key: str = "") -> None:
         """End a problem, if it exists."""
@@ -184,5 +189,6 @@ class Problems:
 
     def prune_verifications(self, is_hosted: Callable[[PartitionId], bool]) -> None:
         """Forget when the partitions that have left this broker were verified."""
-        for partition in [partition for partition in self._verified_ms if not is_hosted(partition)]:
-            del self._verified_ms[partition]
+        for partition in list(self._verified_ms):
+            if not is_hosted(partition):
+                del self._verified_ms[partition]

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import asyncio
 import ctypes
-import dataclasses
 import gc
 import importlib
 import logging
@@ -47,6 +46,8 @@ if TYPE_CHECKING:
     from strandline_cluster.store import ClusterStore
 
 logger = logging.getLogger(__name__)
+
+# The parameters of glibc's `mallopt`, from <malloc.h>.
 _M_TRIM_THRESHOLD = -1
 _M_MMAP_THRESHOLD = -3
 _M_ARENA_MAX = -8
@@ -62,7 +63,8 @@ def run(config: BrokerConfig) -> int:
     raise_gc_threshold()
     if not config.core_dumps:
         # A core dump would contain records, the inter-broker token and the bucket's credentials.
-        resource.setrlimit(resource.RLIMIT_CORE, (0, resource.getrlimit(resource.RLIMIT_CORE)[1]))
+        _, hard_limit = resource.getrlimit(resource.RLIMIT_CORE)
+        resource.setrlimit(resource.RLIMIT_CORE, (0, hard_limit))
     try:
         Path(config.data_dir).mkdir(parents=True, exist_ok=True)
         limit = raise_limit()
@@ -146,13 +148,14 @@ def warn_of_open_listeners(config: BrokerConfig) -> None:
     for listener in config.resolve_listeners():
         open_to_all = not listener.host or listener.host in WILDCARD_HOSTS
         if open_to_all and not listener.tls and not listener.internal:
+            further_risk = ""
+            if not listener.sasl_mechanisms:
+                further_risk = " or authentication, so any client can read and change all data"
             logger.warning(
                 "listener %s listens on every address of this machine without encryption%s: name an address, as in "
                 "%s://127.0.0.1:%d, or use SASL_SSL",
                 listener.name,
-                ""
-                if listener.sasl_mechanisms
-                else " or authentication, so any client can read and change all data",
+                further_risk,
                 listener.name,
                 listener.port,
             )
@@ -165,16 +168,17 @@ async def _run_broker(
     lease_thread: LeaseThread,
     selector: TimedSelector,
 ) -> int:
+    """Run a broker until a signal or a failure requests its stop, and return the exit code."""
     loop = asyncio.get_running_loop()
-    end = asyncio.Event()
+    stop_requested = asyncio.Event()
     failures: list[str] = []
 
     def fail(reason: str) -> None:
         failures.append(reason)
-        end.set()
+        stop_requested.set()
 
     for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, end.set)
+        loop.add_signal_handler(number, stop_requested.set)
     broker = Broker(
         config,
         clock=SystemClock(),
@@ -190,9 +194,10 @@ async def _run_broker(
     )
     preparation = _Preparation(broker)
     starting = loop.create_task(broker.start(preparation.begin, lease_thread))
-    ending = loop.create_task(end.wait())
-    await asyncio.wait((starting, ending), return_when=asyncio.FIRST_COMPLETED)
+    waiting_for_stop = loop.create_task(stop_requested.wait())
+    await asyncio.wait((starting, waiting_for_stop), return_when=asyncio.FIRST_COMPLETED)
     if not starting.done() and not preparation.begun:
+        # The stop came early, while startup may wait indefinitely for the store. A later stop lets startup finish.
         starting.cancel()
         await asyncio.gather(starting, return_exceptions=True)
         return _report_failures(config, failures)
@@ -202,7 +207,7 @@ async def _run_broker(
     broker.tasks.keep(broker.loop_delay.run)
     memory = reclaimer.Reclaimer(broker.view, lambda: broker.logs.copy_count)
     broker.tasks.every(reclaimer.CHECK_INTERVAL_S, memory.reclaim_memory)
-    await ending
+    await waiting_for_stop
     if preparation.http is not None:
         await preparation.http.stop()
     await broker.stop()
@@ -251,7 +256,8 @@ class _Preparation:
                 None, importlib.import_module, "strandline_broker.monitoring.http"
             )
             self.http = module.HttpServer(self._broker)
-            await self._broker.announce_http(*await self.http.start(config.http_host, config.http_port))
+            host, port = await self.http.start(config.http_host, config.http_port)
+            await self._broker.announce_http(host, port)
         await loop.run_in_executor(None, cold.warm_up, self._broker.registry.ranges)
         gc.freeze()
 
@@ -280,14 +286,20 @@ _OPEN_MAX: Final = 10_240
 def raise_limit() -> int:
     """Raise the soft open file limit to the hard limit, and return the resulting limit."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if soft != hard:
-        for wanted in (_UNLIMITED, max(soft, _OPEN_MAX)) if hard == resource.RLIM_INFINITY else (hard,):
-            try:
-                resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
-            except (OSError, ValueError) as error:
-                logger.warning("cannot raise the open file limit above %d, to %d: %s", soft, wanted, error)
-            else:
-                return wanted
+    candidates: list[int]
+    if soft == hard:
+        candidates = []
+    elif hard == resource.RLIM_INFINITY:
+        candidates = [_UNLIMITED, max(soft, _OPEN_MAX)]
+    else:
+        candidates = [hard]
+    for wanted in candidates:
+        try:
+            resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+        except (OSError, ValueError) as error:
+            logger.warning("cannot raise the open file limit above %d, to %d: %s", soft, wanted, error)
+        else:
+            return wanted
     return _UNLIMITED if soft == resource.RLIM_INFINITY else soft
 
 
@@ -321,7 +333,7 @@ def fit_to_file_limit(config: BrokerConfig, limit: int) -> BrokerConfig:
             files,
             config.log_open_files_max,
         )
-    return dataclasses.replace(
+    return replace(
         config,
         max_connections=connections,
         max_connections_per_ip=min(config.max_connections_per_ip, max(1, connections // 2)),

@@ -44,11 +44,11 @@ _Item = TypeVar("_Item")
 
 async def in_groups(items: Iterable[_Item]) -> AsyncIterator[list[_Item]]:
     """Yield a copy of the items in small groups, and let other tasks run in between. Use it to visit all partitions."""
-    whole = list(items)
-    for start in range(0, len(whole), _ITEMS_PER_STEP):
+    all_items = list(items)
+    for start in range(0, len(all_items), _ITEMS_PER_STEP):
         if start:
             await asyncio.sleep(0)
-        yield whole[start : start + _ITEMS_PER_STEP]
+        yield all_items[start : start + _ITEMS_PER_STEP]
 
 
 class Tasks:
@@ -73,7 +73,7 @@ class Tasks:
     def spawn(self, work: Coroutine[object, object, None], name: str = "") -> None:
         """Run `work` until it ends or `cancel` is called."""
         task = self._loop.create_task(work, name=name or name_of(work))
-        self.failures[task.get_name()] += 0
+        self.failures.setdefault(task.get_name(), 0)
         self._running[task] = None
         task.add_done_callback(self._done)
 
@@ -127,7 +127,9 @@ class Tasks:
 
 def name_of(work: Work | Coroutine[object, object, None]) -> str:
     """Return the qualified name of a function or coroutine, such as `IsrKeeper.run`."""
-    return getattr(work, "__qualname__", type(work).__name__).rpartition("<locals>.")[2]
+    qualified_name: str = getattr(work, "__qualname__", type(work).__name__)
+    # A nested function is named without the function that contains it.
+    return qualified_name.split("<locals>.")[-1]
 
 
 class DiskThreads:
@@ -169,10 +171,11 @@ class DiskThreads:
 
     async def run_parallel(self, work: Callable[[], object]) -> object:
         """Run a job that opens or closes logs. These jobs run in parallel, because file systems batch their syncs."""
-        opening = self._loop.run_in_executor(self._openings, work)
-        self._parallel_jobs.add(opening)
-        opening.add_done_callback(self._parallel_jobs.discard)
-        return await asyncio.shield(opening)
+        job = self._loop.run_in_executor(self._openings, work)
+        self._parallel_jobs.add(job)
+        job.add_done_callback(self._parallel_jobs.discard)
+        # If the caller is cancelled, the thread continues. The shield keeps its job visible to `wait_for_parallel`.
+        return await asyncio.shield(job)
 
     async def wait_for_parallel(self) -> None:
         """Wait until no log is being opened or closed, including jobs whose callers were cancelled."""
