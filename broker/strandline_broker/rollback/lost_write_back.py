@@ -86,8 +86,10 @@ def _copies_to_write(view: ClusterView, state: ClusterState, stored: dict[str, O
         topic_id = spec["topicId"]
         if copy["metadata"]["name"] in survivors:
             continue  # the slice was not lost
-        if UUID(topic_id) in ended_ids or has_never_run(spec):
-            continue
+        if UUID(topic_id) in ended_ids:
+            continue  # the topic was purged or abandoned
+        if has_never_run(spec):
+            continue  # a restore from the bucket created the slice, and a later attempt may have deleted it
         if not spec.get("deleting"):
             if topic_id in deleted_ids:
                 continue  # a surviving slice shows that the topic was deleted since

@@ -102,7 +102,7 @@ class VolumeScrub:
                     # Retention may have deleted the segment, or the cleaner replaced it with one that it has verified.
                     if segment in log.segments:
                         has_damage = True
-                    # The transactions of this segment are unknown, so later segments cannot be checked against them.
+                    # The transactions of this segment are unknown, so no later transaction index can be rebuilt.
                     seen = SeenTransactions()
         except KafkaError:
             return  # the log has failed or was closed
