@@ -251,7 +251,7 @@ class BrokerMoves:
 
     def _committed_end_in_production(self, broker: Broker, view: PartitionState, min_isr: int) -> int:
         leadership = self._leadership(broker, view, min_isr)
-        if leadership.frozen:
+        if leadership.is_below_min_isr:
             return 0
         own_end = self._own_end(broker)
         return own_end if leadership.alone else max(0, leadership.committed_end(own_end))
@@ -409,7 +409,7 @@ class BrokerMoves:
             rules=self.rules,
         )
         if self._as_production and self.rules == RULES:
-            joiners = self._leadership(broker, view, self.bounds.min_isr).joiners(
+            joiners = self._leadership(broker, view, self.bounds.min_isr).offer_joins(
                 live, broker.high_watermark, NOW
             )
             assert bool(joiners) == (target is not view), "production lets others join"

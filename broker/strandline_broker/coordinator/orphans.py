@@ -19,6 +19,7 @@ from strandline_broker.coordinator.broker_link import BrokerLink
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.machine import ProducerEpoch, TxnPartition
 from strandline_broker.net.peers import PeerError
+from strandline_broker.replica import uncoordinated
 from strandline_broker.wire.apis import ApiKey
 from strandline_cluster.internal_topics import TRANSACTION_STATE
 from strandline_cluster.model import PARTITION_SET
@@ -101,7 +102,7 @@ class OrphanAborter:
                     return
                 suspects = await self._unknown(suspects)
             for partition, entry in suspects:
-                partition.abort_orphan(entry, self._clock.now_ms())
+                uncoordinated.abort_orphan(partition, entry, self._clock.now_ms())
         except (KafkaError, PeerError, TimeoutError) as error:
             logger.info(
                 "cannot check %d open transactions with their coordinators yet: %r", len(suspects), error

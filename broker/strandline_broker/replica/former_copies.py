@@ -58,9 +58,9 @@ def may_delete(state: PartitionState, broker_id: int, log_epoch: int) -> bool:
     )
 
 
-def is_new_replica(state: PartitionState, own: ReplicaRef, given_up: int) -> bool:
-    """Return whether a broker that deleted its replica in epoch `given_up` is a new replica, outside the ISR and ELR."""
-    return state.leader_epoch >= given_up and own not in state.isr and own not in state.elr
+def is_new_replica(state: PartitionState, own: ReplicaRef, deleted_epoch: int) -> bool:
+    """Return whether a broker that deleted its replica in that epoch is now a new replica, outside the ISR and ELR."""
+    return state.leader_epoch >= deleted_epoch and own not in state.isr and own not in state.elr
 
 
 class FormerCopies:
@@ -69,7 +69,7 @@ class FormerCopies:
     def __init__(self, disk: Disk) -> None:
         """Load the records. Raises DiskError."""
         self._disk = disk
-        self._is_full = False
+        self._is_full = False  # so that a full file is logged only once
         self._epochs: dict[_Key, int] = {}
         try:
             self._epochs = decode(disk.read_bytes(GIVEN_UP_FILE))
@@ -88,7 +88,8 @@ class FormerCopies:
 
     def is_older(self, key: _Key, state: PartitionState) -> bool:
         """Return whether `state` predates the deletion of this partition's replica."""
-        return state.leader_epoch < self._epochs.get(key, state.leader_epoch)
+        deleted_epoch = self._epochs.get(key)
+        return deleted_epoch is not None and state.leader_epoch < deleted_epoch
 
     def ended(self, states: Iterable[tuple[_Key, PartitionState]], own: ReplicaRef) -> list[_Key]:
         """Return the recorded partitions in `states` for which this broker starts a new replica."""
@@ -145,10 +146,10 @@ def decode(data: bytes) -> dict[_Key, int]:
         saved = orjson.loads(verified(data))
         if saved["version"] != VERSION:
             raise ValueError(f"it has version {saved['version']}, but this broker supports {VERSION}")
-        return {
-            (UUID(topic_id), int(index)): int(epoch)
-            for topic_id, partitions in saved["topics"].items()
-            for index, epoch in partitions.items()
-        }
+        epochs = {}
+        for topic_id, partitions in saved["topics"].items():
+            for index, epoch in partitions.items():
+                epochs[UUID(topic_id), int(index)] = int(epoch)
     except MALFORMED as error:
         raise ValueError(f"{GIVEN_UP_FILE} cannot be read: {error!r}") from error
+    return epochs

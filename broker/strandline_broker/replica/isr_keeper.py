@@ -1,7 +1,7 @@
 """Writes a leader's ISR changes to the cluster store.
 
 One task per broker adds followers that have caught up, removes followers that lag or are draining, and steps down when a
-log has failed. It also reports completed recoveries and requests new leader epochs (ADR 0011). The task decides from
+log has failed. It also clears the flag `recovering` and requests new leader epochs (ADR 0011). The task decides from
 `Leadership` and from the Leases in the view. It writes one patch per PartitionSet, conditional on the partition epochs
 that the decision was based on. Safety depends on this order (design section 3.4):
 
@@ -65,7 +65,7 @@ WRITE_TIMEOUT_S = 10.0
 RETRY_MAX_S = 1.0
 WRITE_CONCURRENCY = 4
 # A full scan is expensive, so the next one is delayed by this much per led partition.
-_PAUSE_S = 0.001
+_SCAN_PAUSE_PER_PARTITION_S = 0.001
 
 
 class _Change(NamedTuple):
@@ -75,8 +75,21 @@ class _Change(NamedTuple):
     state: PartitionState
 
 
-_Due = dict[str, tuple["PartitionSet", dict[int, _Change]]]
-"""Changes by PartitionSet and partition number."""
+class _SliceChanges(NamedTuple):
+    """The changes that one patch writes to a PartitionSet, by partition index."""
+
+    partition_set: PartitionSet
+    changes: dict[int, _Change]
+
+
+_Due = dict[str, _SliceChanges]
+"""The changes of one round, by the name of the PartitionSet."""
+
+
+def _add_change(due: _Due, slice_: PartitionSet, index: int, change: _Change) -> None:
+    if slice_.name not in due:
+        due[slice_.name] = _SliceChanges(slice_, {})
+    due[slice_.name].changes[index] = change
 
 
 class IsrKeeper:
@@ -119,8 +132,8 @@ class IsrKeeper:
         self._rejected: dict[TopicIdPartition, None] = {}
         # The earliest loop time for a requested full scan, and the time at which a full scan is due anyway.
         self._full_scan_allowed_at = self._full_scan_due_at = 0.0
-        self._led_count = 0
-        self._on_disk: bytes = encode_attempts(())
+        self._led_count = 0  # at the last full scan
+        self._on_disk: bytes = encode_attempts(())  # the content of `ATTEMPTS_FILE`
         # Partitions with a write in flight.
         self._writing: set[TopicIdPartition] = set()
         # Changes that were stored but are not in the view yet.
@@ -144,15 +157,17 @@ class IsrKeeper:
         backoff = Backoff(self._rng, cap_s=RETRY_MAX_S)
         loop = asyncio.get_running_loop()
         while True:
-            keys, self._requested, self._rejected = self._rejected | self._requested, {}, {}
+            keys = self._rejected | self._requested
+            self._requested, self._rejected = {}, {}
             now = loop.time()
-            is_full_scan = now >= (
-                self._full_scan_allowed_at if self._is_full_scan_requested else self._full_scan_due_at
-            )
-            if is_full_scan:
-                self._is_full_scan_requested = False
+            is_full_scan = now >= self._next_full_scan_at()
+            succeeded = True
             try:
-                succeeded = not (is_full_scan or keys) or await self._round(None if is_full_scan else keys)
+                if is_full_scan:
+                    self._is_full_scan_requested = False
+                    succeeded = await self._round(None)
+                elif keys:
+                    succeeded = await self._round(keys)
             except OSError as error:
                 logger.error("ISR changes are delayed because they cannot be persisted: %s", error)
                 succeeded = False
@@ -163,13 +178,15 @@ class IsrKeeper:
                 continue
             backoff.reset()
             if is_full_scan:
-                self._full_scan_allowed_at = now + self._led_count * _PAUSE_S
+                self._full_scan_allowed_at = now + self._led_count * _SCAN_PAUSE_PER_PARTITION_S
                 self._full_scan_due_at = now + self._lag_max_s() / 2
-            until = self._full_scan_allowed_at if self._is_full_scan_requested else self._full_scan_due_at
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout_at(until):
+                async with asyncio.timeout_at(self._next_full_scan_at()):
                     await self._wake.wait()
             self._wake.clear()
+
+    def _next_full_scan_at(self) -> float:
+        return self._full_scan_allowed_at if self._is_full_scan_requested else self._full_scan_due_at
 
     async def _round(self, keys: Collection[TopicIdPartition] | None = None) -> bool:
         """Write the changes that are due for the partitions in `keys`, or for all partitions.
@@ -178,49 +195,79 @@ class IsrKeeper:
         """
         live = live_brokers(self._view)
         # Step-downs go first because they need no disk write, and a disk failure may be their cause.
-        stepped_down = await self._write_all(self._step_downs(live, keys))
-        if old_log_changes := self._old_log_changes(live, keys):
-            stepped_down &= await self._write_all(old_log_changes)
+        succeeded = await self._write_all(self._step_downs(live, keys))
+        old_log_changes = self._old_log_changes(live, keys)
+        if old_log_changes:
+            succeeded &= await self._write_all(old_log_changes)
+        isr_changes = self._attempt_changes(live, keys)
+        if isr_changes:
+            await self._persist_attempts()
+            succeeded &= await self._write_all(isr_changes)
+        return succeeded
+
+    def _led_among(
+        self, keys: Collection[TopicIdPartition] | None
+    ) -> list[tuple[TopicIdPartition, Partition]]:
+        return list(self._led() if keys is None else self._led(keys))
+
+    def _slice_of(self, key: TopicIdPartition) -> PartitionSet | None:
+        """Return the PartitionSet that contains a partition in the view."""
+        topic_id, index = key
+        topic = self._view.visible_or_hidden(topic_id)
+        return topic.partition_set(index) if topic is not None else None
+
+    def _attempt_changes(self, live: Live, keys: Collection[TopicIdPartition] | None) -> _Due:
+        """Register the changes that the led partitions need as attempts, and return them."""
         due: _Due = {}
-        candidates = list(self._led() if keys is None else self._led(keys))
+        led = self._led_among(keys)
         if keys is None:
-            self._led_count = len(candidates)
-        for key, partition in candidates:
+            self._led_count = len(led)
+        for key, partition in led:
             if key in self._writing or partition.leadership is None:
                 continue
-            found = self._decide(key, partition, partition.leadership, live)
-            if found is not None:
-                slice_, state = found
-                due.setdefault(slice_.name, (slice_, {}))[1][key[1]] = _Change(partition, state)
-        if not due:
-            return stepped_down
-        await self._persist_attempts()
-        return await self._write_all(due) and stepped_down
+            decision = self._decide(key, partition, partition.leadership, live)
+            if decision is not None:
+                slice_, state = decision
+                _, index = key
+                _add_change(due, slice_, index, _Change(partition, state))
+        return due
 
     def _step_downs(self, live: Live, keys: Collection[TopicIdPartition] | None) -> _Due:
-        """Return the changes that give up leadership of partitions whose logs are unusable."""
+        """Return the changes that give up the leaderships that this broker cannot exercise."""
         due: _Due = {}
-        candidates = self._led() if keys is None else self._led(keys)
-        unfit = [
-            (key, p, p.unfit_epoch) for key, p in candidates if p.leadership is None and p.unfit_epoch >= 0
-        ]
-        unusable = self._unusable() if keys is None else ()
-        for key, partition, epoch in [*unfit, *((key, None, -1) for key in unusable)]:
-            topic = self._view.visible_or_hidden(key[0])
-            slice_ = topic.partition_set(key[1]) if topic is not None else None
-            if slice_ is None or key in self._writing:
-                continue
-            state = slice_.partition(key[1])
-            if partition is not None and state.leader_epoch != epoch:
-                continue
-            if partition is not None and not partition.log.failed:
-                new = depose(state)  # the log was truncated and is usable again
-            else:
-                new = step_down(state, live=live, min_isr=slice_.min_insync_replicas)
-            if partition is None and state.leader in new.isr_ids:
-                continue  # this broker would be reelected endlessly
-            due.setdefault(slice_.name, (slice_, {}))[1][key[1]] = _Change(partition, new)
+        for key, partition in self._led_among(keys):
+            if partition.leadership is None and partition.unfit_epoch >= 0:
+                self._step_down_unfit(due, key, partition, live)
+        if keys is None:
+            for key in self._unusable():
+                self._step_down_unusable(due, key, live)
         return due
+
+    def _step_down_unfit(self, due: _Due, key: TopicIdPartition, partition: Partition, live: Live) -> None:
+        """Add the change that ends the epoch in which this broker must not lead again."""
+        _, index = key
+        slice_ = self._slice_of(key)
+        if slice_ is None or key in self._writing:
+            return
+        state = slice_.partition(index)
+        if state.leader_epoch != partition.unfit_epoch:
+            return  # that epoch has already ended
+        # A log that is not failed has been truncated and is usable again, so only the epoch must end.
+        min_isr = slice_.min_insync_replicas
+        new = step_down(state, live=live, min_isr=min_isr) if partition.log.failed else depose(state)
+        _add_change(due, slice_, index, _Change(partition, new))
+
+    def _step_down_unusable(self, due: _Due, key: TopicIdPartition, live: Live) -> None:
+        """Add the change that gives up a partition whose log this broker cannot open or has deleted."""
+        _, index = key
+        slice_ = self._slice_of(key)
+        if slice_ is None or key in self._writing:
+            return
+        state = slice_.partition(index)
+        new = step_down(state, live=live, min_isr=slice_.min_insync_replicas)
+        if state.leader in new.isr_ids:
+            return  # this broker would be reelected endlessly
+        _add_change(due, slice_, index, _Change(None, new))
 
     def _old_log_changes(self, live: Live, keys: Collection[TopicIdPartition] | None) -> _Due:
         """Return the changes that keep old logs from leading. None of them adds an ISR member, so none is an attempt."""
@@ -231,16 +278,16 @@ class IsrKeeper:
         for key in self._old_logs.pending():
             if keys is not None and key not in keys:
                 continue
-            topic = self._view.visible_or_hidden(key[0])
-            slice_ = topic.partition_set(key[1]) if topic is not None else None
+            slice_ = self._slice_of(key)
             if slice_ is None:
                 continue
-            state = slice_.partition(key[1])
+            _, index = key
+            state = slice_.partition(index)
             new = self._old_logs.propose(
                 key, state, live=live, min_isr=slice_.min_insync_replicas, overdue_before=overdue_before
             )
             if new is not state:
-                due.setdefault(slice_.name, (slice_, {}))[1][key[1]] = _Change(None, new)
+                _add_change(due, slice_, index, _Change(None, new))
         return due
 
     async def _write_all(self, due: _Due) -> bool:
@@ -256,53 +303,26 @@ class IsrKeeper:
         self, key: TopicIdPartition, partition: Partition, leadership: Leadership, live: Live
     ) -> tuple[PartitionSet, PartitionState] | None:
         """Register the change that a partition needs as an attempt, and return it with its PartitionSet."""
-        topic = self._view.visible_or_hidden(key[0])
-        slice_ = topic.partition_set(key[1]) if topic is not None else None
+        slice_ = self._slice_of(key)
         if slice_ is None:
             return None
+        _, index = key
         state = leadership.state
-        newest = slice_.partition(key[1])
-        if (newest is not state and newest != state) or self._stored.get(key) in leadership.attempts:
-            return None  # the view and the applied state differ; the keeper is woken again when they match
-        self._stored.pop(key, None)
-        if key in self._unknown_outcomes:
-            unknown = [change for change in self._unknown_outcomes.pop(key) if change in leadership.attempts]
-            if unknown:
-                self._unknown_outcomes[key] = unknown
-        end, high_watermark, now = partition.log.end_offset, partition.high_watermark, self._clock.monotonic()
-        min_isr = slice_.min_insync_replicas
-        lagging = leadership.lagging(end, high_watermark, now, self._lag_max_s())
-        leaving = lagging or removable_followers(state, live=live, min_isr=min_isr)
-        if leaving:
-            new = shrink_isr(state, out_of_sync=leaving, min_isr=min_isr)
-        else:
-            new = state
-            for follower in leadership.joiners(live, partition.high_watermark, now):
-                if _must_await_repair(partition, state, follower.broker_id):
-                    continue
-                grown = grow_isr(
-                    new,
-                    follower,
-                    live=live,
-                    high_watermark=partition.high_watermark,
-                    epoch_start=leadership.epoch_start,
-                    min_isr=min_isr,
-                )
-                new = grown
-        if new is state and partition.has_recovered:
-            new = recovered(state, broker_id=partition.leader_id, leader_epoch=leadership.epoch)
-        if new is state and partition.tier is not None and (renewal := partition.tier.renewal) is not None:
-            new = renew_epoch(
-                state,
-                broker_id=partition.leader_id,
-                leader_epoch=leadership.epoch,
-                above=renewal.above,
-                recovering=renewal.recovering,
-            )
-        if new is state and partition.tier is not None and partition.tier.successor is not None:
-            new = hand_over(state, partition.tier.successor, live=live)
-        if new is not state and leadership.attempt(new):
-            return slice_, new
+        newest = slice_.partition(index)
+        # In both of these cases, the keeper is woken again once the newer state has been applied.
+        if newest is not state and newest != state:  # the identity check saves most comparisons
+            return None  # the view has a state that the partition has not applied yet
+        if self._stored.get(key) in leadership.attempts:
+            return None  # the store has a change that the view does not show yet
+        self._forget_settled_writes(key, leadership)
+
+        new = self._resize_isr(partition, leadership, live, slice_.min_insync_replicas)
+        if new is state:
+            new = _requested_change(partition, leadership, live)
+        if new is not state:
+            is_registered = leadership.attempt(new)
+            if is_registered:
+                return slice_, new
         if not leadership.attempts:
             return None
         # No write is due that would settle these attempts, and the high watermark may be waiting for a dead member of one.
@@ -310,17 +330,52 @@ class IsrKeeper:
         leadership.attempt(new)  # it adds no member, so it may be sent even if too many attempts are pending
         return slice_, new
 
+    def _forget_settled_writes(self, key: TopicIdPartition, leadership: Leadership) -> None:
+        """Forget a partition's earlier writes, except for attempts whose outcome is still unknown."""
+        self._stored.pop(key, None)
+        if key not in self._unknown_outcomes:
+            return
+        earlier = self._unknown_outcomes.pop(key)
+        unsettled = [state for state in earlier if state in leadership.attempts]
+        if unsettled:
+            self._unknown_outcomes[key] = unsettled
+
+    def _resize_isr(
+        self, partition: Partition, leadership: Leadership, live: Live, min_isr: int
+    ) -> PartitionState:
+        """Return the state without the members that must leave or, if there are none, with the followers that may join."""
+        state, high_watermark, now = leadership.state, partition.high_watermark, self._clock.monotonic()
+        lagging = leadership.lagging(partition.log.end_offset, high_watermark, now, self._lag_max_s())
+        if lagging:
+            return shrink_isr(state, out_of_sync=lagging, min_isr=min_isr)
+        removable = removable_followers(state, live=live, min_isr=min_isr)
+        if removable:
+            return shrink_isr(state, out_of_sync=removable, min_isr=min_isr)
+        grown = state
+        for follower in leadership.offer_joins(live, high_watermark, now):
+            if _must_await_repair(partition, state, follower.broker_id):
+                continue
+            grown = grow_isr(
+                grown,
+                follower,
+                live=live,
+                high_watermark=high_watermark,
+                epoch_start=leadership.epoch_start,
+                min_isr=min_isr,
+            )
+        return grown
+
     async def _persist_attempts(self) -> None:
         """Persist all attempts that add an ISR member. Raises OSError."""
-        image = encode_attempts(
+        content = encode_attempts(
             (key, attempt)
             for key, partition in self._led()
             if partition.leadership is not None
             for attempt in partition.leadership.unconfirmed_growth()
         )
-        if image != self._on_disk:
-            await self._run_blocking(lambda: self._persist(image))
-            self._on_disk = image
+        if content != self._on_disk:
+            await self._run_blocking(lambda: self._persist(content))
+            self._on_disk = content
 
     async def _write(
         self, limit: asyncio.Semaphore, slice_: PartitionSet, changes: dict[int, _Change]
@@ -368,19 +423,20 @@ class IsrKeeper:
         for index, (_, state) in changes.items():
             key = (slice_.topic_id, index)
             self._stored[key] = state
+            before = slice_.partition(index)
             if self._old_logs is not None:
-                self._old_logs.note_stored(key, slice_.partition(index), state)
-            before, after = len(slice_.partition(index).isr), len(state.isr)
-            self.shrinks += max(0, before - after)
-            self.expansions += max(0, after - before)
-            settled = slice_.partition(index).recovering and not state.recovering
-            renewed = state.leader != -1 and state.leader_epoch > slice_.partition(index).leader_epoch
+                self._old_logs.note_stored(key, before, state)
+            growth = len(state.isr) - len(before.isr)
+            self.shrinks += max(0, -growth)
+            self.expansions += max(0, growth)
+            has_recovered = before.recovering and not state.recovering
+            has_new_epoch = state.leader != -1 and state.leader_epoch > before.leader_epoch
             logger.info(
                 "%s-%d: %s%sISR %s in partition epoch %d",
                 slice_.topic_name,
                 index,
-                "recovered, " if settled else "",
-                f"new leader epoch {state.leader_epoch}, " if renewed else "",
+                "recovered, " if has_recovered else "",
+                f"new leader epoch {state.leader_epoch}, " if has_new_epoch else "",
                 list(state.isr_ids),
                 state.partition_epoch,
             )
@@ -391,6 +447,30 @@ class IsrKeeper:
             unknown = self._unknown_outcomes.setdefault((slice_.topic_id, index), [])
             if state not in unknown:
                 unknown.append(state)
+
+
+def _requested_change(partition: Partition, leadership: Leadership, live: Live) -> PartitionState:
+    """Return the state with the first change, other than of the ISR, that the partition needs, or the same state."""
+    state, tier = leadership.state, partition.tier
+    if partition.has_recovered:
+        new = recovered(state, broker_id=partition.leader_id, leader_epoch=leadership.epoch)
+        if new is not state:
+            return new
+    if tier is None:
+        return state
+    if tier.renewal is not None:
+        new = renew_epoch(
+            state,
+            broker_id=partition.leader_id,
+            leader_epoch=leadership.epoch,
+            above=tier.renewal.above,
+            recovering=tier.renewal.recovering,
+        )
+        if new is not state:
+            return new
+    if tier.successor is not None:
+        return hand_over(state, tier.successor, live=live)
+    return state
 
 
 def _must_await_repair(partition: Partition, state: PartitionState, broker_id: int) -> bool:
@@ -425,7 +505,7 @@ def encode_attempts(attempts: Iterable[tuple[TopicIdPartition, PartitionState]])
 
 def decode_attempts(data: bytes) -> Mapping[TopicIdPartition, list[PartitionState]]:
     """Return the attempts by partition. Raises ValueError when the file cannot be read."""
-    found: dict[TopicIdPartition, list[PartitionState]] = {}
+    attempts: dict[TopicIdPartition, list[PartitionState]] = {}
     try:
         saved = orjson.loads(verified(data))
         if saved["version"] != VERSION:
@@ -434,7 +514,7 @@ def decode_attempts(data: bytes) -> Mapping[TopicIdPartition, list[PartitionStat
             )
         for entry in saved["attempts"]:
             key = (UUID(entry["topicId"]), int(entry["partition"]))
-            found.setdefault(key, []).append(PartitionState.from_object(entry["state"]))
+            attempts.setdefault(key, []).append(PartitionState.from_object(entry["state"]))
     except MALFORMED as error:
         raise ValueError(f"{ATTEMPTS_FILE} cannot be read: {error!r}") from error
-    return found
+    return attempts

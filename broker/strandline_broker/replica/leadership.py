@@ -64,9 +64,9 @@ class Follower:
         "caught_up_at",
         "fetched_at",
         "generation",
-        "left",
         "log_end",
         "log_start",
+        "must_fetch_again",
         "offered_at",
         "rejoin_after",
         "rejoin_wait_s",
@@ -77,10 +77,11 @@ class Follower:
         self.generation = generation
         self.log_end = _UNKNOWN
         self.log_start = _UNKNOWN
-        # Whether the follower was removed from the ISR and has not fetched since.
-        self.left = False
+        # Set when the follower is removed from the ISR or reassigned here, which makes its reported progress stale.
+        self.must_fetch_again = False
         # The last time at which the follower is known to have had the leader's whole log (Kafka's lastCaughtUpTimeMs).
         self.caught_up_at = float("-inf")
+        # The time of the last fetch, and the leader's log end at that time.
         self.fetched_at = float("-inf")
         self._leader_end_at_last_fetch = 0
         # The offset of the last records that the follower was sent, and how often it was sent them again.
@@ -88,27 +89,39 @@ class Follower:
         # When the follower was last proposed for the ISR, and the earliest time at which it may rejoin.
         self.offered_at = float("-inf")
         self.rejoin_after = float("-inf")
-        self.rejoin_wait_s = REJOIN_FIRST_S
+        self.rejoin_wait_s = REJOIN_FIRST_S  # the length of the next backoff
 
     def fetched(self, log_end: int, log_start: int, leader_end: int, now: float) -> None:
         """Record a fetch at `log_end`. The follower has all earlier records, synced if the flush mode requires it."""
         if log_end >= leader_end:
             self.caught_up_at = now
         elif log_end >= self._leader_end_at_last_fetch:
+            # A follower of a busy leader never reaches the log end, but it now has all that existed at its last fetch.
             self.caught_up_at = max(self.caught_up_at, self.fetched_at)
-        self.left = False
+        self.must_fetch_again = False
         self.fetched_at = now
         self._leader_end_at_last_fetch = leader_end
         self.log_end = log_end
         self.log_start = log_start
 
-    def keeps_fetching(self, offset: int) -> bool:
-        """Record that records from `offset` on are sent. Return True on the 2nd, 4th, 8th and so on resend of them."""
+    def count_send(self, offset: int) -> bool:
+        """Count a response with the records from `offset` on. Return whether the leader should check them for damage.
+
+        A follower that cannot append damaged records fetches them again and again. The result is True for the 2nd, 4th,
+        8th and so on resend, so that the checks become ever rarer.
+        """
         if offset != self._sent_offset:
             self._sent_offset, self._resends = offset, 0
             return False
         self._resends += 1
-        return self._resends > 1 and self._resends.bit_count() == 1
+        is_power_of_two = self._resends.bit_count() == 1
+        return self._resends > 1 and is_power_of_two
+
+    def may_be_offered(self, now: float) -> bool:
+        """Whether the follower has fetched recently enough to join the ISR, and its rejoin backoff has expired."""
+        if self.must_fetch_again or now < self.rejoin_after:
+            return False
+        return now - self.fetched_at <= JOIN_WITHIN_S
 
     def start_rejoin_backoff(self) -> None:
         """Start the rejoin backoff, because the follower has just joined the ISR."""
@@ -126,7 +139,9 @@ class CatchUp(NamedTuple):
 
     log_end: int
     advanced_at: float
+    """When the follower first fetched at `log_end`."""
     timeout_s: float
+    """How long after `advanced_at` the leader keeps tombstones and markers for the follower."""
 
 
 class Leadership:
@@ -143,9 +158,9 @@ class Leadership:
         "epoch",
         "epoch_start",
         "followers",
-        "frozen",
+        "initial_end",
+        "is_below_min_isr",
         "min_isr",
-        "recovered_end",
         "state",
     )
 
@@ -156,20 +171,25 @@ class Leadership:
         self._own = own
         self.epoch = state.leader_epoch
         self.epoch_start = epoch_start
-        self.recovered_end = epoch_start
-        """Offset that all in-sync replicas must reach to complete recovery; -1 once they have reached it."""
+        self.initial_end = epoch_start
+        """The log end with which this leader began to serve, or -1 once all in-sync replicas have reached it.
+
+        Until then, the partition must stay marked as `recovering`. See `may_end_recovering`."""
         self.began_at = now
         self.state = state
         self.min_isr = min_isr
         self.attempts: list[PartitionState] = []
+        """The ISR changes that the store may have applied, but that are not confirmed."""
         self.followers: dict[int, Follower] = {}
+        """The followers that have fetched in this epoch, by broker id."""
         self.catching_up: dict[int, CatchUp] = {}
         # The followers that must have a record before it is committed. Recomputed when the ISR or the attempts change.
         self._counted: tuple[ReplicaRef, ...] = ()
         self._counted_ids: frozenset[int] = frozenset()
         self.alone = True
         """Whether the leader can commit records without waiting for any follower."""
-        self.frozen = False
+        self.is_below_min_isr = False
+        """Whether the confirmed ISR is smaller than `min_isr`, so that the high watermark must not advance."""
         self._recount()
 
     def begin_at(self, offset: int) -> None:
@@ -186,7 +206,7 @@ class Leadership:
         assert state.leader_epoch == self.epoch, "a new leader epoch needs a new Leadership"
         for ref in self.state.isr:
             if ref not in state.isr and ref.broker_id in self.followers:
-                self.followers[ref.broker_id].left = True
+                self.followers[ref.broker_id].must_fetch_again = True
         for ref in state.isr:
             if ref not in self.state.isr and ref.broker_id in self.followers:
                 self.followers[ref.broker_id].start_rejoin_backoff()
@@ -194,11 +214,13 @@ class Leadership:
             # A replica that was removed and is added again may have deleted its log, so its reported progress is stale.
             for broker_id in state.adding:
                 if broker_id in self.followers and broker_id not in state.isr_ids:
-                    self.followers[broker_id].left = True
+                    self.followers[broker_id].must_fetch_again = True
         self.state = state
         self.min_isr = min_isr
         # A write that is conditional on an older partition epoch can no longer succeed.
-        self.attempts = [a for a in self.attempts if a.partition_epoch > state.partition_epoch]
+        self.attempts = [
+            attempt for attempt in self.attempts if attempt.partition_epoch > state.partition_epoch
+        ]
         self._recount()
 
     def attempt(self, state: PartitionState) -> bool:
@@ -220,7 +242,7 @@ class Leadership:
         members = high_watermark_replicas(self.state.isr, [attempt.isr for attempt in self.attempts])
         self._counted, self._counted_ids = _others(members, self._own)
         self.alone = not self._counted
-        self.frozen = not may_advance_high_watermark(self.state.isr, self.min_isr)
+        self.is_below_min_isr = not may_advance_high_watermark(self.state.isr, self.min_isr)
 
     def committed_end(self, own_end: int) -> int:
         """Return the lowest log end of the leader and all required followers, or -1 while one of them is unknown."""
@@ -248,30 +270,35 @@ class Leadership:
         follower.fetched(log_end, log_start, leader_end, now)
         return follower
 
-    def joiners(self, live: Live, high_watermark: int, now: float) -> list[FollowerProgress]:
-        """Return the followers that may join the ISR now, and update their rejoin backoff."""
-        in_sync = self.state.isr
-        found = []
+    def offer_joins(self, live: Live, high_watermark: int, now: float) -> list[FollowerProgress]:
+        """Return the followers that may join the ISR now, and record the time of that offer for their rejoin backoff.
+
+        This also resets the backoff of the members that have stayed in the ISR for long enough.
+        """
+        offered = []
         for follower in self.followers.values():
-            if (follower.broker_id, follower.generation) in in_sync:
+            is_member = (follower.broker_id, follower.generation) in self.state.isr
+            if is_member:
                 follower.reset_backoff_if_stable(now)
                 continue
-            if follower.left or now < follower.rejoin_after or now - follower.fetched_at > JOIN_WITHIN_S:
+            if not follower.may_be_offered(now):
                 continue
             progress = FollowerProgress(follower.broker_id, follower.generation, self.epoch, follower.log_end)
             if may_join_isr(
                 self.state, progress, live=live, high_watermark=high_watermark, epoch_start=self.epoch_start
             ):
                 follower.offered_at = now
-                found.append(progress)
-        return found
+                offered.append(progress)
+        return offered
 
     def may_change_isr(self, follower: Follower, high_watermark: int) -> bool:
-        """Return whether this follower's fetch makes it worth calling `joiners` or `lagging`. This check is cheap."""
+        """Return whether this follower's fetch makes it worth calling `offer_joins` or `lagging`. This check is cheap."""
         is_member = (follower.broker_id, follower.generation) in self.state.isr
         if follower.log_end < high_watermark:
-            return is_member
-        return not is_member and follower.log_end >= self.epoch_start
+            return is_member  # a member that lacks committed records must leave
+        return (
+            not is_member and follower.log_end >= self.epoch_start
+        )  # a follower that has caught up may join
 
     def lagging(self, leader_end: int, high_watermark: int, now: float, lag_max_s: float) -> list[int]:
         """Return the broker ids of the ISR members that have not caught up for longer than `lag_max_s`.
@@ -296,7 +323,7 @@ class Leadership:
         if follower is None or follower.generation != ref.generation:
             # A member that has not fetched in this epoch is treated as caught up at the start of the epoch.
             return now - self.began_at > lag_max_s
-        if follower.left or follower.log_end < high_watermark:
+        if follower.must_fetch_again or follower.log_end < high_watermark:
             return True
         if follower.log_end == leader_end:
             return False
@@ -321,7 +348,7 @@ class Leadership:
         The ISR must also be large enough that no replica outside it is eligible for election. Such a replica could lack
         the records and would not know that it must read them from the bucket. Replicas that join later have them.
         """
-        return self.state.recovering and self.recovered_end < 0
+        return self.state.recovering and self.initial_end < 0
 
     def unconfirmed_growth(self) -> Iterator[PartitionState]:
         """Yield the attempts that add a member to the confirmed ISR. These must survive a restart."""

@@ -53,8 +53,12 @@ class Candidacy:
 
     def successor(self, state: PartitionState) -> int | None:
         """Return the ISR member with the longest reported log, or None if no log is longer than the candidate's."""
-        longer = [ref for ref in state.isr if self.positions.get(ref, self.own_position) > self.own_position]
-        return max(longer, key=self.positions.__getitem__).broker_id if longer else None
+        successor_id, longest = None, self.own_position
+        for ref in state.isr:
+            position = self.positions.get(ref)
+            if position is not None and position > longest:
+                successor_id, longest = ref.broker_id, position
+        return successor_id
 
     def has_passed(self, state: PartitionState) -> bool:
         """Whether the candidate may lead."""
@@ -65,8 +69,11 @@ class Truncation(Enum):
     """What a follower does if its leader lacks records below the follower's high watermark."""
 
     ALLOW = auto()
+    """The follower truncates, and the records are lost."""
     DISQUALIFY_LEADER = auto()
+    """The follower keeps its records, and makes the leader ineligible so that another replica is elected."""
     SET_ASIDE = auto()
+    """The follower moves its log to a `-diverged` directory, and copies the leader's."""
 
 
 def judge_truncation(
@@ -123,8 +130,9 @@ class OldLogs:
     ) -> bool:
         """Begin or continue the candidacy of an unproven log. Return whether its replica may lead."""
         candidacy = self._candidacies.get(key)
-        if candidacy is None or (candidacy.epoch, candidacy.own_position) != (state.leader_epoch, position):
-            candidacy = self._candidacies[key] = Candidacy(state.leader_epoch, position, now)
+        if candidacy is None or candidacy.epoch != state.leader_epoch or candidacy.own_position != position:
+            candidacy = Candidacy(state.leader_epoch, position, now)
+            self._candidacies[key] = candidacy
         return candidacy.has_passed(state)
 
     def note_position(
@@ -166,17 +174,16 @@ class OldLogs:
             return state
         awaited, successor = candidacy.awaited(state), candidacy.successor(state)
         if awaited and candidacy.began_at >= overdue_before:
-            return state
+            return state  # the candidate keeps waiting for the other logs
         if successor is not None:
             return yield_leadership(state, successor, live=live, min_isr=min_isr)
         return shrink_isr(state, out_of_sync=awaited, min_isr=min_isr)
 
     def note_stored(self, key: PartitionId, before: PartitionState, after: PartitionState) -> None:
         """Record a write of this broker that the store has confirmed."""
-        if (
-            key in self._lost
-            and after.leader_epoch > before.leader_epoch
-            and not is_eligible(after, self._own)
-        ):
+        if key not in self._lost:
+            return
+        is_disqualified = after.leader_epoch > before.leader_epoch and not is_eligible(after, self._own)
+        if is_disqualified:
             self._lost[key] = after.leader_epoch
             self._on_disqualified()

@@ -25,6 +25,9 @@ has loaded the manifest, requests that need it fail with the retriable LEADER_NO
 
 All code here runs on the event loop's thread and never waits for the disk. Appends go to the page cache, and the flusher
 makes them durable. Truncations and new log start offsets complete in threads (design section 6.5).
+
+`stage`, `commit`, `synced`, `advance_high_watermark` and the reads run for every batch or fetch. They repeat short
+expressions, such as that of `replicated_end`, to save a call.
 """
 
 from __future__ import annotations
@@ -51,7 +54,7 @@ from strandline_broker.wire.batch import HEADER_SIZE, NO_SEQUENCE, read_header
 from strandline_broker.wire.produce import ProduceResult
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Container, Iterable
+    from collections.abc import Awaitable, Callable, Iterable
 
     from strandline_broker.log.config import LogConfig
     from strandline_broker.log.log import Log
@@ -203,10 +206,14 @@ class Partition:
         self._fsync = flush is FlushMode.FSYNC
         self.high_watermark = max(log.start_offset, min(high_watermark, log.synced_end))
         log.producers.settle_transactions(self.high_watermark)
+        # The log's size when the high watermark last advanced. Fetches are told how much it has grown since.
         self._size_at_high_watermark = log.size_bytes
 
-        self.is_leader = self._is_proven = False
-        self.leader_id = self.leader_epoch = self._end_at_role_start = -1
+        self.is_leader = False
+        self.leader_id = -1
+        self.leader_epoch = -1
+        self._is_proven = False  # the result of `is_proven` in earlier roles
+        self._end_at_role_start = -1  # the log end at the last `resign`
         self.leadership: Leadership | None = None
         self.isr_size = 0
         self.min_isr = 1
@@ -235,9 +242,10 @@ class Partition:
         """Fetches that wait for the high watermark to advance. All waiter dicts are used as ordered sets."""
         self.stable_waiters: dict[FetchWaiter, None] = {}
         """`read_committed` fetches that wait for the last stable offset to advance."""
-        # The values when the first of these fetches began to wait, or when they were last notified.
+        # The last stable offset and the log size when the first of these fetches began to wait, or was last notified.
         self._notified_stable_offset = self._size_at_stable_offset = 0
         self.replica_waiters: dict[ReplicaWaiter, tuple[str | bytes, int]] = {}
+        """Followers' fetches that wait for appends, each with the key under which it knows this partition."""
         # DeleteRecords requests that wait for the low watermark. The connection limits cap their number.
         self._deletions: dict[asyncio.Future[None], None] = {}
 
@@ -278,14 +286,31 @@ class Partition:
         self.isr_size = len(state.isr)
         self.min_isr = min_isr
         if self.leadership is not None and epoch == self.leader_epoch:
-            self.leadership.confirm(state, min_isr)
-            if self.leadership.frozen:
-                self.pending_appends.fail_under_min_isr()
-            if recovery is Recovery.NONE and not (self.tier is not None and self.tier.awaits_recovery):
-                self.recovered()
-            self.advance_high_watermark()
-            self._wake_deletions()
-            return
+            self._continue_epoch(self.leadership, state, recovery)
+        else:
+            self._begin_epoch(own, state, now, attempts, recovery)
+
+    def _continue_epoch(self, leadership: Leadership, state: PartitionState, recovery: Recovery) -> None:
+        """Apply a newer state of the epoch in which this broker already leads."""
+        leadership.confirm(state, self.min_isr)
+        if leadership.is_below_min_isr:
+            self.pending_appends.fail_under_min_isr()
+        awaits_new_epoch = self.tier is not None and self.tier.awaits_recovery
+        if recovery is Recovery.NONE and not awaits_new_epoch:
+            self.recovered()
+        self.advance_high_watermark()
+        self._wake_deletions()
+
+    def _begin_epoch(
+        self,
+        own: ReplicaRef,
+        state: PartitionState,
+        now: float,
+        attempts: Iterable[PartitionState],
+        recovery: Recovery,
+    ) -> None:
+        """Give up the former role, and lead in the epoch of `state`."""
+        epoch = state.leader_epoch
         self._is_proven = self.is_proven
         self.pending_appends.fail(ErrorCode.NOT_LEADER_OR_FOLLOWER)
         if self.tier is not None:
@@ -301,7 +326,7 @@ class Partition:
         if recovery is not Recovery.LOG:
             adopt_incomplete_log(self.log, epoch)
         self.log.producers.settle_transactions(self.high_watermark)  # the log may have been opened again
-        self.leadership = Leadership(own, state, min_isr, self.log.end_offset, now)
+        self.leadership = Leadership(own, state, self.min_isr, self.log.end_offset, now)
         for attempt in attempts:
             self.leadership.attempt(attempt)
         self._wake_fetches(0)
@@ -317,77 +342,7 @@ class Partition:
         if leadership is None or self.recovery is Recovery.NONE:
             return
         self.recovery = Recovery.NONE
-        leadership.recovered_end = self.log.end_offset
-        self.advance_high_watermark()
-
-    def end_transactions(self, below: int, aborted: Container[tuple[int, int]] | None, now_ms: int) -> None:
-        """Write markers for the transactions that began before `below` and that no coordinator will complete.
-
-        `aborted` has the producer id and first offset of each transaction to abort; None aborts all. The markers precede
-        all records produced in this epoch, and recovery completes only when all in-sync replicas have them. A following
-        topic gets its markers from the source instead. Raises KafkaError(KAFKA_STORAGE_ERROR).
-        """
-        if self.log.config.is_following:
-            return
-        for entry in self._open_transactions(below):
-            committed = aborted is not None and (entry.producer_id, entry.txn_first_offset) not in aborted
-            self._end_without_coordinator(entry, now_ms, committed=committed)
-
-    def inherit_transactions(self) -> None:
-        """Note that the coordinators of the currently open transactions may have skipped this partition."""
-        self._inherited_end = self.log.end_offset
-
-    def inherited_transactions(self) -> list[ProducerEntry]:
-        """On a serving leader, return the producers whose transactions have been open since `inherit_transactions`."""
-        if not self.is_leader or self.recovery is _RECOVERING_LOG:
-            return []
-        inherited = self._open_transactions(self._inherited_end)
-        return [entry for entry in inherited if entry.producer_id < MIRRORED_PRODUCER_BIT]
-
-    def abort_orphan(self, entry: ProducerEntry, now_ms: int) -> None:
-        """Abort an inherited transaction that no coordinator knows, unless its producer's state has changed since `entry`.
-
-        Raises KafkaError(KAFKA_STORAGE_ERROR).
-        """
-        if entry in self.inherited_transactions():
-            self._end_without_coordinator(entry, now_ms, committed=False)
-
-    def mirrored_transactions(self) -> list[ProducerEntry]:
-        """Return the producers of the open transactions that a mirror has copied, oldest transaction first."""
-        entries = self.log.producers.open_transactions()
-        return [entry for entry in entries if entry.producer_id >= MIRRORED_PRODUCER_BIT]
-
-    def end_mirrored_transaction(self, entry: ProducerEntry, now_ms: int, *, committed: bool) -> None:
-        """End one of the `mirrored_transactions` of a promoted topic. Raises KafkaError(KAFKA_STORAGE_ERROR)."""
-        if not self.log.config.is_following:
-            self._end_without_coordinator(entry, now_ms, committed=committed)
-
-    def _has_open_transaction(self, producer_id: int) -> bool:
-        entry = self.log.producers.get(producer_id)
-        return entry is not None and entry.txn_first_offset >= 0
-
-    def _open_transactions(self, below: int) -> list[ProducerEntry]:
-        if self.log.first_unstable_offset >= below:
-            return []
-        return [entry for entry in self.log.producers if 0 <= entry.txn_first_offset < below]
-
-    def _end_without_coordinator(self, entry: ProducerEntry, now_ms: int, *, committed: bool) -> None:
-        """Write the marker of a producer's open transaction. Raises KafkaError(KAFKA_STORAGE_ERROR)."""
-        logger.warning("%r: the transaction of producer %d that is open since offset %d is %s", self,
-                       entry.producer_id, entry.txn_first_offset, "committed" if committed else "aborted")  # fmt: skip
-        self.log.stage_marker(
-            self.leader_epoch,
-            now_ms,
-            producer_id=entry.producer_id,
-            # Both epochs stay unchanged, so that a later marker from the coordinator is accepted and has no effect.
-            producer_epoch=entry.epoch,
-            coordinator_epoch=entry.coordinator_epoch,
-            committed=committed,
-            transaction_version=1,
-        )
-        self.log.commit()
-        self.log.sync_soon()
-        self._wake_fetches(0)
+        leadership.initial_end = self.log.end_offset
         self.advance_high_watermark()
 
     @property
@@ -405,9 +360,9 @@ class Partition:
             return self.leadership.committed_end(0) >= 0
         # A new leader's high watermark may be too low, so the log must also have reached the start of the epoch.
         # It has if it ends in that epoch, or if the leader had nothing to send.
-        return self.lag == 0 and (
-            self.log.last_epoch == self.leader_epoch or self.log.end_offset == self._end_at_role_start
-        )
+        if self.lag != 0:
+            return False
+        return self.log.last_epoch == self.leader_epoch or self.log.end_offset == self._end_at_role_start
 
     def note_outside_isr(self) -> None:
         """Treat the log as proven, because this follower must catch up before a leader adds it to the ISR again."""
@@ -441,9 +396,9 @@ class Partition:
         epoch tells them that other records have taken the offsets.
         """
         leadership = self.leadership
-        if leadership is not None and (
-            len(leadership.state.replicas) > 1 or self.high_watermark > self.log.synced_end
-        ):
+        has_followers = leadership is not None and len(leadership.state.replicas) > 1
+        has_served_unsynced = leadership is not None and self.high_watermark > self.log.synced_end
+        if has_followers or has_served_unsynced:
             self.step_down()
         else:
             self.resign(-1, self.leader_epoch)
@@ -589,14 +544,18 @@ class Partition:
         """
         if self.log.config.mirror_source:
             self._check_mirrored_producer(producer_id)
-        if self.log.producers.first_unstable_offset < self._inherited_end and any(
-            entry.producer_id == producer_id and entry.epoch < producer_epoch
-            for entry in self.inherited_transactions()
-        ):
-            raise KafkaError(
-                ErrorCode.NOT_ENOUGH_REPLICAS, "the producer's previous transaction has not ended here yet"
-            )
+        if self.log.producers.first_unstable_offset < self._inherited_end:
+            self._check_inherited_producer(producer_id, producer_epoch)
         return self.log.producers.verify(producer_id, producer_epoch, sequence, bumps_epoch=bumps_epoch)
+
+    def _check_inherited_producer(self, producer_id: int, producer_epoch: int) -> None:
+        """Raise KafkaError if the producer has an inherited transaction from an older producer epoch."""
+        for entry in self.inherited_transactions():
+            if entry.producer_id == producer_id and entry.epoch < producer_epoch:
+                raise KafkaError(
+                    ErrorCode.NOT_ENOUGH_REPLICAS,
+                    "the producer's previous transaction has not ended here yet",
+                )
 
     def _check_mirrored_producer(self, producer_id: int) -> None:
         """Raise KafkaError unless a producer may begin a transaction in this mirrored topic."""
@@ -620,9 +579,8 @@ class Partition:
         is_mirrored = marker.producer_id >= MIRRORED_PRODUCER_BIT
         if self.log.config.is_following and is_mirrored:
             raise KafkaError(ErrorCode.POLICY_VIOLATION, _FOLLOWING)
-        if self.log.config.is_following or (
-            is_mirrored and not self._has_open_transaction(marker.producer_id)
-        ):
+        has_ended_here = is_mirrored and not self._has_open_transaction(marker.producer_id)
+        if self.log.config.is_following or has_ended_here:
             # There is no transaction to end, and a coordinator would retry a rejected marker forever.
             waiter.partition_done(row)
             return False
@@ -630,6 +588,14 @@ class Partition:
         row.base_offset = offset
         self._staged.append((waiter, row, offset + 1))
         return len(self._staged) == 1
+
+    def append_own_marker(self, marker: Marker, now_ms: int) -> None:
+        """Write a marker without a waiter (`replica.uncoordinated`). Raises KafkaError(KAFKA_STORAGE_ERROR)."""
+        self.log.stage_marker(self.leader_epoch, now_ms, **marker._asdict())
+        self.log.commit()
+        self.log.sync_soon()
+        self._wake_fetches(0)
+        self.advance_high_watermark()
 
     def note_rejected(self, code: ErrorCode) -> None:
         """Record that a batch was rejected, for whatever reason. A retriable rejection restarts `NEW_LEADER_MS`."""
@@ -686,7 +652,7 @@ class Partition:
         """Acknowledge the appends that are now complete. Called when a thread has advanced `replicated_end`."""
         waiters = self._until_synced
         synced_end = self.log.synced_end if self._fsync else self.log.written_end
-        while waiters and waiters[0][2] <= synced_end:
+        while waiters and waiters[0][2] <= synced_end:  # the end offset of the oldest `PendingAppend`
             waiter, row, _ = waiters.popleft()
             waiter.partition_done(row)
         if self.is_leader:
@@ -699,6 +665,29 @@ class Partition:
         self.pending_appends.fail(ErrorCode.KAFKA_STORAGE_ERROR)
         if self._on_synced is not None:
             self._on_synced()
+
+    # -- leading: open transactions ------------------------------------------------------------------------------------
+
+    def inherit_transactions(self) -> None:
+        """Note that the coordinators of the currently open transactions may have skipped this partition."""
+        self._inherited_end = self.log.end_offset
+
+    def inherited_transactions(self) -> list[ProducerEntry]:
+        """On a serving leader, return the producers whose transactions have been open since `inherit_transactions`."""
+        if not self.is_leader or self.recovery is _RECOVERING_LOG:
+            return []
+        inherited = self.open_transactions(self._inherited_end)
+        return [entry for entry in inherited if entry.producer_id < MIRRORED_PRODUCER_BIT]
+
+    def open_transactions(self, below: int) -> list[ProducerEntry]:
+        """Return the producers whose open transactions began before the offset `below`."""
+        if self.log.first_unstable_offset >= below:
+            return []
+        return [entry for entry in self.log.producers if 0 <= entry.txn_first_offset < below]
+
+    def _has_open_transaction(self, producer_id: int) -> bool:
+        entry = self.log.producers.get(producer_id)
+        return entry is not None and entry.txn_first_offset >= 0
 
     # -- leading: followers, and the high watermark --------------------------------------------------------------------
 
@@ -718,7 +707,8 @@ class Partition:
                 ErrorCode.UNKNOWN_LEADER_EPOCH, f"broker {broker_id} is not a replica of {self!r}"
             )
         follower = leadership.fetched(broker_id, generation, log_end, log_start, self.log.end_offset, now)
-        if (log_end > self.high_watermark or leadership.recovered_end >= 0) and leadership.counts(broker_id):
+        # While `initial_end` is awaited, a fetch can matter even if it leaves the high watermark unchanged.
+        if (log_end > self.high_watermark or leadership.initial_end >= 0) and leadership.counts(broker_id):
             self.advance_high_watermark()
         if self._deletions:
             self._wake_deletions()
@@ -726,8 +716,13 @@ class Partition:
 
     def note_sent(self, broker_id: int, offset: int) -> None:
         """Record that a follower gets the records from `offset` on. If it keeps needing them, they may be damaged here."""
-        follower = self.leadership.followers.get(broker_id) if self.leadership is not None else None
-        if follower is not None and follower.keeps_fetching(offset):
+        if self.leadership is None:
+            return
+        follower = self.leadership.followers.get(broker_id)
+        if follower is None:
+            return
+        suspects_damage = follower.count_send(offset)
+        if suspects_damage:
             self.log.report_damage(offset)
 
     def advance_high_watermark(self) -> None:
@@ -737,13 +732,13 @@ class Partition:
         while recovery may still discard this log.
         """
         leadership = self.leadership
-        if leadership is None or leadership.frozen or self.recovery is _RECOVERING_LOG:
+        if leadership is None or leadership.is_below_min_isr or self.recovery is _RECOVERING_LOG:
             return
         end = self.log.synced_end if self._fsync else self.log.written_end
         if not leadership.alone:
             end = leadership.committed_end(end)
-        if 0 <= leadership.recovered_end <= end:
-            leadership.recovered_end = -1
+        if 0 <= leadership.initial_end <= end:  # all in-sync replicas now have the leader's initial records
+            leadership.initial_end = -1
             self.request_store_update()
         if end <= self.high_watermark:
             return
@@ -751,7 +746,7 @@ class Partition:
         if self.log.producers.first_unstable_offset != ALL_SETTLED:
             self.log.producers.settle_transactions(end)
         waiters = self._until_committed
-        while waiters and waiters[0][2] <= end:
+        while waiters and waiters[0][2] <= end:  # the end offset of the oldest `PendingAppend`
             waiter, row, _ = waiters.popleft()
             waiter.partition_done(row)
         size = self.log.size_bytes
@@ -865,11 +860,9 @@ class Partition:
         """Number of committed offsets missing here: 0 on a leader, -1 on a follower before its first response."""
         if self.is_leader:
             return 0
-        return (
-            max(self.leader_high_watermark - self.log.end_offset, 0)
-            if self.leader_high_watermark >= 0
-            else -1
-        )
+        if self.leader_high_watermark < 0:
+            return -1
+        return max(self.leader_high_watermark - self.log.end_offset, 0)
 
     # -- reads ---------------------------------------------------------------------------------------------------------
 
@@ -949,13 +942,16 @@ class Partition:
             return bucket.offset_for_timestamp(timestamp, upper)
 
         local_start = self.log.start_offset
-        if remote := await self._search_bucket(end, lookup):
+        remote = await self._search_bucket(end, lookup)
+        if remote is not None:
             return remote
-        found = await self.log.offset_for_timestamp(timestamp, end)
-        # Neither search may have seen the records that were offloaded meanwhile.
-        if self.log.start_offset != local_start and (remote := await self._search_bucket(end, lookup)):
-            return remote
-        return OffsetAt(*found) if found is not None else None
+        local = await self.log.offset_for_timestamp(timestamp, end)
+        if self.log.start_offset != local_start:
+            # Records were offloaded meanwhile, so both searches may have missed them.
+            remote = await self._search_bucket(end, lookup)
+            if remote is not None:
+                return remote
+        return OffsetAt(*local) if local is not None else None
 
     async def max_timestamp(self, end: int) -> OffsetAt | None:
         """Return the first record with the highest timestamp among those below `end`, None if none has one.
@@ -963,11 +959,14 @@ class Partition:
         Raises KafkaError as `offset_for_timestamp` does.
         """
         # The bucket comes last, so that its search includes the records that were offloaded meanwhile.
-        found = await self.log.max_timestamp(end)
+        local_fields = await self.log.max_timestamp(end)
         remote = await self._search_bucket(end, lambda bucket, upper: bucket.max_timestamp(upper))
-        if remote is not None and (found is None or remote.timestamp >= found[0]):
+        if local_fields is None:
             return remote
-        return OffsetAt(*found) if found is not None else None
+        local = OffsetAt(*local_fields)
+        if remote is not None and remote.timestamp >= local.timestamp:
+            return remote
+        return local
 
     async def count_records(self, offset: int, max_batches: int) -> record_count.RecordCount:
         """Count the records that a consumer receives from `offset` on, in at most `max_batches`. Raises KafkaError."""
@@ -1013,7 +1012,7 @@ class Partition:
         if self.tier is None:
             return self.log.start_offset
         if not self.tier.is_fully_local:
-            self.tier.loaded()
+            self.tier.loaded()  # raises until the manifest is loaded
         return self.tier.readable_from
 
     @property
@@ -1161,7 +1160,14 @@ class Partition:
             self.check_leader()
             if self.log.start_offset < offset:
                 raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, "the new log start offset cannot be written")
-        while (low := self.low_watermark()) < offset:
+        return await self._wait_for_low_watermark(offset)
+
+    async def _wait_for_low_watermark(self, offset: int) -> int:
+        """Return the low watermark once it has reached `offset`. Raises KafkaError as `check_leader` does."""
+        while True:
+            low_watermark = self.low_watermark()
+            if low_watermark >= offset:
+                return low_watermark
             moved = asyncio.get_running_loop().create_future()
             self._deletions[moved] = None
             try:
@@ -1169,7 +1175,6 @@ class Partition:
             finally:
                 del self._deletions[moved]
             self.check_leader()
-        return low
 
     def low_watermark(self) -> int:
         """Return the lowest log start offset in the ISR, or -1 on a follower or until all members have reported."""
@@ -1243,7 +1248,9 @@ class AppendWaiter(Protocol):
 
 
 PendingAppend = tuple[AppendWaiter, ProduceResult, int]
-"""(waiter, result, end offset that must be reached before the acknowledgement)"""
+"""(waiter, result, end offset that must be reached before the acknowledgement)
+
+This is a plain tuple, because one is built for every produced batch."""
 
 
 class PendingAppends:
@@ -1270,24 +1277,31 @@ class PendingAppends:
 
     def fail_under_min_isr(self) -> None:
         """Fail producers' appends because the ISR has shrunk below its minimum. The records may still be committed."""
-        queue = self.until_committed
-        entries = [entry for entry in queue if not entry[0].waits_below_min_isr]
-        if entries:
-            _keep(queue, [entry for entry in queue if entry[0].waits_below_min_isr])
-            settle(entries, ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND)
+        failed = _remove(self.until_committed, lambda waiter: not waiter.waits_below_min_isr)
+        settle(failed, ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND)
 
     def forget(self, waiter: AppendWaiter) -> list[ProduceResult]:
         """Remove a waiter that has timed out and return its incomplete rows."""
         rows: list[ProduceResult] = []
         for queue in (self.until_synced, self.until_committed):
-            rows.extend(entry[1] for entry in queue if entry[0] is waiter)
-            _keep(queue, [entry for entry in queue if entry[0] is not waiter])
+            removed = _remove(queue, lambda other: other is waiter)
+            rows.extend(row for _, row, _ in removed)
         return rows
 
 
-def _keep(queue: deque[PendingAppend], kept: list[PendingAppend]) -> None:
-    queue.clear()
-    queue.extend(kept)
+def _remove(queue: deque[PendingAppend], matches: Callable[[AppendWaiter], bool]) -> list[PendingAppend]:
+    """Remove the appends of the matching waiters from a queue, in place, and return them."""
+    removed, kept = [], []
+    for entry in queue:
+        waiter, _, _ = entry
+        if matches(waiter):
+            removed.append(entry)
+        else:
+            kept.append(entry)
+    if removed:
+        queue.clear()
+        queue.extend(kept)
+    return removed
 
 
 def settle(entries: Iterable[PendingAppend], code: ErrorCode) -> None:

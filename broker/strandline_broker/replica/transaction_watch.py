@@ -36,19 +36,23 @@ class HangingTransaction(NamedTuple):
     first_offset: int
     high_watermark: int
     open_s: float
+    """How long this leader has seen the transaction open."""
     is_mirrored: bool = False
     """Whether the topic is following, so that only the source can end the transaction."""
 
     @property
     def advice(self) -> str:
         """A description of the problem and its remedy."""
-        remedy = (
-            "A Mirror copies this topic, and has not copied the transaction's end. Check that the Mirror is running "
-            "(strandline mirror status) and that the transaction has ended in the source cluster"
-            if self.is_mirrored
-            else f"If its application has stopped, abort it: strandline transactions abort --server HOST:9092 "
-            f"--topic {self.topic} --partition {self.partition} --start-offset {self.first_offset}"
-        )
+        if self.is_mirrored:
+            remedy = (
+                "A Mirror copies this topic, and has not copied the transaction's end. Check that the Mirror is running "
+                "(strandline mirror status) and that the transaction has ended in the source cluster"
+            )
+        else:
+            remedy = (
+                "If its application has stopped, abort it: strandline transactions abort --server HOST:9092 "
+                f"--topic {self.topic} --partition {self.partition} --start-offset {self.first_offset}"
+            )
         return (
             f"the transaction of producer {self.producer_id} is open since offset {self.first_offset} of partition "
             f"{self.partition} and has exceeded transaction.max.timeout.ms. It blocks read_committed consumers, and newer "
@@ -56,20 +60,26 @@ class HangingTransaction(NamedTuple):
         )
 
 
+class _Sighting(NamedTuple):
+    """The oldest open transaction of a partition, and the monotonic time at which it was first seen."""
+
+    first_offset: int
+    seen_at: float
+
+
 class TransactionWatch:
     """Tracks the age of open transactions. `hanging` lists the overdue ones, oldest first."""
 
     def __init__(self, clock: Clock, max_timeout_ms: int) -> None:
         self._clock = clock
-        self._after_s = max_timeout_ms / 1000 + GRACE_S
-        # By partition: the first offset of the oldest open transaction, and when it was first seen.
-        self._since: dict[tuple[bytes, int], tuple[int, float]] = {}
+        self._hanging_after_s = max_timeout_ms / 1000 + GRACE_S
+        self._sightings: dict[tuple[bytes, int], _Sighting] = {}  # by topic id and partition
         self.hanging: tuple[HangingTransaction, ...] = ()
 
     def update(self, partitions: Iterable[Partition]) -> None:
         """Update `hanging` from the currently open transactions."""
         now = self._clock.monotonic()
-        former, self._since = self._since, {}
+        former_sightings, self._sightings = self._sightings, {}
         hanging = []
         for partition in partitions:
             if not partition.is_leader or partition.log.first_unstable_offset == ALL_SETTLED:
@@ -77,21 +87,23 @@ class TransactionWatch:
             entry = partition.log.producers.oldest_open_transaction
             if entry is None:
                 continue
-            key, first = (partition.topic_id, partition.index), entry.txn_first_offset
-            known = former.get(key)
-            since = known[1] if known is not None and known[0] == first else now
-            self._since[key] = first, since
-            if now - since > self._after_s:
+            key = (partition.topic_id, partition.index)
+            sighting = former_sightings.get(key)
+            if sighting is None or sighting.first_offset != entry.txn_first_offset:
+                sighting = _Sighting(entry.txn_first_offset, now)
+            self._sightings[key] = sighting
+            open_s = now - sighting.seen_at
+            if open_s > self._hanging_after_s:
                 hanging.append(
                     HangingTransaction(
-                        partition.topic,
-                        UUID(bytes=partition.topic_id),
-                        partition.index,
-                        entry.producer_id,
-                        first,
-                        partition.high_watermark,
-                        now - since,
-                        partition.log.config.is_following,
+                        topic=partition.topic,
+                        topic_id=UUID(bytes=partition.topic_id),
+                        partition=partition.index,
+                        producer_id=entry.producer_id,
+                        first_offset=entry.txn_first_offset,
+                        high_watermark=partition.high_watermark,
+                        open_s=open_s,
+                        is_mirrored=partition.log.config.is_following,
                     )
                 )
         hanging.sort(key=lambda transaction: -transaction.open_s)

@@ -22,6 +22,7 @@ from strandline_broker.log.config import LONG_MAX
 from strandline_broker.log.scan import CorruptBatch
 from strandline_broker.log.sealing import MIN_SEAL_BYTES
 from strandline_broker.problems import Kind, PartitionId, Problems, Tier
+from strandline_broker.replica import uncoordinated
 from strandline_broker.replica.compaction import adopt_incomplete_log, prepare_adoption
 from strandline_broker.replica.partition import Recovery
 from strandline_broker.replica.remote import RemoteCorrupt, RemoteError
@@ -462,7 +463,7 @@ class Archiver:
                     for producer in partition.producers
                     if producer.producer_id in producer_ids
                 }
-                partition.end_transactions(end, aborted, self.clock.now_ms())
+                uncoordinated.end_transactions(partition, end, aborted, self.clock.now_ms())
                 break
             except (RemoteError, KafkaError) as error:
                 self._set_recovery_problem(

@@ -18,6 +18,7 @@ from tests.harness.replica.transactional import Seen, end, read_committed, read_
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import Log
 from strandline_broker.log.producers import decode
+from strandline_broker.replica import uncoordinated
 from strandline_broker.replica.partition import FlushMode, Partition
 from strandline_broker.replica.remote import TailState
 from strandline_broker.tiering.bucket_log import BucketReader
@@ -240,7 +241,7 @@ class World:
         self.epoch += 1
         self.partition.lead(ReplicaRef(0, 1), state_of((0, 1), epoch=self.epoch), 1, 0.0)
         self.partition.start_over(offset, tail)
-        self.partition.end_transactions(offset, aborted, NOW_MS)
+        uncoordinated.end_transactions(self.partition, offset, aborted, NOW_MS)
         for one in self.transactions:
             if one.marker == -1:
                 ours = [written.offset for written in self.records if written.transaction is one]

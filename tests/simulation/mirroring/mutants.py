@@ -12,6 +12,7 @@ from tests.simulation.mirroring.schedule import READER, MirrorSchedule, mirror_s
 from tests.simulation.mutant import Patch, step
 
 from strandline_broker.log import mirrored
+from strandline_broker.replica import uncoordinated
 from strandline_broker.replica.partition import Partition
 from strandline_broker.replica.promotion import Promotions
 from strandline_broker.wire.batch import BASE_TIMESTAMP_OFFSET, set_crc
@@ -63,8 +64,8 @@ def _stage_as_promoted(stage: Any, partition: Partition, *arguments: Any) -> Any
 
 
 def _abort_at_recovery(recovered: Any, partition: Partition) -> None:
-    for entry in partition.mirrored_transactions() if partition.is_leader else ():
-        partition._end_without_coordinator(entry, partition.log.now_ms, committed=False)
+    for entry in uncoordinated.mirrored_transactions(partition) if partition.is_leader else ():
+        uncoordinated._write_marker(partition, entry, partition.log.now_ms, committed=False)
     recovered(partition)
 
 
@@ -107,7 +108,9 @@ MIRROR_MUTANTS = {
     "promotion-commits": MirrorMutant(
         "wrong record",
         _wrap(
-            Partition, "end_mirrored_transaction", lambda end, *args, committed: end(*args, committed=True)
+            uncoordinated,
+            "end_mirrored_transaction",
+            lambda end, *args, committed: end(*args, committed=True),
         ),
         _FORCED,
     ),

@@ -89,11 +89,11 @@ def test_open_attempts_are_bounded_and_the_same_one_is_counted_once() -> None:
 def test_below_the_minimum_nothing_is_committed() -> None:
     state = state_of((0, 1), (1, 1))
     leadership = _leadership(state, min_isr=2)
-    frozen = [leadership.frozen]
+    frozen = [leadership.is_below_min_isr]
     leadership.confirm(replace(state, isr=state.isr[:1], partition_epoch=1), 2)
-    frozen.append(leadership.frozen)
+    frozen.append(leadership.is_below_min_isr)
     leadership.attempt(replace(state, partition_epoch=2))
-    frozen.append(leadership.frozen)
+    frozen.append(leadership.is_below_min_isr)
     assert frozen == [False, True, True], "an attempted member is no member yet"
 
 
@@ -101,19 +101,19 @@ def test_joining_requires_the_high_watermark_and_the_epoch_start_offset() -> Non
     leadership = _leadership(state_of((0, 1), (1, 1), replicas=ALL), epoch_start=10)
     for log_end, high_watermark, joins in ((9, 5, False), (10, 5, True), (10, 11, False), (11, 11, True)):
         leadership.fetched(2, 1, log_end, 0, 20, now=1.0)
-        found = [progress.broker_id for progress in leadership.joiners(LIVE, high_watermark, now=1.0)]
+        found = [progress.broker_id for progress in leadership.offer_joins(LIVE, high_watermark, now=1.0)]
         assert found == ([2] if joins else []), (log_end, high_watermark)
 
 
 def test_joining_requires_a_recent_fetch_with_the_current_generation() -> None:
     leadership = _leadership(state_of((0, 1), (1, 1), replicas=ALL))
     leadership.fetched(2, 9, 20, 0, 20, now=1.0)
-    assert leadership.joiners(LIVE, 10, now=1.0) == []
+    assert leadership.offer_joins(LIVE, 10, now=1.0) == []
     leadership.fetched(2, 1, 20, 0, 20, now=1.0)
-    assert len(leadership.joiners(LIVE, 10, now=1.0 + JOIN_WITHIN_S)) == 1
-    assert leadership.joiners(LIVE, 10, now=1.1 + JOIN_WITHIN_S) == []
+    assert len(leadership.offer_joins(LIVE, 10, now=1.0 + JOIN_WITHIN_S)) == 1
+    assert leadership.offer_joins(LIVE, 10, now=1.1 + JOIN_WITHIN_S) == []
     draining = {**LIVE, 2: LIVE[2]._replace(draining=True)}
-    assert leadership.joiners(draining, 10, now=1.0) == []
+    assert leadership.offer_joins(draining, 10, now=1.0) == []
 
 
 def test_a_member_lags_when_it_has_not_caught_up_for_too_long() -> None:
@@ -148,13 +148,13 @@ def test_a_replica_that_is_added_again_has_to_fetch_first() -> None:
     """It may have deleted its copy in between, although the leader did not see that it was off."""
     leadership = _leadership(state_of((0, 1), (1, 1), replicas=ALL))
     leadership.fetched(2, 1, 20, 0, 20, now=1.0)
-    assert len(leadership.joiners(LIVE, 10, now=1.0)) == 1
+    assert len(leadership.offer_joins(LIVE, 10, now=1.0)) == 1
     again = replace(leadership.state, adding=(2,), partition_epoch=5)
     leadership.confirm(again, 1)
-    assert leadership.joiners(LIVE, 10, now=1.0) == []
+    assert leadership.offer_joins(LIVE, 10, now=1.0) == []
     leadership.fetched(2, 1, 20, 0, 20, now=1.1)
     leadership.confirm(again, 1)
-    assert len(leadership.joiners(LIVE, 10, now=1.1)) == 1
+    assert len(leadership.offer_joins(LIVE, 10, now=1.1)) == 1
 
 
 def test_a_silent_member_that_has_everything_does_not_lag() -> None:

@@ -22,7 +22,7 @@ def _leadership() -> Leadership:
 
 
 def _joiners(leadership: Leadership) -> list[int]:
-    return [progress.broker_id for progress in leadership.joiners(LIVE, 5, now=2.0)]
+    return [progress.broker_id for progress in leadership.offer_joins(LIVE, 5, now=2.0)]
 
 
 def test_a_removed_follower_does_not_rejoin_before_it_fetches() -> None:
@@ -61,7 +61,7 @@ def test_the_rejoin_backoff_doubles_for_a_flapping_follower() -> None:
         for isr in (((0, 1), (1, 1)), ALL):
             # Out, by whosever decision; and in again as soon as it may.
             if isr == ALL:
-                if [found.broker_id for found in leadership.joiners(LIVE, 5, now)] != [2]:
+                if [found.broker_id for found in leadership.offer_joins(LIVE, 5, now)] != [2]:
                     continue
                 start_rejoin_backoff.append(now)
             epoch += 1
@@ -79,8 +79,8 @@ def test_the_rejoin_backoff_resets_after_a_long_stay_in_the_isr() -> None:
         leadership.fetched(2, 1, 5, 0, 5, now=2.0)
         _joiners(leadership)
     later = 2.0 + 2 * REJOIN_MAX_S + 1.0
-    assert leadership.joiners(LIVE, 5, later) == []  # it is in
+    assert leadership.offer_joins(LIVE, 5, later) == []  # it is in
     leadership.confirm(state_of((0, 1), (1, 1), partition_epoch=3, replicas=(0, 1, 2)), 2)
     leadership.fetched(2, 1, 5, 0, 5, now=later)
-    assert [found.broker_id for found in leadership.joiners(LIVE, 5, later)] == [2]
+    assert [found.broker_id for found in leadership.offer_joins(LIVE, 5, later)] == [2]
     assert leadership.followers[2].rejoin_wait_s == REJOIN_FIRST_S

@@ -1,0 +1,85 @@
+"""Ends open transactions that no coordinator will end.
+
+A transaction normally ends when its coordinator sends a marker to the partition's leader. Without a marker it stays open,
+and `read_committed` consumers wait at its first record forever. The leader writes the marker itself in three cases:
+
+| the transaction | why no marker comes | function |
+|---|---|---|
+| was open in records that the leader took from the bucket | the election has lost the marker | `end_transactions` |
+| was open while its topic was hidden | its coordinator may have skipped this partition | `abort_orphan` |
+| was copied by a mirror, and the topic is promoted | its coordinator is in another cluster | `end_mirrored_transaction` |
+
+A topic that still follows a mirror gets its markers from the source cluster. The functions that write a marker raise
+KafkaError(KAFKA_STORAGE_ERROR).
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import TYPE_CHECKING
+
+from strandline_broker.replica.partition import Marker
+from strandline_broker.wire.append_mirrored import MIRRORED_PRODUCER_BIT
+
+if TYPE_CHECKING:
+    from collections.abc import Container
+
+    from strandline_broker.log.producers import ProducerEntry
+    from strandline_broker.replica.partition import Partition
+
+logger = logging.getLogger(__name__)
+
+
+def end_transactions(
+    partition: Partition, below: int, aborted: Container[tuple[int, int]] | None, now_ms: int
+) -> None:
+    """End the open transactions that began before the offset `below`, unless the topic follows a mirror.
+
+    `aborted` has the producer id and first offset of each transaction to abort. The others are committed. None aborts all.
+    The markers precede all records produced in this epoch, and the partition stays marked as `recovering` until all
+    in-sync replicas have them.
+    """
+    if partition.log.config.is_following:
+        return
+    for entry in partition.open_transactions(below):
+        committed = aborted is not None and (entry.producer_id, entry.txn_first_offset) not in aborted
+        _write_marker(partition, entry, now_ms, committed=committed)
+
+
+def abort_orphan(partition: Partition, entry: ProducerEntry, now_ms: int) -> None:
+    """Abort an inherited transaction that no coordinator knows, unless its producer's state has changed since `entry`."""
+    if entry in partition.inherited_transactions():
+        _write_marker(partition, entry, now_ms, committed=False)
+
+
+def mirrored_transactions(partition: Partition) -> list[ProducerEntry]:
+    """Return the producers of the open transactions that a mirror has copied, oldest transaction first."""
+    entries = partition.log.producers.open_transactions()
+    return [entry for entry in entries if entry.producer_id >= MIRRORED_PRODUCER_BIT]
+
+
+def end_mirrored_transaction(
+    partition: Partition, entry: ProducerEntry, now_ms: int, *, committed: bool
+) -> None:
+    """End one of the `mirrored_transactions`, unless the topic follows a mirror."""
+    if not partition.log.config.is_following:
+        _write_marker(partition, entry, now_ms, committed=committed)
+
+
+def _write_marker(partition: Partition, entry: ProducerEntry, now_ms: int, *, committed: bool) -> None:
+    logger.warning(
+        "%r: the transaction of producer %d that is open since offset %d is %s",
+        partition,
+        entry.producer_id,
+        entry.txn_first_offset,
+        "committed" if committed else "aborted",
+    )
+    marker = Marker(
+        producer_id=entry.producer_id,
+        # Both epochs stay unchanged, so that a later marker from the coordinator is accepted and has no effect.
+        producer_epoch=entry.epoch,
+        coordinator_epoch=entry.coordinator_epoch,
+        committed=committed,
+        transaction_version=1,
+    )
+    partition.append_own_marker(marker, now_ms)
