@@ -1,5 +1,12 @@
 """The rules that keep the replicas of a compacted partition consistent (design section 6.2).
 
+Each replica compacts its own log. A tombstone deletes a key's earlier records, and is itself removed later. If the leader
+removes a tombstone before a follower has copied it, that follower would keep the deleted value forever. The same applies to
+the marker of an aborted transaction. Two offsets describe what the cleaner has done to a log:
+
+- Below `compacted_below`, records may have been removed because of later records.
+- Below `removed_below`, tombstones and markers may have been removed.
+
 Safety: a follower that may have missed a tombstone or a transaction marker discards its log (`missed_removal`,
 `has_unverifiable_gaps`). These rules compare offsets from `log.compaction_history` and use no clock.
 
@@ -43,8 +50,10 @@ def missed_removal(
     log: Log, leader: CompactionOffsets, leader_epoch: int, leader_tier: TierUpdate | None = None
 ) -> bool:
     """Return whether the leader may have removed a tombstone or marker that this log needs and has not copied."""
-    if log.end_offset >= leader.removed_below or log.compaction.source == (leader_epoch, leader.removals):
+    if log.end_offset >= leader.removed_below:
         return False
+    if log.compaction.source == (leader_epoch, leader.removals):
+        return False  # this leader has removed nothing since this log began to copy from it
     if leader_tier is not None and log.config.compact and _offloaded_end(log) > leader_tier.local_log_start:
         return True  # the records in the bucket need the tombstones, and the leader can replace those records
     # Retention can empty a log while a transaction is open. An offloaded log gets its open transactions from the leader.
@@ -60,7 +69,8 @@ def _offloaded_end(log: Log) -> int:
 def has_unverifiable_gaps(log: Log, leader_epoch: int) -> bool:
     """Return whether this log lacks records because of later ones that the leader of this epoch may not have."""
     history = log.compaction
-    return log.end_offset < history.offsets.compacted_below and history.source[0] != leader_epoch
+    source_epoch, _ = history.source
+    return log.end_offset < history.offsets.compacted_below and source_epoch != leader_epoch
 
 
 def learn_compaction(log: Log, leader: CompactionOffsets, leader_epoch: int) -> None:
@@ -145,13 +155,15 @@ def removal_limit(
         # ISR members have everything below the high watermark, and the cleaner stops there.
         if broker_id in leadership.state.isr_ids:
             continue
-        if format_version_of(broker_id) < FORMAT_5 or now < _waits_until(leadership, broker_id):
-            follower = leadership.followers.get(broker_id)
-            log_end = follower.log_end if follower is not None else 0
-            # Any removal raises the removal count, which restarts a copy that is below `removed_below`.
-            offset = log_end if log_end >= history.offsets.removed_below else 0
-            if offset < limit.offset:
-                limit = RemovalLimit(offset, broker_id)
+        may_stop_waiting = format_version_of(broker_id) >= FORMAT_5
+        if may_stop_waiting and now >= _waits_until(leadership, broker_id):
+            continue
+        follower = leadership.followers.get(broker_id)
+        log_end = follower.log_end if follower is not None else 0
+        # Any removal raises the removal count, which restarts a copy that is below `removed_below`.
+        offset = log_end if log_end >= history.offsets.removed_below else 0
+        if offset < limit.offset:
+            limit = RemovalLimit(offset, broker_id)
     return limit
 
 

@@ -127,9 +127,12 @@ class CopyRoom:
 
     def follow(self, partition: Partition, resume: Callable[[], None]) -> None:
         """Register a followed partition if it is a new replica. A copy keeps its decision when its leader changes."""
-        if (copy := self._copies.get(_key(partition))) is not None:
+        copy = self._copies.get(_key(partition))
+        if copy is not None:
             copy.partition, copy.resume = partition, resume
-        elif (urgency := self._urgency_of(partition)) is not None:
+            return
+        urgency = self._urgency_of(partition)
+        if urgency is not None:
             self._copies[_key(partition)] = Copy(partition, urgency, resume)
             self._on_new_copy()
 
@@ -188,23 +191,28 @@ class CopyRoom:
         """
         held = [copy for copy in self if not self._may_write(copy, now)]
         self._pause_at_bytes = math.inf if room is None else copied_bytes + room.to_pause_line
-        reserved_bytes = needed_bytes = 0
-        for copy in sorted(self, key=_precedence):
-            if copy.sized_at is None and not copy.is_overdue(now):
-                continue
-            size = copy.remaining_bytes or 0
-            needed_bytes += size
-            if room is None or size == 0 or reserved_bytes + size <= _room_for(copy, room) + deletable_bytes:
-                copy.decision = Decision.FITS
-                reserved_bytes += size
-            else:
-                copy.decision = Decision.LACKS_ROOM
+        needed_bytes = self._share(room, deletable_bytes, now)
         self.lacking_bytes = 0
         if room is not None and needed_bytes:
             self.lacking_bytes = max(needed_bytes - room.to_start_line - deletable_bytes, 0)
         for copy in held:
             if self.may_fetch(copy.partition, now):
                 copy.resume()
+
+    def _share(self, room: Room | None, deletable_bytes: int, now: float) -> int:
+        """Decide for each copy whether it fits after those ahead of it. Return the bytes that all decided copies need."""
+        reserved_bytes = needed_bytes = 0
+        for copy in sorted(self, key=_precedence):
+            if copy.sized_at is None and not copy.is_overdue(now):
+                continue  # the leader may still report the size
+            size = copy.remaining_bytes or 0  # a copy of unknown size reserves nothing
+            needed_bytes += size
+            if _fits(copy, size, room, deletable_bytes - reserved_bytes):
+                copy.decision = Decision.FITS
+                reserved_bytes += size
+            else:
+                copy.decision = Decision.LACKS_ROOM
+        return needed_bytes
 
     def waiting(self, now: float) -> list[Copy]:
         """Return the copies that lag and may not write, because they do not fit or the volume is at the pause line."""
@@ -226,6 +234,10 @@ def _precedence(copy: Copy) -> tuple[Urgency, bool, int]:
     return copy.urgency, copy.decision is not Decision.FITS, copy.remaining_bytes or 0
 
 
-def _room_for(copy: Copy, room: Room) -> int:
-    """Return the room that a copy must fit into. A running copy gets more, so that it does not stop and start."""
-    return room.to_pause_line if copy.decision is Decision.FITS else room.to_start_line
+def _fits(copy: Copy, size: int, room: Room | None, extra_bytes: int) -> bool:
+    """Return whether a copy fits into the room. `extra_bytes` is what can be deleted, less what other copies reserve."""
+    if room is None or size == 0:
+        return True
+    # A running copy gets more room, so that it does not stop and start.
+    free_bytes = room.to_pause_line if copy.decision is Decision.FITS else room.to_start_line
+    return size <= free_bytes + extra_bytes

@@ -48,10 +48,11 @@ async def bytes_from(log: Log, offset: int) -> int:
     def measure() -> int:
         if offset >= log.end_offset:
             return 0
-        first = log.segment_of(offset)
-        segment = log.segments[first]
+        segment_index = log.segment_of(offset)
+        segment = log.segments[segment_index]
+        earlier_bytes = sum(earlier.size for earlier in log.segments[:segment_index])
         skipped_bytes = segment.position_of(offset) if offset > segment.base_offset else 0
-        return log.size_bytes - sum(earlier.size for earlier in log.segments[:first]) - skipped_bytes
+        return log.size_bytes - earlier_bytes - skipped_bytes
 
     try:
         return await log.when_cached(measure)

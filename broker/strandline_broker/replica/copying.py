@@ -69,19 +69,21 @@ _TRACKING_TIMEOUT_S: Final = 5.0
 
 def _quantile(counts: Sequence[int], share: float) -> float:
     """Return the `share` quantile of a latency histogram, interpolated within its bucket."""
-    left = share * sum(counts)
+    rank = share * sum(counts)
     for (low, high), count in zip(pairwise((0.0, *DURATION_BOUNDS_S)), counts, strict=False):
-        if left <= count:
-            return low + (high - low) * (left / count if count else 1.0)
-        left -= count
+        if rank <= count:
+            fraction = rank / count if count else 1.0
+            return low + (high - low) * fraction
+        rank -= count
     return DURATION_BOUNDS_S[-1]
 
 
 def _slower_than(counts: Sequence[int], seconds: float) -> float:
     """Return how many requests took longer than `seconds`, interpolated within the bucket that contains it."""
-    slower = float(counts[-1])
+    slower = float(counts[-1])  # the requests beyond the last bound
     for (low, high), count in zip(pairwise((0.0, *DURATION_BOUNDS_S)), counts, strict=False):
-        slower += count * min(1.0, max(0.0, (high - seconds) / (high - low)))
+        fraction_above = (high - seconds) / (high - low)
+        slower += count * min(1.0, max(0.0, fraction_above))
     return slower
 
 
@@ -96,12 +98,15 @@ class CopyPace:
         self.rate = FIRST_RATE
         self.baseline_s: float | None = None
         self._baseline_samples = 0
-        # The measurements since the last evaluation.
+        # The cumulative histogram at the last call of `update`.
         self._last_histogram: Sequence[int] = ()
+        # The current window, which ends with an evaluation: its latency histogram, its copied bytes and its start.
         self._counts = [0] * (len(DURATION_BOUNDS_S) + 1)
-        self._copied = 0
-        self._since: float | None = None
+        self._window_bytes = 0
+        self._window_start: float | None = None
+        # Whether the previous window had no produce requests.
         self._had_no_requests = False
+        # How long nothing has been copied.
         self._idle_s = 0.0
         # The rate at which copying last slowed down producers.
         self._congested_rate = MAX_RATE
@@ -114,27 +119,31 @@ class CopyPace:
         `produced` is the cumulative histogram of produce latency over `DURATION_BOUNDS_S`. `copied` is the number of bytes
         copied since the last call, and `floor` is the minimum rate.
         """
-        if self._since is None:
-            self._since, self._last_histogram = now, tuple(produced)
+        if self._window_start is None:
+            self._window_start, self._last_histogram = now, tuple(produced)
             return
         previous, self._last_histogram = self._last_histogram, tuple(produced)
         self._counts = [
             count + new - old
             for count, new, old in zip(self._counts, self._last_histogram, previous, strict=True)
         ]
-        self._copied += copied
-        elapsed, requests = now - self._since, sum(self._counts)
+        self._window_bytes += copied
+        elapsed, requests = now - self._window_start, sum(self._counts)
         if 0 < requests < _MIN_REQUESTS and elapsed < _MAX_WINDOW_S:
+            # Too few requests for a percentile, so the window continues.
             self.rate = max(self.rate, floor)
             return
-        self._adjust_rate(self._copied / elapsed if elapsed > 0 else 0.0, elapsed, requests, floor)
-        self._since = now
+        used_rate = self._window_bytes / elapsed if elapsed > 0 else 0.0
+        self._adjust_rate(used_rate, elapsed, requests, floor)
+        self._window_start = now
         self._counts = [0] * len(self._counts)
-        self._copied = 0
+        self._window_bytes = 0
 
-    def _adjust_rate(self, used: float, elapsed: float, requests: int, floor: float) -> None:
-        had_no_requests, self._had_no_requests = self._had_no_requests, requests == 0
-        if used == 0:
+    def _adjust_rate(self, used_rate: float, elapsed: float, requests: int, floor: float) -> None:
+        """Evaluate a window of `elapsed` seconds, in which `used_rate` bytes per second were copied."""
+        had_no_requests = self._had_no_requests
+        self._had_no_requests = requests == 0
+        if used_rate == 0:
             self._idle_s += elapsed
             if self._idle_s >= _IDLE_RESET_S:
                 self.rate, self._congested_rate = FIRST_RATE, MAX_RATE
@@ -144,44 +153,51 @@ class CopyPace:
         if requests == 0:
             # One interval without requests may mean that all producers are waiting for responses.
             if had_no_requests:
-                self._raise_rate(used, quickly=True)
+                self._raise_rate(used_rate, quickly=True)
         elif self.baseline_s is None:
-            self.rate = 0.0
-        elif self._is_slow(requests):
-            self._congested_rate = min(self.rate, 4 * used)
+            self.rate = 0.0  # raised to the floor below, where the baseline is measured
+        elif self._detect_slowdown(requests):
+            self._congested_rate = min(self.rate, 4 * used_rate)
             self.rate = self._congested_rate / 2
         else:
             # Rise slowly if little of the rate is used, because a higher rate then acts only later, through larger fetches.
-            self._raise_rate(used, quickly=used > self.rate / 2 and self.rate < self._congested_rate / 2)
+            is_well_used = used_rate > self.rate / 2
+            is_far_from_congestion = self.rate < self._congested_rate / 2
+            self._raise_rate(used_rate, quickly=is_well_used and is_far_from_congestion)
         if self.rate <= _NEAR_FLOOR * floor:
             self._update_baseline(requests)
         self.rate = max(self.rate, floor)
 
-    def _is_slow(self, requests: int) -> bool:
-        """Return whether more requests are slow than chance explains, either at once or over several intervals."""
+    def _detect_slowdown(self, requests: int) -> bool:
+        """Add this window's slow requests to the excess. Return whether the excess is more than chance explains.
+
+        The excess accumulates, so a small slowdown is detected after several windows. A detection resets it.
+        """
         assert self.baseline_s is not None
         usual = _SLOW_SHARE * requests
         slow = _slower_than(self._counts, _SLOW_FACTOR * self.baseline_s)
         self._excess = max(0.0, self._excess + slow - _TOLERANCE * usual)
-        if self._excess <= 1 + 2 * sqrt(usual):
+        chance_limit = 1 + 2 * sqrt(usual)  # about two standard deviations of the usual count
+        if self._excess <= chance_limit:
             return False
         self._excess = 0.0
         return True
 
-    def _raise_rate(self, used: float, *, quickly: bool) -> None:
+    def _raise_rate(self, used_rate: float, *, quickly: bool) -> None:
         """Raise the rate if enough of it is used."""
-        if used > _MIN_UTILIZATION * self.rate:
+        if used_rate > _MIN_UTILIZATION * self.rate:
             self.rate = min(MAX_RATE, self.rate * (2.0 if quickly else 1.1))
 
     def _update_baseline(self, requests: int) -> None:
-        if requests:
-            self._baseline_samples = min(self._baseline_samples + 1, _BASELINE_SAMPLES)
-            p99 = _quantile(self._counts, 1 - _SLOW_SHARE)
-            self.baseline_s = (
-                p99
-                if self.baseline_s is None
-                else self.baseline_s + (p99 - self.baseline_s) / self._baseline_samples
-            )
+        """Include this window's p99 in the baseline, which is a moving average."""
+        if requests == 0:
+            return
+        self._baseline_samples = min(self._baseline_samples + 1, _BASELINE_SAMPLES)
+        p99 = _quantile(self._counts, 1 - _SLOW_SHARE)
+        if self.baseline_s is None:
+            self.baseline_s = p99
+        else:
+            self.baseline_s += (p99 - self.baseline_s) / self._baseline_samples
 
 
 class Standing(Enum):
@@ -204,10 +220,10 @@ def standing(state: PartitionState, min_isr: int, broker_id: int) -> Standing:
 class _Sample(NamedTuple):
     """A sample of the counters of a copied partition."""
 
-    written: int
-    replicated: int
-    end: int
-    leader_end: int
+    produced_bytes: int
+    replicated_bytes: int
+    log_end: int
+    leader_high_watermark: int
 
 
 class CopyLimit:
@@ -226,8 +242,9 @@ class CopyLimit:
         self._requested_at: dict[Partition, float] = {}
         self._samples: dict[Partition, _Sample] = {}
         self.copied_bytes = 0
+        """Bytes copied by out-of-sync replicas."""
         self.held_back = 0
-        """Bytes copied by out-of-sync replicas, and the number of times that a replica was delayed, for metrics."""
+        """The number of times that a replica was delayed, for metrics."""
 
     @property
     def rate(self) -> float | None:
@@ -238,11 +255,11 @@ class CopyLimit:
         """Return a partition's limit in bytes per second, or None if it is not being copied or has no limit."""
         if partition not in self._requested_at:
             return None
-        named = self._throttle.applies_to(partition.topic, partition.index)
-        return self._throttle.rate if named else self._bucket.rate
+        is_throttled = self._throttle.applies_to(partition.topic, partition.index)
+        return self._throttle.rate if is_throttled else self._bucket.rate
 
     def wait_s(self, partition: Partition, broker_id: int, now: float) -> float:
-        """Return how many seconds a broker's replica must wait before it copies more."""
+        """Return how many seconds a broker's replica must wait before it copies more, and track it as being copied."""
         standing = self._standing_of(partition, broker_id)
         if standing is Standing.IN_SYNC:
             return 0.0
@@ -252,7 +269,8 @@ class CopyLimit:
         if standing is not Standing.LAGGING:
             return 0.0
         wait_s = self._bucket.wait_s(now)
-        self.held_back += wait_s > 0
+        if wait_s > 0:
+            self.held_back += 1
         return wait_s
 
     def max_fetch_bytes(self, partition: Partition, broker_id: int, usual: int) -> int:
@@ -269,8 +287,8 @@ class CopyLimit:
 
     def count_bytes(self, partition: Partition, broker_id: int, byte_count: int, now: float) -> None:
         """Count bytes that a broker copied, whether its replica is in sync or not."""
-        named = self._throttle.applies_to(partition.topic, partition.index)
-        if named:
+        is_throttled = self._throttle.applies_to(partition.topic, partition.index)
+        if is_throttled:
             in_sync = self._standing_of(partition, broker_id) is Standing.IN_SYNC
             self._throttle.count_bytes(partition.topic, partition.index, byte_count, now, in_sync=in_sync)
         if (
@@ -278,7 +296,7 @@ class CopyLimit:
             and self._standing_of(partition, broker_id) is not Standing.IN_SYNC
         ):
             self.copied_bytes += byte_count
-            if not named:
+            if not is_throttled:
                 self._bucket.spend(byte_count, now)
 
     def update(self, now: float) -> int:
@@ -289,12 +307,13 @@ class CopyLimit:
             if now - requested_at > _TRACKING_TIMEOUT_S:
                 del self._requested_at[partition]
                 continue
-            sample = self._samples[partition] = _Sample(
+            sample = _Sample(
                 partition.bytes_in,
                 partition.replicated_in,
                 partition.log.end_offset,
                 partition.leader_high_watermark,
             )
+            self._samples[partition] = sample
             if partition in before:
                 written += _written(partition, before[partition], sample)
         return written
@@ -304,20 +323,22 @@ class CopyLimit:
         self._bucket.set_rate(rate, now)
 
 
-def _written(partition: Partition, before: _Sample, now: _Sample) -> int:
+def _written(partition: Partition, before: _Sample, after: _Sample) -> int:
     """Return the bytes produced between two samples, multiplied on a leader by the number of out-of-sync replicas.
 
     A follower estimates the bytes from the leader's high watermark.
     """
     if partition.leadership is not None:
         state = partition.leadership.state
-        return (now.written - before.written) * (len(state.replicas) - len(state.isr))
-    records = now.leader_end - before.leader_end
-    if records <= 0 or before.leader_end < 0:
+        out_of_sync_count = len(state.replicas) - len(state.isr)
+        return (after.produced_bytes - before.produced_bytes) * out_of_sync_count
+    records = after.leader_high_watermark - before.leader_high_watermark
+    if records <= 0 or before.leader_high_watermark < 0:
         return 0
-    copied = now.end - before.end
-    if copied > 0:
-        return (now.replicated - before.replicated) * records // copied
+    # The average record size comes from the records that were just copied or, if there are none, from the whole log.
+    copied_records = after.log_end - before.log_end
+    if copied_records > 0:
+        return (after.replicated_bytes - before.replicated_bytes) * records // copied_records
     log = partition.log
     return log.size_bytes * records // max(1, log.end_offset - log.start_offset)
 
@@ -345,11 +366,12 @@ class Copying:
         """Update the rate and apply it to both limits. See `CopyPace.update` for `produced`."""
         elapsed = now - self._updated_at if self._updated_at is not None else UPDATE_INTERVAL_S
         self._updated_at = now
-        written = sum(limit.update(now) for limit in self.directions.values()) / max(
-            elapsed, UPDATE_INTERVAL_S / 2
-        )
-        copied = sum(limit.copied_bytes for limit in self.directions.values())
-        self.pace.update(produced, copied - self._copied_bytes, MIN_RATE + FLOOR_FACTOR * written, now)
+        produced_bytes = self.leader.update(now)
+        produced_bytes += self.follower.update(now)
+        produce_rate = produced_bytes / max(elapsed, UPDATE_INTERVAL_S / 2)
+        floor = MIN_RATE + FLOOR_FACTOR * produce_rate
+        copied = self.leader.copied_bytes + self.follower.copied_bytes
+        self.pace.update(produced, copied - self._copied_bytes, floor, now)
         self._copied_bytes = copied
         for limit in self.directions.values():
             limit.set_rate(self.pace.rate, now)

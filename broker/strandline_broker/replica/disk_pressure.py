@@ -39,6 +39,8 @@ MAX_DEBT_S: Final = 10.0
 """Limit on the debt that builds up when many connections each send one request per `MAX_PAUSE_S`."""
 NEVER: Final = 100
 """The percentage that disables a threshold."""
+_UNREACHABLE_RATIO: Final = 2.0
+"""The usage ratio of a disabled threshold. No disk reaches it, even with `HYSTERESIS`."""
 
 
 class Pressure(StrEnum):
@@ -67,12 +69,12 @@ class DiskPressure:
     )
 
     def __init__(self, throttle_percent: int = NEVER, refuse_percent: int = NEVER) -> None:
-        self._throttle_ratio = throttle_percent / 100 if throttle_percent < NEVER else 2.0
-        self._reject_ratio = refuse_percent / 100 if refuse_percent < NEVER else 2.0
+        self._throttle_ratio = throttle_percent / 100 if throttle_percent < NEVER else _UNREACHABLE_RATIO
+        self._reject_ratio = refuse_percent / 100 if refuse_percent < NEVER else _UNREACHABLE_RATIO
         self._rate = 0.0
         # The monotonic time at which all bytes written so far would have been written at the allowed rate.
         self._paid_at = 0.0
-        self._other_reason = ""
+        self._other_reason = ""  # see `reject_because`
         self.level = Pressure.FREE
         self.is_rejecting = False
         """Whether the level is REFUSED or `reject_because` applies. This is a field because it is read for every batch."""
@@ -94,13 +96,12 @@ class DiskPressure:
         """Bytes that can be written before the first threshold is reached; None before the first measurement."""
         if self.total_bytes < 0:
             return None
-        return max(
-            0,
-            round(
-                self.free_bytes
-                - max(1 - min(self._throttle_ratio, self._reject_ratio), 0.0) * self.total_bytes
-            ),
-        )
+        first_threshold = min(self._throttle_ratio, self._reject_ratio)
+        return max(0, round(self.free_bytes - self._bytes_above(first_threshold)))
+
+    def _bytes_above(self, threshold_ratio: float) -> float:
+        """Return how much of the disk is still free when its usage is at a threshold. That is 0 if it is disabled."""
+        return max(1 - threshold_ratio, 0.0) * self.total_bytes
 
     @property
     def wanted_bytes(self) -> int:
@@ -129,8 +130,8 @@ class DiskPressure:
         former = self.level
         self.level = self._next_level(self.used_ratio)
         self.is_rejecting = self.level is Pressure.REFUSED or bool(self._other_reason)
-        room = free_bytes - max(1 - self._reject_ratio, 0.0) * total_bytes
-        self._rate = max(room / HORIZON_S, float(MIN_RATE))
+        bytes_until_rejection = free_bytes - self._bytes_above(self._reject_ratio)
+        self._rate = max(bytes_until_rejection / HORIZON_S, float(MIN_RATE))
         return self.level is not former
 
     def reject_because(self, reason: str) -> None:
@@ -139,10 +140,15 @@ class DiskPressure:
         self.is_rejecting = self.level is Pressure.REFUSED or bool(reason)
 
     def _next_level(self, used: float) -> Pressure:
-        current = self.level
-        if used >= self._reject_ratio - (HYSTERESIS if current is Pressure.REFUSED else 0.0):
+        """Return the level for this usage ratio. A threshold that has been passed is lower by `HYSTERESIS`."""
+        reject_from, throttle_from = self._reject_ratio, self._throttle_ratio
+        if self.level is Pressure.REFUSED:
+            reject_from -= HYSTERESIS
+        if self.level is not Pressure.FREE:
+            throttle_from -= HYSTERESIS
+        if used >= reject_from:
             return Pressure.REFUSED
-        if used >= self._throttle_ratio - (HYSTERESIS if current is not Pressure.FREE else 0.0):
+        if used >= throttle_from:
             return Pressure.THROTTLED
         return Pressure.FREE
 
@@ -157,7 +163,8 @@ class DiskPressure:
             return MAX_PAUSE_S
         paid_at = max(now, self._paid_at) + byte_count / self._rate
         self._paid_at = min(paid_at, now + MAX_DEBT_S)
-        pause_s = min(max(self._paid_at - now - BURST_S, 0.0), MAX_PAUSE_S)
+        debt_s = self._paid_at - now
+        pause_s = min(max(debt_s - BURST_S, 0.0), MAX_PAUSE_S)
         if pause_s > 0:
             self.throttled += 1
         return pause_s

@@ -20,10 +20,8 @@ delay the others.
 | NOT_LEADER_OR_FOLLOWER, an epoch error, an unknown topic id | retry soon, because one side has stale metadata |
 | any other error, or a local disk error | retry this partition after `replica.fetch.backoff.ms` |
 
-A Fetch lists only the partitions that have changed since the previous one (`FollowerSession`, KIP-227). The replica
+A Fetch lists only the partitions that have changed since the previous one (`replica.follower_session`). The replica
 manager decides through `Fetchers` which partitions are followed.
-
-Source: Apache Kafka, `FetchSessionHandler`.
 """
 
 from __future__ import annotations
@@ -40,8 +38,10 @@ from strandline_broker.log.producers import CorruptSnapshot
 from strandline_broker.log.producers import decode as decode_producers
 from strandline_broker.net.deadline import Deadline
 from strandline_broker.net.peers import PeerConnection, PeerError, Peers
+from strandline_broker.replica.bootstraps import Bootstraps
 from strandline_broker.replica.compaction import has_unverifiable_gaps, learn_compaction, missed_removal
-from strandline_broker.replica.remote import RemoteError, RemoteUnavailable, TailState
+from strandline_broker.replica.follower_session import FollowerSession
+from strandline_broker.replica.remote import TailState
 from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.batch import HEADER_SIZE, read_header
 from strandline_broker.wire.fetch import decode_fetch_response, encode_fetch_request
@@ -50,11 +50,12 @@ from strandline_cluster.formats import FORMAT_6
 
 if TYPE_CHECKING:
     import random
-    from collections.abc import Awaitable, Callable, Hashable, Iterable, Mapping
+    from collections.abc import Awaitable, Callable
 
     from strandline_broker.log.log import Log
     from strandline_broker.replica.copy_room import CopyRoom
     from strandline_broker.replica.copying import CopyLimit
+    from strandline_broker.replica.follower_session import FetchKey
     from strandline_broker.replica.partition import Partition
     from strandline_broker.replica.remote import TierBootstrap
     from strandline_broker.seams.clock import Clock
@@ -63,8 +64,6 @@ if TYPE_CHECKING:
     from strandline_cluster.view import ClusterView
 
 logger = logging.getLogger(__name__)
-FetchKey = tuple[bytes, int]
-"""(topic id, partition)"""
 TruncationGuard: TypeAlias = "Callable[[Partition, int, int], bool]"
 """Returns whether a follower may truncate to an offset below its high watermark, given the leader's high watermark."""
 FETCH_VERSION = 17
@@ -159,7 +158,7 @@ class Fetchers:
         self._fetchers: dict[int, LeaderFetcher] = {}
         self._tasks: dict[int, asyncio.Task[None]] = {}
         self._leader_of: dict[FetchKey, int] = {}
-        self._stopping: set[asyncio.Task[None]] = set()
+        self._stopping: set[asyncio.Task[None]] = set()  # cancelled, but not finished
         self._closed = False
 
     def follow(self, partition: Partition, leader_id: int, epoch: int) -> None:
@@ -181,25 +180,31 @@ class Fetchers:
             return
         fetcher = self._fetchers.get(leader_id)
         if fetcher is None:
-            fetcher = self._fetchers[leader_id] = LeaderFetcher(
-                leader_id,
-                self._own,
-                connect=self.connect,
-                settings=self._settings,
-                limit=self._limit,
-                room=self._room,
-                clock=self._clock,
-                loop=self._loop,
-                rng=self._rng,
-                counters=self.counters,
-                bootstrap=self._bootstrap,
-                reports_gaps=partial(self._reports_gaps, leader_id),
-                may_truncate=self.may_truncate,
-            )
-            self._tasks[leader_id] = self._loop.create_task(fetcher.run(), name=f"fetch-from-{leader_id}")
-            self._tasks[leader_id].add_done_callback(_log_task_failure)
+            fetcher = self._start_fetcher(leader_id)
         self._leader_of[key] = leader_id
         fetcher.follow(partition, epoch)
+
+    def _start_fetcher(self, leader_id: int) -> LeaderFetcher:
+        fetcher = LeaderFetcher(
+            leader_id,
+            self._own,
+            connect=self.connect,
+            settings=self._settings,
+            limit=self._limit,
+            room=self._room,
+            clock=self._clock,
+            loop=self._loop,
+            rng=self._rng,
+            counters=self.counters,
+            bootstrap=self._bootstrap,
+            reports_gaps=partial(self._reports_gaps, leader_id),
+            may_truncate=self.may_truncate,
+        )
+        self._fetchers[leader_id] = fetcher
+        task = self._loop.create_task(fetcher.run(), name=f"fetch-from-{leader_id}")
+        task.add_done_callback(_log_task_failure)
+        self._tasks[leader_id] = task
+        return fetcher
 
     def _reports_gaps(self, leader_id: int) -> bool:
         lease = self._view.leases.get(leader_id)
@@ -213,7 +218,7 @@ class Fetchers:
             return
         fetcher = self._fetchers[leader_id]
         fetcher.unfollow(key)
-        if not len(fetcher):
+        if len(fetcher) == 0:
             del self._fetchers[leader_id]
             task = self._tasks.pop(leader_id)
             task.cancel()
@@ -223,7 +228,8 @@ class Fetchers:
     def request_seal(self, partition: Partition, offset: int) -> None:
         """Send a seal request with the next Fetch to the partition's leader. It may be lost, so the caller repeats it."""
         key = (partition.topic_id, partition.index)
-        if (leader_id := self._leader_of.get(key)) is not None:
+        leader_id = self._leader_of.get(key)
+        if leader_id is not None:
             self._fetchers[leader_id].request_seal(key, offset)
 
     @property
@@ -317,7 +323,9 @@ class LeaderFetcher:
         self._holding: dict[FetchKey, None] = {}
         # The offsets whose segments the next request tells the leader to seal.
         self._seals: dict[FetchKey, int] = {}
+        # Partitions that are left out of requests until their `delayed_until`.
         self._delayed: dict[FetchKey, None] = {}
+        # Partitions with appended records that must be synced before they are reported to the leader.
         self._unsynced: dict[FetchKey, None] = {}
         # Unsynced partitions that are left out of fetches until their sync completes.
         self._slow: set[FetchKey] = set()
@@ -419,23 +427,30 @@ class LeaderFetcher:
         except TimeoutError:
             pass
 
-    def _local_starts(self) -> list[tuple[bytes, int, int]]:
-        """Return the local start of each partition that has holds, and forget the other partitions."""
-        partitions = {key: self._followed[key].partition for key in self._holding if key in self._followed}
-        self._holding = {
-            key: None for key, held in partitions.items() if held.tier is not None and held.tier.guard.holds
-        }
-        return [(*key, partitions[key].log.start_offset) for key in self._holding]
+    def _take_local_starts(self) -> list[tuple[bytes, int, int]]:
+        """Return the local start of each partition that has holds, and stop tracking those whose holds have ended."""
+        local_starts = []
+        for key in list(self._holding):
+            followed = self._followed.get(key)
+            tier = followed.partition.tier if followed is not None else None
+            if followed is not None and tier is not None and tier.guard.holds:
+                local_starts.append((*key, followed.partition.log.start_offset))
+            else:
+                del self._holding[key]
+        return local_starts
 
     def _take_seals(self) -> list[tuple[bytes, int, int]]:
         seals, self._seals = self._seals, {}
         return [(*key, offset) for key, offset in seals.items()]
 
     async def _round(self, connection: PeerConnection) -> None:
+        """Send one Fetch request and apply its response. Helpers are called only if they have work, to save the calls."""
         if self._unsynced:
             await self._until_durable()
         settings = self._settings
-        wait_ms = self._resume_delayed() if self._delayed or self._slow else settings.wait_max_ms or 1
+        wait_ms = settings.wait_max_ms or 1  # never 0, as in `_resume_delayed`
+        if self._delayed or self._slow:
+            wait_ms = self._resume_delayed()
         for key in self._unapplied:
             if key not in self._dropped:
                 self._session.reset_if_known(key)
@@ -443,7 +458,7 @@ class LeaderFetcher:
         if self._awaiting_disk:
             wait_ms = min(wait_ms, _DISK_POLL_MS)
         if len(self._followed) == len(self._delayed):
-            await self._pause(wait_ms / 1000)
+            await self._pause(wait_ms / 1000)  # every partition is delayed, so there is nothing to fetch
             return
         session_id, session_epoch, topics, forgotten = self._session.request(entries, self._dropped)
         self._changed = dict.fromkeys(self._awaiting_disk) if self._awaiting_disk else {}
@@ -460,7 +475,7 @@ class LeaderFetcher:
             session_epoch=session_epoch,
             topics=topics,
             forgotten=forgotten,
-            local_starts=self._local_starts() if self._holding else (),
+            local_starts=self._take_local_starts() if self._holding else (),
             seals=self._take_seals() if self._seals else (),
         )
         sent_at = self._clock.monotonic()
@@ -478,11 +493,15 @@ class LeaderFetcher:
                 self._apply_response((topic_id, row.index), row, sent_at)
 
     def _entries(self) -> dict[FetchKey, FetchPartition]:
-        """Return the fetch entries of the changed partitions, or of all partitions if there is no session."""
+        """Return the fetch entries of the changed partitions, or of all partitions if there is no session.
+
+        A partition that cannot be fetched now is delayed instead.
+        """
         max_bytes = self._settings.partition_max_bytes
         entries: dict[FetchKey, FetchPartition] = {}
         self._awaiting_disk.clear()
-        for key in list(self._changed) if self._session.established else list(self._followed):
+        keys = list(self._changed) if self._session.established else list(self._followed)
+        for key in keys:
             if key in self._delayed:
                 continue
             followed = self._followed[key]
@@ -494,20 +513,23 @@ class LeaderFetcher:
                 not followed.requested
                 and not log.changes.blocks_appends
                 and has_unverifiable_gaps(log, followed.epoch)
-                and not self._discard_log(followed, _UNVERIFIABLE_GAPS)
             ):
-                continue
+                is_discarded = self._discard_log(followed, _UNVERIFIABLE_GAPS)
+                if not is_discarded:
+                    continue  # the disk has failed, and the partition is delayed
             if log.changes.blocks_appends:
+                # A thread is changing the log's files. The next round checks the partition again.
                 self._awaiting_disk.append(key)
                 self._delay(followed, 0.0)
                 continue
-            if self._wait_for_room(followed) or self._throttle(followed):
+            if self._delay_if_no_room(followed) or self._delay_if_throttled(followed):
                 continue
             if log.changes.pending and log.is_moving_start:
-                self._awaiting_disk.append(key)
+                self._awaiting_disk.append(key)  # a later request must report the new log start
             followed.requested = True
-            log_start, limit_bytes = followed.partition.log_start_offset, max_bytes
+            log_start = followed.partition.log_start_offset
             followed.reported_log_start = log_start
+            limit_bytes = max_bytes
             if self._limit is not None:
                 limit_bytes = self._limit.max_fetch_bytes(followed.partition, self._own.broker_id, max_bytes)
             offset = max(log.end_offset, followed.min_fetch_offset)
@@ -534,7 +556,7 @@ class LeaderFetcher:
                     self._mark_synced(followed)
                     self._adopt_leader_offsets(followed)
             if len(self._unsynced) == len(self._slow):
-                break
+                break  # only partitions that are already left out remain
             if self._loop.time() >= deadline:
                 for key in self._unsynced.keys() - self._slow:
                     self._delay(self._followed[key], math.inf)
@@ -561,22 +583,25 @@ class LeaderFetcher:
     # -- delays --------------------------------------------------------------------------------------------------------
 
     def _delay(self, followed: _Followed, seconds: float) -> None:
+        """Leave a partition out of the requests for `seconds`, and remove it from the session meanwhile."""
         followed.delayed_until = self._loop.time() + seconds
         self._delayed[followed.key] = None
         self._changed.pop(followed.key, None)
         self._dropped[followed.key] = None
 
-    def _throttle(self, followed: _Followed) -> bool:
+    def _delay_if_throttled(self, followed: _Followed) -> bool:
         """Delay a lagging partition if the replication limit requires it. Return whether it was delayed."""
         partition = followed.partition
-        if self._limit is None or 0 <= partition.leader_high_watermark <= partition.log.end_offset:
+        if self._limit is None:
             return False
+        if 0 <= partition.leader_high_watermark <= partition.log.end_offset:
+            return False  # the replica is known to have all committed records
         wait_s = self._limit.wait_s(partition, self._own.broker_id, self._clock.monotonic())
         if wait_s > 0:
             self._delay(followed, wait_s)
         return wait_s > 0
 
-    def _wait_for_room(self, followed: _Followed) -> bool:
+    def _delay_if_no_room(self, followed: _Followed) -> bool:
         """Delay a lagging new replica that has no room on the volume. Return whether it was delayed.
 
         The first fetch in an epoch is never delayed. It shows whether the replica lags, and it makes the leader of a tiered
@@ -593,7 +618,10 @@ class LeaderFetcher:
     def _admit_records(self, followed: _Followed, row: FetchedPartition) -> bool:
         """Return whether the volume has room for the records of a lagging replica. If not, delay the replica."""
         partition = followed.partition
-        if self._room is None or self._room.admit(partition, len(row.records), self._clock.monotonic()):
+        if self._room is None:
+            return True
+        is_admitted = self._room.admit(partition, len(row.records), self._clock.monotonic())
+        if is_admitted:
             return True
         partition.note_leader_high_watermark(row.high_watermark)
         followed.awaits_room = True
@@ -638,13 +666,13 @@ class LeaderFetcher:
         ):
             return  # the partition's role has changed since the request was sent
         partition = followed.partition
-        if (
-            not (row.records or row.error_code or row.diverging or row.tier or row.compaction)
-            and partition.log_start_offset == followed.reported_log_start
-            and partition.learn_high_watermark(row.high_watermark, row.log_start_offset)
-        ):
-            followed.backoff.reset()
-            return  # the fetch entry is unchanged
+        # Fast path: most rows without records only carry a new high watermark.
+        has_only_offsets = not (row.records or row.error_code or row.diverging or row.tier or row.compaction)
+        if has_only_offsets and partition.log_start_offset == followed.reported_log_start:
+            is_learned = partition.learn_high_watermark(row.high_watermark, row.log_start_offset)
+            if is_learned:
+                followed.backoff.reset()
+                return  # the fetch entry is unchanged
         self._changed[key] = None
         if row.error_code:
             self._handle_error(followed, ErrorCode(row.error_code), row)
@@ -653,8 +681,10 @@ class LeaderFetcher:
         try:
             if row.diverging is not None:
                 self._truncate_diverging(followed, row.diverging, row.high_watermark)
-            elif not self._apply_row(followed, row, sent_at):
-                return
+            else:
+                is_applied = self._apply_row(followed, row, sent_at)
+                if not is_applied:
+                    return
         except KafkaError as error:
             logger.error("%r: cannot apply the leader's response: %s", partition, error)
             self._counters.postponed_fetches += 1
@@ -667,7 +697,7 @@ class LeaderFetcher:
             return
         del self._unapplied[key]
         followed.backoff.reset()
-        self._throttle(followed)
+        self._delay_if_throttled(followed)
 
     def _apply_row(self, followed: _Followed, row: FetchedPartition, sent_at: float) -> bool:
         """Apply a row's records and offsets. Return False if the row must be fetched again. Raises KafkaError."""
@@ -688,10 +718,14 @@ class LeaderFetcher:
         if row.tier is not None:
             self._learn_tier(followed, row.tier, sent_at)
         if len(row.records):
-            if row.high_watermark > partition.log.end_offset and not self._admit_records(followed, row):
-                return False
-            if not partition.log.active.size and self._restart_at_first_batch(followed, row):
-                return False
+            if row.high_watermark > partition.log.end_offset:  # the replica lags
+                is_admitted = self._admit_records(followed, row)
+                if not is_admitted:
+                    return False
+            if partition.log.active.size == 0:
+                has_restarted = self._restart_at_first_batch(followed, row)
+                if has_restarted:
+                    return False
             partition.append_from_leader(row.records, self._clock.now_ms(), knows_gaps=self._reports_gaps())
             if self._limit is not None:
                 now = self._clock.monotonic()
@@ -709,7 +743,8 @@ class LeaderFetcher:
         self, followed: _Followed, diverging: tuple[int, int], leader_high_watermark: int
     ) -> None:
         partition = followed.partition
-        offset = truncation_offset(partition.log, *diverging)
+        diverging_epoch, leader_end = diverging
+        offset = truncation_offset(partition.log, diverging_epoch, leader_end)
         drops_committed = max(offset, partition.log.start_offset) < partition.high_watermark
         if drops_committed and not self._may_truncate(partition, offset, leader_high_watermark):
             self._retry_later(followed)
@@ -718,7 +753,7 @@ class LeaderFetcher:
             "%r: truncating to %d because the log diverges from the leader's in epoch %d",
             partition,
             offset,
-            diverging[0],
+            diverging_epoch,
         )
         partition.truncate_to(offset)
         followed.requested = False  # the next request checks the shorter log for gaps
@@ -768,22 +803,31 @@ class LeaderFetcher:
             self._handle_moved_to_tier(followed, row, row.tier)
             return
         if code is ErrorCode.OFFSET_OUT_OF_RANGE and row.log_start_offset > partition.log.end_offset:
-            try:
-                partition.start_over(row.log_start_offset)
-            except KafkaError as error:
-                logger.error("%r: %s", partition, error)
-            else:
-                return
-        else:
-            self._counters.postponed_fetches += 1
-            logger.error("%r: broker %d rejected a fetch at offset %d: %s", partition, self.leader_id,
-                         partition.log.end_offset, code.name)  # fmt: skip
+            self._restart_at_log_start(followed, row.log_start_offset)
+            return
+        self._counters.postponed_fetches += 1
+        logger.error(
+            "%r: broker %d rejected a fetch at offset %d: %s",
+            partition,
+            self.leader_id,
+            partition.log.end_offset,
+            code.name,
+        )
         self._delay(followed, self._settings.backoff_s)
+
+    def _restart_at_log_start(self, followed: _Followed, leader_log_start: int) -> None:
+        """Discard a log that ends below the leader's log start."""
+        try:
+            followed.partition.start_over(leader_log_start)
+        except KafkaError as error:
+            logger.error("%r: %s", followed.partition, error)
+            self._delay(followed, self._settings.backoff_s)
 
     def _handle_moved_to_tier(self, followed: _Followed, row: FetchedPartition, update: TierUpdate) -> None:
         """Restart the log after the tiered records, first reading the state at that offset from the bucket if needed."""
         log_start = row.log_start_offset
         if update.start is not None:
+            # The response includes the state.
             try:
                 tail = TailState(update.start.epochs, decode_producers(update.start.producers))
             except CorruptSnapshot as error:
@@ -797,6 +841,7 @@ class LeaderFetcher:
             else:
                 self._start_over(followed, update.start.offset, log_start, tail)
         elif update.segment_key and update.tiered_through >= update.local_log_start:
+            # The state is in the bucket. The partition is not fetched until that read has ended.
             self._delay(followed, math.inf)
             self._bootstraps.begin(
                 followed.key,
@@ -805,19 +850,21 @@ class LeaderFetcher:
                 lambda: self._retry_later(followed),
             )
         elif log_start >= update.local_log_start:
+            # All of the leader's records are local, so no earlier state is needed.
             self._start_over(followed, log_start, log_start, None)
         else:
             # The leader has not loaded the manifest yet.
             self._delay(followed, followed.backoff.next_s())
 
     def _start_over(self, followed: _Followed, offset: int, log_start: int, tail: TailState | None) -> None:
+        """Restart a tiered log at `offset`, and resume fetching it."""
         partition = followed.partition
         if (
             self._followed.get(followed.key) is not followed
             or partition.is_leader
             or partition.leader_epoch != followed.epoch
         ):
-            return
+            return  # the partition's role has changed while the state was read
         try:
             partition.start_tiering().raise_log_start(log_start)
             partition.start_over(offset, tail)
@@ -859,11 +906,13 @@ class _Followed:
         self.epoch = epoch
         self.backoff = backoff
         self.delayed_until = 0.0
+        """The loop time at which the current delay ends. It is infinite if only an event ends the delay."""
         self.awaits_room = False
         """Whether the current delay is a wait for room on the volume."""
         self.requested = False
         """Whether the partition was requested in this epoch. Responses for it are ignored until then."""
         self.leader_log_start = 0
+        """The log start in the leader's last response. It is adopted once the fetched records are synced."""
         self.reported_log_start = -1
         """The log start in the last fetch entry. Local retention moves the log start without notifying the fetcher."""
         self.min_fetch_offset = 0
@@ -895,167 +944,3 @@ def truncation_offset(log: Log, leader_epoch: int, leader_end: int) -> int:
     if own_epoch != leader_epoch:
         return min(own_end, log.end_offset)
     return min(own_end, leader_end, log.end_offset)
-
-
-_INITIAL_EPOCH = 0
-_MAX_EPOCH = 2**31 - 1
-
-
-class FollowerSession:
-    """The follower's side of an incremental fetch session. It does no I/O.
-
-        no session ──full request, epoch 0──▶ the leader assigns a session id ──only changes, epoch 1, 2, ...──▶ ...
-        any session error, or a new connection ──▶ no session
-
-    If the leader does not create a session, every request is a full request.
-    """
-
-    __slots__ = ("_epoch", "_id", "_sent")
-
-    def __init__(self) -> None:
-        self._id = 0
-        self._epoch = _INITIAL_EPOCH
-        self._sent: dict[FetchKey, FetchPartition | None] = {}
-        """The last entry of each partition in the session, or None if it must be sent again."""
-
-    @property
-    def established(self) -> bool:
-        """Whether the next request needs to carry only changes."""
-        return self._epoch != _INITIAL_EPOCH
-
-    def reset(self) -> None:
-        """Make the next request a full one. It carries the old session id, so that the leader can close that session."""
-        self._epoch = _INITIAL_EPOCH
-        self._sent.clear()
-
-    def reset_if_known(self, key: FetchKey) -> None:
-        """Reset the session if it has a partition whose values the leader must send again.
-
-        The leader sends each offset only once per session, and the partition has forgotten or ignored what was sent.
-        """
-        if key in self._sent:
-            self.reset()
-
-    def repeat(self, key: FetchKey) -> None:
-        """Name a partition in the next request even if its entry is unchanged, so that the leader reads it at once."""
-        if key in self._sent:
-            self._sent[key] = None
-
-    def request(
-        self, changed: Mapping[FetchKey, FetchPartition], dropped: Iterable[FetchKey]
-    ) -> SessionRequest:
-        """Return the next request. Without a session, `changed` must contain all partitions."""
-        if self._epoch == _INITIAL_EPOCH:
-            self._sent = dict(changed)
-            return SessionRequest(self._id, _INITIAL_EPOCH, _by_topic(changed), [])
-        sent = self._sent
-        forgotten: dict[bytes, list[int]] = {}
-        for key in dropped:
-            if key in sent:
-                del sent[key]
-                forgotten.setdefault(key[0], []).append(key[1])
-        updated: dict[bytes, list[FetchPartition]] = {}
-        for key, entry in changed.items():
-            if sent.get(key) != entry:
-                sent[key] = entry
-                updated.setdefault(key[0], []).append(entry)
-        return SessionRequest(self._id, self._epoch, [*updated.items()], [*forgotten.items()])
-
-    def advance(self, session_id: int) -> None:
-        """Advance the session after a successful response. `session_id` is 0 if the leader keeps no session."""
-        if session_id == 0:
-            self._id = 0
-            self.reset()
-        elif session_id != self._id or self._epoch == _INITIAL_EPOCH:
-            self._id = session_id
-            if self._sent:  # otherwise the session was reset while the request was in flight
-                self._epoch = 1
-        else:
-            self._epoch = 1 if self._epoch == _MAX_EPOCH else self._epoch + 1
-
-
-class SessionRequest(NamedTuple):
-    """The fields of a Fetch request that depend on the session."""
-
-    session_id: int
-    session_epoch: int
-    topics: list[tuple[bytes, list[FetchPartition]]]
-    forgotten: list[tuple[bytes, list[int]]]
-
-
-def _by_topic(entries: Mapping[FetchKey, FetchPartition]) -> list[tuple[bytes, list[FetchPartition]]]:
-    topics: dict[bytes, list[FetchPartition]] = {}
-    for (topic_id, _), entry in entries.items():
-        topics.setdefault(topic_id, []).append(entry)
-    return list(topics.items())
-
-
-CONCURRENCY = 4
-"""Concurrent segment tail reads per leader. At most one read per followed partition waits."""
-
-
-class Bootstraps:
-    """Loads the state that a replica needs to start its log after the records in the bucket (design section 7.3).
-
-    A leader returns OFFSET_MOVED_TO_TIERED_STORAGE (KIP-405) to a follower that is new or that needs records which exist
-    only in the bucket. The response normally includes the leader epochs and the producer state at the start offset. If
-    that state is large, or the leader runs an older version, the response only names the segment object that ends at
-    `tieredThrough`. This class reads the same state from the tail of that object.
-
-    `source` is None if this broker has no bucket, in which case every read fails.
-    """
-
-    def __init__(self, source: TierBootstrap | None, loop: asyncio.AbstractEventLoop) -> None:
-        self._source = source
-        self._loop = loop
-        self._limit = asyncio.Semaphore(CONCURRENCY)
-        self._tasks: dict[Hashable, asyncio.Task[None]] = {}
-
-    def begin(
-        self, key: Hashable, update: TierUpdate, done: Callable[[TailState], None], failed: Callable[[], None]
-    ) -> None:
-        """Read the state at `update.tiered_through`, then call `done` or `failed`. Cancels an earlier read for `key`."""
-        self.cancel(key)
-        self._tasks[key] = task = self._loop.create_task(self._read(key, update, done, failed))
-        task.add_done_callback(_log_bootstrap_failure)
-
-    async def _read(
-        self, key: Hashable, update: TierUpdate, done: Callable[[TailState], None], failed: Callable[[], None]
-    ) -> None:
-        try:
-            if self._source is None:
-                raise RemoteUnavailable("this broker has no bucket: see tiering_bucket")
-            async with self._limit:
-                tail = await self._source.tail_state(update.segment_key, update.tiered_through)
-        except RemoteError as error:
-            logger.warning(
-                "cannot read a new replica's state at offset %d from %s, retrying: %s",
-                update.tiered_through,
-                update.segment_key,
-                error,
-            )
-            self._tasks.pop(key, None)
-            failed()
-        except Exception:
-            logger.exception("cannot start a replica at offset %d, retrying", update.tiered_through)
-            self._tasks.pop(key, None)
-            failed()
-        else:
-            self._tasks.pop(key, None)
-            done(tail)
-
-    def cancel(self, key: Hashable) -> None:
-        """Cancel the read for `key`, if there is one."""
-        task = self._tasks.pop(key, None)
-        if task is not None:
-            task.cancel()
-
-    def close(self) -> None:
-        """Cancel everything."""
-        for key in list(self._tasks):
-            self.cancel(key)
-
-
-def _log_bootstrap_failure(task: asyncio.Task[None]) -> None:
-    if not task.cancelled() and task.exception() is not None:
-        logger.critical("the bootstrap of a replica failed", exc_info=task.exception())

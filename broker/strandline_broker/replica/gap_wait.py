@@ -19,7 +19,7 @@ from __future__ import annotations
 
 import hashlib
 import logging
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 from uuid import UUID
 
 from strandline_broker.problems import Kind
@@ -70,11 +70,19 @@ class GapWaits:
             self._problems.clear(Kind.PARTITION_UNAVAILABLE, partition_id, key=_PROBLEM_KEY)
 
 
-def describe_wait(partition: Partition, unavailable: Sequence[str]) -> tuple[str, str]:
-    """Return the cause and the next step of a waiting replica's problem."""
+class WaitDescription(NamedTuple):
+    """The texts of the problem that a waiting replica reports."""
+
+    cause: str
+    next_step: str
+
+
+def describe_wait(partition: Partition, unavailable: Sequence[str]) -> WaitDescription:
+    """Describe a replica's wait. `unavailable` names the sources that have not responded."""
     first_offset = partition.log.replay_gaps[0].first_offset
-    waiting = "idempotent producers and read_committed consumers"
-    if not partition.is_leader:
+    if partition.is_leader:
+        waiting = "idempotent producers and read_committed consumers"
+    else:
         waiting = "read_committed consumers of this replica"
     cause = f"{waiting} wait for the repair of offset {first_offset}"
     remedy = "Keep the other replicas running"
@@ -86,7 +94,7 @@ def describe_wait(partition: Partition, unavailable: Sequence[str]) -> tuple[str
         f"{remedy}. To stop waiting, annotate the Cluster with {ANNOTATION_ACCEPT}={_incident(partition)}. "
         "A retried batch may then be stored twice, and consumers may pass an open transaction"
     )
-    return cause, next_step
+    return WaitDescription(cause, next_step)
 
 
 def _incident(partition: Partition) -> str:

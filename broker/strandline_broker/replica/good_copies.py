@@ -38,10 +38,13 @@ if TYPE_CHECKING:
     from strandline_broker.log.log import Log
     from strandline_broker.net.peers import PeerConnection
     from strandline_broker.replica.partition import Partition
+    from strandline_broker.wire.batch import BatchHeader
     from strandline_broker.wire.fetch import FetchedPartition
 
 logger = logging.getLogger(__name__)
 
+BUCKET: Final = -1
+"""The `broker_id` of the source that reads from the bucket."""
 _READ_BYTES: Final = 1 << 20
 _READ_TIMEOUT_S: Final = 10.0
 _BUCKET_TIMEOUT_S: Final = 60.0
@@ -77,13 +80,14 @@ class Replacement(NamedTuple):
 
 
 class Source:
-    """A copy of a partition. `broker_id` is -1 for the bucket."""
+    """A copy of a partition, on another broker or in the `BUCKET`."""
 
     def __init__(
         self, partition: Partition, broker_id: int, connect: Callable[[int], Awaitable[PeerConnection]]
     ) -> None:
         self.broker_id = broker_id
-        self.name = f"broker {broker_id}" if broker_id >= 0 else "the bucket"
+        self.is_bucket = broker_id == BUCKET
+        self.name = "the bucket" if self.is_bucket else f"broker {broker_id}"
         self.is_unavailable = False
         """Whether the last read has returned `Missing.UNAVAILABLE`."""
         self._partition = partition
@@ -104,8 +108,12 @@ class Source:
 
     async def _read(self, offset: int) -> list[bytes] | Missing:
         try:
-            async with asyncio.timeout(_READ_TIMEOUT_S if self.broker_id >= 0 else _BUCKET_TIMEOUT_S):
-                data = await (self._fetch(offset) if self.broker_id >= 0 else self._read_bucket(offset))
+            if self.is_bucket:
+                async with asyncio.timeout(_BUCKET_TIMEOUT_S):
+                    data = await self._read_bucket(offset)
+            else:
+                async with asyncio.timeout(_READ_TIMEOUT_S):
+                    data = await self._fetch(offset)
         except (RemoteCorrupt, NotRemote):
             return Missing.NO_COPY
         except (PeerError, DecodeError, RemoteError, TimeoutError) as error:
@@ -114,25 +122,26 @@ class Source:
             return Missing.UNAVAILABLE
         if isinstance(data, Missing):
             return data
-        return _verified_batches(self._partition.log, memoryview(data), offset) or Missing.NO_COPY
+        batches = _verified_batches(self._partition.log, memoryview(data), offset)
+        if not batches:
+            return Missing.NO_COPY
+        return batches
 
     async def _read_bucket(self, offset: int) -> bytes | memoryview | Missing:
         tier = self._partition.tier
         if tier is None or tier.remote is None:
             return Missing.UNAVAILABLE
-        return (
-            await tier.remote.read(offset, _READ_BYTES)
-            if offset < tier.remote.end_offset
-            else Missing.NO_COPY
-        )
+        if offset >= tier.remote.end_offset:
+            return Missing.NO_COPY
+        return await tier.remote.read(offset, _READ_BYTES)
 
     async def _fetch(self, offset: int) -> memoryview | Missing:
+        """Read from another broker. If it returns no records, decide whether it may still have a good copy."""
         partition = self._partition
-        follower = (
-            partition.leadership.followers.get(self.broker_id) if partition.leadership is not None else None
-        )
+        leadership = partition.leadership
+        follower = leadership.followers.get(self.broker_id) if leadership is not None else None
         if follower is not None and follower.log_end <= offset:
-            return Missing.NO_COPY
+            return Missing.NO_COPY  # the follower has not copied this batch
         row = await self._request(offset)
         if row is None:
             return Missing.UNAVAILABLE
@@ -145,12 +154,16 @@ class Source:
                 return Missing.UNAVAILABLE
         # A follower that has deleted its copy of tiered records redirects to the leader.
         is_deleted = not row.error_code and partition.is_leader and offset < row.high_watermark
-        return Missing.NO_COPY if is_deleted or row.error_code in _NO_COPY_ERRORS else Missing.UNAVAILABLE
+        if is_deleted or row.error_code in _NO_COPY_ERRORS:
+            return Missing.NO_COPY
+        return Missing.UNAVAILABLE
 
     async def _request(self, offset: int) -> FetchedPartition | None:
         partition = self._partition
         if self._connection is None:
             self._connection = await self._connect(self.broker_id)
+        # The current leader epoch, the last fetched epoch and the log start are -1, which means unknown.
+        entry = (partition.index, -1, offset, -1, -1, _READ_BYTES)
         body = encode_fetch_request(
             FETCH_VERSION,
             replica_id=_CONSUMER,
@@ -160,13 +173,15 @@ class Source:
             max_bytes=_READ_BYTES,
             session_id=0,
             session_epoch=_NO_SESSION,
-            topics=[(partition.topic_id, [(partition.index, -1, offset, -1, -1, _READ_BYTES)])],
+            topics=[(partition.topic_id, [entry])],
             forgotten=[],
         )
-        response = decode_fetch_response(
-            await self._connection.request(ApiKey.FETCH, FETCH_VERSION, body), FETCH_VERSION
-        )
-        return next((row for _, rows in response.topics for row in rows), None)
+        response_body = await self._connection.request(ApiKey.FETCH, FETCH_VERSION, body)
+        response = decode_fetch_response(response_body, FETCH_VERSION)
+        for _, rows in response.topics:
+            for row in rows:
+                return row
+        return None
 
 
 def _verified_batches(log: Log, data: memoryview, offset: int) -> list[bytes]:
@@ -175,19 +190,9 @@ def _verified_batches(log: Log, data: memoryview, offset: int) -> list[bytes]:
     try:
         for position, header in iter_batches(data):
             batch = data[position : position + header.size]
-            # The first batch may begin below `offset`, if the log start lies inside it.
-            continues = header.base_offset == offset or (
-                offset < header.base_offset <= log.gaps_below
-                or (not batches and header.base_offset < offset <= log.start_offset)
-            )
-            has_epoch = log.epochs.epoch_of(max(header.base_offset, offset)) in (-1, header.leader_epoch)
-            if not (
-                continues
-                and has_epoch
-                and header.magic == MAGIC
-                and header.last_offset >= offset
-                and crc_ok(batch)
-            ):
+            if not _continues_log(log, header, offset, is_first=not batches):
+                break
+            if header.magic != MAGIC or not crc_ok(batch):
                 break
             batches.append(bytes(batch))
             offset = header.next_offset
@@ -196,11 +201,26 @@ def _verified_batches(log: Log, data: memoryview, offset: int) -> list[bytes]:
     return batches
 
 
+def _continues_log(log: Log, header: BatchHeader, offset: int, *, is_first: bool) -> bool:
+    """Return whether a batch has the offsets and the leader epoch that `log` expects of the next batch at `offset`."""
+    if header.last_offset < offset:
+        return False
+    expected_epoch = log.epochs.epoch_of(max(header.base_offset, offset))
+    if expected_epoch not in (-1, header.leader_epoch):
+        return False
+    if header.base_offset > offset:
+        return header.base_offset <= log.gaps_below  # compaction may have removed the offsets in between
+    if header.base_offset < offset:
+        return is_first and offset <= log.start_offset  # the log start may lie inside the first batch
+    return True
+
+
 def restored_header(log: Log, damaged: DamagedRange, data: bytes) -> bytes | None:
     """Return the batch in `data` with a correct header, if only the fields outside its checksum are damaged."""
     if not crc_ok(memoryview(data)):
         return None
     header = read_header(data)
+    # If the batch fills the damaged offsets, only one base offset is possible. Otherwise the stored one must fit.
     last_base_offset = damaged.end_offset - header.last_offset_delta - 1
     base_offset = damaged.first_offset if damaged.first_offset == last_base_offset else header.base_offset
     epoch = log.epochs.epoch_of(max(base_offset, log.start_offset))  # no epoch is kept below the log start
@@ -218,25 +238,32 @@ async def read_replacement(damaged: DamagedRange, sources: Sequence[Source]) -> 
     names: dict[str, None] = {}
     offset = damaged.first_offset
     while offset < damaged.end_offset and sum(map(len, batches)) <= MAX_BATCH_BYTES:
-        missing = Missing.NO_COPY
-        for source in sources:
-            found = await source.read(offset)
-            if not isinstance(found, Missing):
-                break
-            if found is Missing.UNAVAILABLE:
-                missing = found
-        else:
-            return missing
-        names[source.name] = None
-        batches += [batch for batch in found if read_header(batch).base_offset < damaged.end_offset]
-        offset = read_header(found[-1]).next_offset
+        read = await _read_from_any(sources, offset)
+        if isinstance(read, Missing):
+            return read
+        names[read.sources] = None
+        batches += [batch for batch in read.batches if read_header(batch).base_offset < damaged.end_offset]
+        offset = read_header(read.batches[-1]).next_offset
     return Replacement(batches, " and ".join(names))
+
+
+async def _read_from_any(sources: Sequence[Source], offset: int) -> Replacement | Missing:
+    """Read from the first source that has a good copy. The result is NO_COPY only if every source says so."""
+    reason = Missing.NO_COPY
+    for source in sources:
+        batches = await source.read(offset)
+        if not isinstance(batches, Missing):
+            return Replacement(batches, source.name)
+        if batches is Missing.UNAVAILABLE:
+            reason = Missing.UNAVAILABLE
+    return reason
 
 
 def fitted(batches: list[bytes], damaged_data: bytes) -> bytes | None:
     """Return the batches that replace `damaged_data` exactly, or None if compaction has made the copies differ."""
     if sum(map(len, batches)) != len(damaged_data):
-        # The source may still have batches that compaction has removed here.
+        # The source may still have batches that compaction has removed here. Keep the batches that are
+        # recognizable in the damaged bytes, by either their offset and length or the rest of their header.
         batches = [
             batch
             for batch in batches
@@ -249,8 +276,8 @@ def fitted(batches: list[bytes], damaged_data: bytes) -> bytes | None:
 async def has_whole_log(source: Source, start_offset: int, end_offset: int) -> bool:
     """Return whether a source has a good copy of every batch in `[start_offset, end_offset)`."""
     while start_offset < end_offset:
-        found = await source.read(start_offset)
-        if isinstance(found, Missing):
+        batches = await source.read(start_offset)
+        if isinstance(batches, Missing):
             return False
-        start_offset = read_header(found[-1]).next_offset
+        start_offset = read_header(batches[-1]).next_offset
     return True

@@ -429,13 +429,13 @@ class IsrKeeper:
             growth = len(state.isr) - len(before.isr)
             self.shrinks += max(0, -growth)
             self.expansions += max(0, growth)
-            has_recovered = before.recovering and not state.recovering
+            ends_recovering = before.recovering and not state.recovering
             has_new_epoch = state.leader != -1 and state.leader_epoch > before.leader_epoch
             logger.info(
                 "%s-%d: %s%sISR %s in partition epoch %d",
                 slice_.topic_name,
                 index,
-                "recovered, " if has_recovered else "",
+                "recovered, " if ends_recovering else "",
                 f"new leader epoch {state.leader_epoch}, " if has_new_epoch else "",
                 list(state.isr_ids),
                 state.partition_epoch,
@@ -452,7 +452,7 @@ class IsrKeeper:
 def _requested_change(partition: Partition, leadership: Leadership, live: Live) -> PartitionState:
     """Return the state with the first change, other than of the ISR, that the partition needs, or the same state."""
     state, tier = leadership.state, partition.tier
-    if partition.has_recovered:
+    if partition.may_end_recovering:
         new = recovered(state, broker_id=partition.leader_id, leader_epoch=leadership.epoch)
         if new is not state:
             return new

@@ -53,7 +53,8 @@ class Candidacy:
 
     def successor(self, state: PartitionState) -> int | None:
         """Return the ISR member with the longest reported log, or None if no log is longer than the candidate's."""
-        successor_id, longest = None, self.own_position
+        successor_id: int | None = None
+        longest = self.own_position
         for ref in state.isr:
             position = self.positions.get(ref)
             if position is not None and position > longest:

@@ -346,7 +346,7 @@ class Partition:
         self.advance_high_watermark()
 
     @property
-    def has_recovered(self) -> bool:
+    def may_end_recovering(self) -> bool:
         """Whether the leader may clear the partition's `recovering` flag in the cluster store."""
         leadership = self.leadership
         return self.recovery is Recovery.NONE and leadership is not None and leadership.may_end_recovering
@@ -1291,7 +1291,8 @@ class PendingAppends:
 
 def _remove(queue: deque[PendingAppend], matches: Callable[[AppendWaiter], bool]) -> list[PendingAppend]:
     """Remove the appends of the matching waiters from a queue, in place, and return them."""
-    removed, kept = [], []
+    removed: list[PendingAppend] = []
+    kept: list[PendingAppend] = []
     for entry in queue:
         waiter, _, _ = entry
         if matches(waiter):

@@ -8,7 +8,7 @@ of batch headers on the leader, and never decodes records.
 from __future__ import annotations
 
 from collections import defaultdict
-from itertools import islice, takewhile
+from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from strandline_broker.errors import DecodeError, ErrorCode, KafkaError
@@ -74,13 +74,15 @@ async def estimate_records(log: Log, offsets: range, stable_offset: int, max_bat
     except KafkaError:
         return len(offsets)
     examined = len(range(start, min(count.end, stop)))
-    return len(offsets) - examined + min(count.records, examined)
+    unexamined = len(offsets) - examined
+    return unexamined + min(count.records, examined)
 
 
 async def _count_remote(remote: RemoteLog, start: int, max_batches: int) -> RecordCount:
     batches = iter_batches(await remote.read(start, _REMOTE_BYTES))
     headers = [header for _, header in islice(batches, max_batches)]
-    records = _visible_records(headers, start, await remote.aborted_transactions(start))
+    aborted = await remote.aborted_transactions(start)
+    records = _visible_records(headers, start, aborted)
     return RecordCount(records, headers[-1].next_offset if headers else start)
 
 
@@ -88,19 +90,24 @@ def _count_local(log: Log, start: int, stable_offset: int, max_batches: int) -> 
     if start >= stable_offset:
         return RecordCount(0, start)
     headers: list[BatchHeader] = []
-    end, plain = stable_offset, 0
+    end = stable_offset
+    plain_in_a_row = 0  # see `_MAX_PLAIN_BATCHES`
     try:
-        for header in takewhile(lambda batch: batch.base_offset < stable_offset, _headers(log, start)):
+        for header in _headers(log, start):
+            if header.base_offset >= stable_offset:
+                break
             headers.append(header)
-            plain = 0 if header.is_transactional or log.config.compact else plain + 1
-            if len(headers) >= max_batches or plain >= _MAX_PLAIN_BATCHES:
+            is_plain = not header.is_transactional and not log.config.compact
+            plain_in_a_row = plain_in_a_row + 1 if is_plain else 0
+            if len(headers) >= max_batches or plain_in_a_row >= _MAX_PLAIN_BATCHES:
                 end = header.next_offset
                 break
     except ColdRead:
         if sum(header.size for header in headers) < _COLD_BYTES:
-            raise
+            raise  # `Log.when_cached` loads the pages and starts the count again
         end = headers[-1].next_offset
-    aborted = log.aborted_transactions(start, end) if any(batch.is_transactional for batch in headers) else ()
+    has_transactions = any(header.is_transactional for header in headers)
+    aborted = log.aborted_transactions(start, end) if has_transactions else ()
     return RecordCount(_visible_records(headers, start, aborted), end)
 
 
@@ -113,16 +120,20 @@ def _headers(log: Log, start: int) -> Iterator[BatchHeader]:
 def _visible_records(
     headers: Iterable[BatchHeader], start: int, aborted: Sequence[AbortedTransaction]
 ) -> int:
+    """Count the records from `start` on in these batches, except for markers and aborted records."""
     # Each producer's aborted transactions, the oldest last.
     pending: dict[int, list[AbortedTransaction]] = defaultdict(list)
     for transaction in reversed(aborted):
         pending[transaction.producer_id].append(transaction)
     records = 0
     for header in headers:
-        own = pending[header.producer_id]
-        while own and own[-1].last_offset < header.base_offset:
-            own.pop()
-        is_aborted = header.is_transactional and own and own[-1].first_offset <= header.base_offset
-        if not header.is_control and not is_aborted:
-            records += max(0, min(header.record_count, header.next_offset - start))
+        aborts = pending[header.producer_id]
+        while aborts and aborts[-1].last_offset < header.base_offset:
+            aborts.pop()  # that transaction ended before this batch
+        if header.is_control:
+            continue
+        if header.is_transactional and aborts and aborts[-1].first_offset <= header.base_offset:
+            continue  # the batch belongs to an aborted transaction
+        # `start` may lie inside the first batch.
+        records += max(0, min(header.record_count, header.next_offset - start))
     return records

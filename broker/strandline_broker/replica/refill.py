@@ -7,6 +7,8 @@ includes the damage and reaches `removed_below`, so the rest of the log lacks no
     log start              damage      removed below
         |--------- from the bucket ---------|---- kept ----|
 
+`removed_below` is the offset below which the cleaner may have removed tombstones and markers.
+
 The partition keeps serving. All replacements are written first, and then swapped in together, also across a crash. A mix
 of old and new segments could have a value without its tombstone, or aborted records without their marker. The whole log
 then counts as dirty.
@@ -72,11 +74,17 @@ class Refill(SegmentSwap):
         end_offset = max([log.compaction.offsets.removed_below, *damage_ends])
         if end_offset > self._bucket_end:
             raise RemoteCorrupt("the cleaner has removed tombstones that were never uploaded")
-        if end_offset > log.active.base_offset and log.roll(log.now_ms):
-            log.sync_soon()
-        segments = log.segments[log.segment_of(log.start_offset) : log.segment_of(end_offset - 1) + 1]
-        if not damage_ends or log.cleaning is not None or segments[-1] is log.active:
-            return False
+        if end_offset > log.active.base_offset:
+            # The prefix reaches into the active segment, and only sealed segments can be replaced.
+            has_rolled = log.roll(log.now_ms)
+            if has_rolled:
+                log.sync_soon()
+        first, last = log.segment_of(log.start_offset), log.segment_of(end_offset - 1)
+        segments = log.segments[first : last + 1]
+        if not damage_ends:
+            return False  # the bucket covers none of the damage yet
+        if log.cleaning is not None or segments[-1] is log.active:
+            return False  # the cleaner or the appends are using the segments
         if segments[-1].next_offset > log.recovery_point:
             return False  # a replacement must not be more durable than the segment that it replaces
         try:
@@ -93,17 +101,18 @@ class Refill(SegmentSwap):
             for old in segments:
                 new = self._replacement(old.base_offset)
                 replacements.append(new)
-                new.size, new.next_offset = await self._write(old), old.next_offset
-            await self._in_thread(
-                partial(self._record_history, min(segments[-1].next_offset, self._bucket_end))
-            )
+                new.size = await self._write(old)
+                new.next_offset = old.next_offset
+            replaced_end = min(segments[-1].next_offset, self._bucket_end)
+            await self._in_thread(partial(self._record_history, replaced_end))
             self._raise_if_aborted()
             await drive(self._swap(segments, replacements, log.compaction.count_removal), self._executor)
             log.sync_soon()
         finally:
             # `_running` withdraws the replacements of a swap that has begun.
             if not log.failed and not self._pending:
-                paths = [path for new in replacements if new.suffix == CLEANED_SUFFIX for path in new.paths()]
+                unused = [new for new in replacements if new.suffix == CLEANED_SUFFIX]
+                paths = [path for new in unused for path in new.paths()]
                 log.changes.add(partial(remove_files, log, paths), background=True)
 
     async def _in_thread(self, job: Callable[[], T]) -> T:
@@ -123,28 +132,38 @@ class Refill(SegmentSwap):
         log = self.log
         await log.changes.wait()  # an earlier attempt may still be removing its files
         writer = await self._in_thread(partial(_SegmentWriter, log, old.base_offset, self._pending_aborts))
-        offset, end_offset = max(old.base_offset, log.start_offset), min(old.next_offset, self._bucket_end)
+        offset = max(old.base_offset, log.start_offset)
+        end_offset = min(old.next_offset, self._bucket_end)
         while offset < end_offset:
-            aborted = await self._remote.aborted_transactions(offset)
-            batches = await self._source.read(offset)
-            if isinstance(batches, Missing):
-                error = RemoteCorrupt if batches is Missing.NO_COPY else RemoteUnavailable
-                raise error(f"offset {offset} cannot be read from the bucket")
-            if aborted != await self._remote.aborted_transactions(offset):
-                raise RemoteUnavailable(f"the object of offset {offset} was replaced during the repair")
-            await self._in_thread(partial(writer.add_from_bucket, batches, aborted, end_offset))
-            offset = read_header(batches[-1]).next_offset
+            offset = await self._copy_from_bucket(writer, offset, end_offset)
         self._raise_if_aborted()
         if end_offset < old.next_offset:
             # The cleaner has merged the segment with records that are not uploaded yet.
-            aborted = log.aborted_transactions(end_offset, old.next_offset)
-            aborted = [entry for entry in aborted if entry.last_offset < old.next_offset]
-            positions = range(old.position_of(end_offset), old.size)
-            await self._in_thread(partial(writer.add_from_file, old.file, positions, aborted))
-            if writer.end_offset < old.next_offset:
-                raise RemoteCorrupt(f"the records from offset {end_offset} on were never uploaded")
+            await self._copy_from_segment(writer, old, end_offset)
         last_epoch = log.epochs.epoch_of(old.next_offset - 1)
         return await self._in_thread(partial(writer.finish, old.next_offset, last_epoch))
+
+    async def _copy_from_bucket(self, writer: _SegmentWriter, offset: int, end_offset: int) -> int:
+        """Copy one read's batches from `offset` on, but none from `end_offset` on. Return the offset after that read."""
+        aborted = await self._remote.aborted_transactions(offset)
+        batches = await self._source.read(offset)
+        if isinstance(batches, Missing):
+            error_type = RemoteCorrupt if batches is Missing.NO_COPY else RemoteUnavailable
+            raise error_type(f"offset {offset} cannot be read from the bucket")
+        aborted_afterwards = await self._remote.aborted_transactions(offset)
+        if aborted != aborted_afterwards:
+            raise RemoteUnavailable(f"the object of offset {offset} was replaced during the repair")
+        await self._in_thread(partial(writer.add_from_bucket, batches, aborted, end_offset))
+        return read_header(batches[-1]).next_offset
+
+    async def _copy_from_segment(self, writer: _SegmentWriter, old: Segment, offset: int) -> None:
+        """Copy the old segment's own batches from `offset` on."""
+        overlapping = self.log.aborted_transactions(offset, old.next_offset)
+        aborted = [entry for entry in overlapping if entry.last_offset < old.next_offset]
+        positions = range(old.position_of(offset), old.size)
+        await self._in_thread(partial(writer.add_from_file, old.file, positions, aborted))
+        if writer.end_offset < old.next_offset:
+            raise RemoteCorrupt(f"the records from offset {offset} on were never uploaded")
 
 
 class _SegmentWriter:
@@ -190,6 +209,7 @@ class _SegmentWriter:
             ranges = aborted_ranges.get(header.producer_id, []) if is_in_transaction else []
             is_aborted = any(header.base_offset in offsets for offsets in ranges)
             self._append(empty_batch(header) if is_aborted else batch)
+            # The transaction's index entry belongs to the segment with its marker, unless that marker was emptied.
             ended = self._pending_aborts.pop(header.base_offset, None)
             if ended is not None and header.is_control and header.record_count:
                 self._segment.index_for_transactions().add([ended])
@@ -221,8 +241,7 @@ class _SegmentWriter:
             )
         for file in segment.seal():
             file.datasync()
-        if segment.has_unwritten_index or (
-            segment.transactions is not None and segment.transactions.write_failed
-        ):
+        lacks_transaction_index = segment.transactions is not None and segment.transactions.write_failed
+        if segment.has_unwritten_index or lacks_transaction_index:
             raise DiskError(errno.ENOSPC, "cannot write the indexes", segment.path)
         return segment.size

@@ -25,7 +25,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import OrderedDict
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.limits import RateLimitedLog
@@ -49,7 +49,13 @@ MAX_CACHED_BYTES = 32 << 20
 CACHE_TTL_S = 10.0
 FAILURE_TIMEOUT_S = 30.0
 
-_Key = tuple["Partition", int, int]
+
+class _Key(NamedTuple):
+    """Identifies a read. Fetches with the same key share the read and its result."""
+
+    partition: Partition
+    offset: int
+    max_bytes: int
 
 
 class RemoteWaiter(Protocol):
@@ -71,10 +77,12 @@ class RemoteRead:
     def __init__(self, key: _Key) -> None:
         self.key = key
         self.started = False
+        """Whether the read has left the queue."""
         self.data: bytes | memoryview | None = None
         self.aborted: list[AbortedTransaction] = []
         self.error: KafkaError | None = None
         self.ended_at = 0.0
+        """The monotonic time at which the result was cached."""
         self.task: asyncio.Task[None] | None = None
         self.waiters: dict[RemoteWaiter, None] = {}
 
@@ -96,10 +104,13 @@ class RemoteReads:
         self._slots = asyncio.Semaphore(concurrency)
         self._max_open = concurrency + max_waiting
         self._max_cached_bytes = max_cached_bytes
+        # The queued and running reads, and the sum of their `max_bytes`.
         self._open: dict[_Key, RemoteRead] = {}
         self._open_bytes = 0
+        # The finished reads, oldest first.
         self._cached: OrderedDict[_Key, RemoteRead] = OrderedDict()
         self._cached_bytes = 0
+        # The time of the first failure since the bucket last responded.
         self._failing_since: float | None = None
         # Consumers retry constantly, so limit the log rate.
         self._log = RateLimitedLog(logger, clock.monotonic, burst=3, lines_per_s=1 / 60)
@@ -111,10 +122,9 @@ class RemoteReads:
     @property
     def is_failing(self) -> bool:
         """Whether reads have been failing for long enough that clients should receive an error."""
-        return (
-            self._failing_since is not None
-            and self._clock.monotonic() - self._failing_since > FAILURE_TIMEOUT_S
-        )
+        if self._failing_since is None:
+            return False
+        return self._clock.monotonic() - self._failing_since > FAILURE_TIMEOUT_S
 
     def has_room(self, max_bytes: int) -> bool:
         """Whether a further result fits beside the cached and expected ones. A quarter is left for fetches' first reads."""
@@ -131,14 +141,18 @@ class RemoteReads:
         self, partition: Partition, remote: RemoteLog, offset: int, max_bytes: int, *, may_start: bool
     ) -> RemoteRead | None:
         """Return the cached or running read for these records, or start one. Return None if none can be started now."""
-        key = (partition, offset, max(0, min(max_bytes, MAX_READ_BYTES)))
-        read = self._cached.get(key) or self._open.get(key)
-        if read is not None or not may_start or len(self._open) >= self._max_open:
-            return read
-        read = self._open[key] = RemoteRead(key)
-        self._open_bytes += key[2]
+        key = _Key(partition, offset, max(0, min(max_bytes, MAX_READ_BYTES)))
+        if key in self._cached:
+            return self._cached[key]
+        if key in self._open:
+            return self._open[key]
+        if not may_start or len(self._open) >= self._max_open:
+            return None
+        read = RemoteRead(key)
+        self._open[key] = read
+        self._open_bytes += key.max_bytes
         read.task = self._loop.create_task(self._run(read, remote))
-        read.task.add_done_callback(_report)
+        read.task.add_done_callback(_log_task_failure)
         return read
 
     def consume(self, read: RemoteRead) -> None:
@@ -163,15 +177,7 @@ class RemoteReads:
                 aborted = await remote.aborted_transactions(offset)
         except NotRemote as error:
             self._failing_since = None
-            read.error = KafkaError(ErrorCode.OFFSET_OUT_OF_RANGE, str(error))
-            # The manifest's log start rises before the local one, which waits for the manifest's confirmation.
-            is_expired = offset < remote.log_start
-            if partition.tier is not None and partition.tier.holds(offset) and not is_expired:
-                text = (
-                    f"{partition!r}: offset {offset} is neither on the local disk nor in the bucket: {error}"
-                )
-                self._log.log(logging.ERROR, "nowhere", text)
-                read.error = KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, str(error))
+            read.error = self._error_for_absent_offset(read.key, remote, error)
         except RemoteLost as error:
             # The archiver has already logged the loss.
             code = ErrorCode.OFFSET_OUT_OF_RANGE if error.is_first else ErrorCode.CORRUPT_MESSAGE
@@ -184,12 +190,12 @@ class RemoteReads:
             self._log.log(logging.ERROR, "corrupt", f"{partition!r}: {error}")
             read.error = KafkaError(ErrorCode.CORRUPT_MESSAGE, str(error))
         except RemoteError as error:
-            self._failed(read, error)
+            self._drop_failed(read, error)
             return
         except Exception as error:
             # Remove the failed read, or the next fetch for these records would wait for it forever.
             logger.exception("%r: reading offset %d from the bucket failed", partition, offset)
-            self._failed(read, error)
+            self._drop_failed(read, error)
             return
         else:
             self._failing_since = None
@@ -203,19 +209,34 @@ class RemoteReads:
         for waiter in list(read.waiters):
             waiter.data_arrived(0)
 
-    def _finish(self, read: RemoteRead) -> None:
-        if self._open.pop(read.key, None) is not None:
-            self._open_bytes -= read.key[2]
+    def _error_for_absent_offset(self, key: _Key, remote: RemoteLog, error: NotRemote) -> KafkaError:
+        """Return the error for an offset that is not in the manifest. Log it if the bucket should have that offset."""
+        partition, offset = key.partition, key.offset
+        # The manifest's log start rises before the local one, which waits for the manifest's confirmation.
+        is_expired = offset < remote.log_start
+        if is_expired or partition.tier is None or not partition.tier.holds(offset):
+            return KafkaError(ErrorCode.OFFSET_OUT_OF_RANGE, str(error))
+        text = f"{partition!r}: offset {offset} is neither on the local disk nor in the bucket: {error}"
+        self._log.log(logging.ERROR, "nowhere", text)
+        return KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, str(error))
 
-    def _failed(self, read: RemoteRead, error: Exception) -> None:
+    def _finish(self, read: RemoteRead) -> None:
+        """Stop counting a read as queued or running."""
+        if self._open.pop(read.key, None) is not None:
+            self._open_bytes -= read.key.max_bytes
+
+    def _drop_failed(self, read: RemoteRead, error: Exception) -> None:
         """Drop a failed read without waking its waiters. They wait until their timeout, and the next fetch retries."""
         self.failures += 1
         self._finish(read)
         if self._failing_since is None:
             self._failing_since = self._clock.monotonic()
-            logger.warning("%r: cannot read offset %d from the bucket: %s", read.key[0], read.key[1], error)
+            logger.warning(
+                "%r: cannot read offset %d from the bucket: %s", read.key.partition, read.key.offset, error
+            )
 
     def _cache(self, read: RemoteRead) -> None:
+        """Cache a result, and evict older ones that have expired or no longer fit. The newest result always stays."""
         now = self._clock.monotonic()
         read.ended_at = now
         self._cached[read.key] = read
@@ -245,6 +266,6 @@ class RemoteReads:
         self._cached_bytes = self._open_bytes = 0
 
 
-def _report(task: asyncio.Task[None]) -> None:
+def _log_task_failure(task: asyncio.Task[None]) -> None:
     if not task.cancelled() and task.exception() is not None:
         logger.critical("a read from the bucket failed unexpectedly", exc_info=task.exception())

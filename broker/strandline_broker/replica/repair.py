@@ -25,7 +25,7 @@ import contextlib
 import logging
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 from uuid import UUID
 
 from strandline_broker.errors import KafkaError
@@ -38,6 +38,7 @@ from strandline_broker.log.verify import verify_range, verify_segment
 from strandline_broker.problems import Kind, Tier
 from strandline_broker.replica.gap_wait import GapWaits, describe_wait
 from strandline_broker.replica.good_copies import (
+    BUCKET,
     Missing,
     Source,
     fitted,
@@ -90,7 +91,9 @@ class _Attempts:
     """The failed attempts to repair one log."""
 
     retry_at: float = 0.0
+    """The loop time of the next attempt."""
     delay_s: float = RETRY_FIRST_S
+    """The delay after the next attempt. It doubles each time."""
     without_copy: dict[DamagedRange, int] = field(default_factory=dict)
     """The number of consecutive attempts in which no source had a good copy."""
     partition_id: PartitionId | None = None
@@ -98,6 +101,7 @@ class _Attempts:
     refill_at: float = 0.0
     """The earliest time of the next refill."""
     refill_problem: str = ""
+    """Why the last refill has failed, or empty."""
     has_found_copy: bool = False
     """Whether the last attempt has found a good copy. It may then have read the whole log."""
 
@@ -105,6 +109,13 @@ class _Attempts:
     def lost(self) -> list[DamagedRange]:
         """The ranges of which no good copy exists."""
         return [damaged for damaged, count in self.without_copy.items() if count >= ATTEMPTS_UNTIL_LOST]
+
+
+class _StoredState(NamedTuple):
+    """A partition's state, and the PartitionSet to which it belongs."""
+
+    partition_set: PartitionSet
+    state: PartitionState
 
 
 class Repairs(DamageWatcher):
@@ -132,6 +143,7 @@ class Repairs(DamageWatcher):
         self._wake = asyncio.Event()
         # Segments by their log and base offset, with the earliest time of their next verification.
         self._suspected: dict[tuple[Log, int], float] = {}
+        # The segments that were verified within the last `RECHECK_S`, with the time of that verification.
         self._verified_at: dict[tuple[Log, int], float] = {}
         self._damaged: dict[Log, _Attempts] = {}
         self._repeated_reads = RepeatedReads(executor, self._wake.set)
@@ -144,9 +156,11 @@ class Repairs(DamageWatcher):
     def damage_suspected(self, log: Log, offset: int) -> None:
         """See `DamageWatcher`."""
         key = (log, log.segments[log.segment_of(offset)].base_offset)
-        if key not in self._suspected and len(self._suspected) < _MAX_SUSPECTED:
-            self._suspected[key] = self._verified_at.get(key, -RECHECK_S) + RECHECK_S
-            self._wake.set()
+        if key in self._suspected or len(self._suspected) >= _MAX_SUSPECTED:
+            return
+        verified_at = self._verified_at.get(key)
+        self._suspected[key] = 0.0 if verified_at is None else verified_at + RECHECK_S
+        self._wake.set()
 
     def damage_changed(self, log: Log) -> None:
         """See `DamageWatcher`."""
@@ -156,7 +170,8 @@ class Repairs(DamageWatcher):
     def repaired(self, log: Log, what: str) -> None:
         """See `DamageWatcher`."""
         logger.warning("%s: repaired %s", log.directory, what)
-        if (partition := self._replicas.partition_of(log)) is not None:
+        partition = self._replicas.partition_of(log)
+        if partition is not None:
             self._problems.record_repair(
                 _id_of(partition), Tier.VOLUME, f"{what} on broker {self._broker_id}"
             )
@@ -166,23 +181,36 @@ class Repairs(DamageWatcher):
         while True:
             self._wake.clear()
             await self._repeated_reads.check_if_due()
-            now = self._loop.time()
-            self._verified_at = {key: at for key, at in self._verified_at.items() if now < at + RECHECK_S}
-            for key in [key for key, due_at in self._suspected.items() if due_at <= now]:
-                del self._suspected[key]
-                await self._verify(*key)
-                self._verified_at[key] = self._loop.time()
-            for log, attempts in list(self._damaged.items()):
-                if attempts.retry_at <= self._loop.time():
-                    attempts.retry_at = self._loop.time() + attempts.delay_s
-                    attempts.delay_s = min(2 * attempts.delay_s, RETRY_MAX_S)
-                    await self._repair_log(log, attempts)
-            due = [*self._suspected.values(), *(attempts.retry_at for attempts in self._damaged.values())]
-            if (check_at := self._repeated_reads.due_at) is not None:
-                due.append(check_at)
+            await self._verify_due_segments()
+            await self._repair_due_logs()
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout_at(min(due) + 0.001 if due else None):
+                async with asyncio.timeout_at(self._next_work_at()):
                     await self._wake.wait()
+
+    async def _verify_due_segments(self) -> None:
+        now = self._loop.time()
+        self._verified_at = {key: at for key, at in self._verified_at.items() if now < at + RECHECK_S}
+        due = [key for key, due_at in self._suspected.items() if due_at <= now]
+        for log, base_offset in due:
+            del self._suspected[log, base_offset]
+            await self._verify(log, base_offset)
+            self._verified_at[log, base_offset] = self._loop.time()
+
+    async def _repair_due_logs(self) -> None:
+        for log, attempts in list(self._damaged.items()):
+            if attempts.retry_at <= self._loop.time():
+                attempts.retry_at = self._loop.time() + attempts.delay_s
+                attempts.delay_s = min(2 * attempts.delay_s, RETRY_MAX_S)
+                await self._repair_log(log, attempts)
+
+    def _next_work_at(self) -> float | None:
+        """Return a loop time just after the next verification, repair or check is due, or None if none is pending."""
+        times = list(self._suspected.values())
+        times.extend(attempts.retry_at for attempts in self._damaged.values())
+        check_at = self._repeated_reads.due_at
+        if check_at is not None:
+            times.append(check_at)
+        return min(times) + 0.001 if times else None
 
     async def _verify(self, log: Log, offset: int) -> None:
         if not log.failed:
@@ -192,23 +220,28 @@ class Repairs(DamageWatcher):
                 logger.error("%s: cannot verify the segment of offset %d: %s", log.directory, offset, error)
 
     async def _repair_log(self, log: Log, attempts: _Attempts) -> None:
+        """Try once to repair a log, and report what remains. Stop tracking a log that is intact or closed."""
         partition = self._replicas.partition_of(log)
+        if partition is None:
+            self._stop_tracking(log, attempts)
+            return
         unavailable: list[str] = []
-        if partition is not None:
-            if not log.failed:
-                unavailable = await self._attempt(partition, attempts)
-            self._gap_waits.update(partition, attempts.lost, unavailable)
-            partition.note_producers_changed()
-        if partition is not None and log.damage:
+        if not log.failed:
+            unavailable = await self._attempt(partition, attempts)
+        self._gap_waits.update(partition, attempts.lost, unavailable)
+        partition.note_producers_changed()
+        if log.damage:
             if log.awaits_repair and not attempts.has_found_copy:
                 attempts.retry_at = min(attempts.retry_at, self._loop.time() + WAITING_RETRY_MAX_S)
             self._report(partition, attempts, unavailable)
-            return
-        if partition is not None and log.replay_gaps and not log.failed:
+        elif log.replay_gaps and not log.failed:
             attempts.partition_id = _id_of(partition)
             cause = "the producer state is incomplete, because the log cannot be replayed"
             self._problems.report(Kind.REPLICA_DAMAGED, cause, attempts.partition_id)
-            return
+        else:
+            self._stop_tracking(log, attempts)
+
+    def _stop_tracking(self, log: Log, attempts: _Attempts) -> None:
         del self._damaged[log]
         if attempts.partition_id is not None:
             self._problems.clear(Kind.REPLICA_DAMAGED, attempts.partition_id)
@@ -236,19 +269,25 @@ class Repairs(DamageWatcher):
 
     def _sources(self, partition: Partition) -> list[Source]:
         """Return the other replicas, in-sync ones first. A follower reaches the bucket through its leader."""
-        found = self._state_of(partition)
-        state = found[1] if found is not None else None
-        others = (
-            sorted(state.replicas, key=lambda other: other not in state.isr_ids) if state is not None else []
-        )
+        broker_ids: list[int] = []
+        stored = self._state_of(partition)
+        if stored is not None:
+            isr_ids = stored.state.isr_ids
+            broker_ids = sorted(stored.state.replicas, key=lambda broker_id: broker_id not in isr_ids)
         if partition.is_leader and partition.tier is not None:
-            others.append(-1)
-        return [Source(partition, other, self._connect) for other in others if other != self._broker_id]
+            broker_ids.append(BUCKET)
+        return [
+            Source(partition, broker_id, self._connect)
+            for broker_id in broker_ids
+            if broker_id != self._broker_id
+        ]
 
-    def _state_of(self, partition: Partition) -> tuple[PartitionSet, PartitionState] | None:
+    def _state_of(self, partition: Partition) -> _StoredState | None:
         topic = self._view.visible_or_hidden(UUID(bytes=partition.topic_id))
         slice_ = topic.partition_set(partition.index) if topic is not None else None
-        return (slice_, slice_.partition(partition.index)) if slice_ is not None else None
+        if slice_ is None:
+            return None
+        return _StoredState(slice_, slice_.partition(partition.index))
 
     async def _repair_range(
         self,
@@ -264,41 +303,58 @@ class Repairs(DamageWatcher):
         data = b""  # no batches fit a range that is empty or too large for memory
         if 0 < size <= MAX_BATCH_BYTES:
             data = await self._loop.run_in_executor(self._executor, segment.file.pread, size, damaged.start)
-        if (batch := restored_header(log, damaged, data)) is not None:
+        batch = restored_header(log, damaged, data)
+        if batch is not None:
             await self._patch(log, segment, damaged, batch, "its own records")
             return
         # If the log start lies inside a batch, a source returns that batch only for an offset from the log start on.
         first_offset = max(damaged.first_offset, min(log.start_offset, damaged.end_offset - 1))
         wanted = damaged._replace(first_offset=first_offset)
-        found = await read_replacement(wanted, sources)
-        # If compaction has changed the first source's copy, another source may still match.
-        for first in range(1, len(sources) + 1):
-            if isinstance(found, Missing):
-                break
+        replacement = await read_replacement(wanted, sources)
+        tried_sources = 0
+        while not isinstance(replacement, Missing) and tried_sources < len(sources):
             attempts.has_found_copy = True
-            if (batches := fitted(found.batches, data)) is not None:
-                await self._patch(log, segment, damaged, batches, found.sources)
+            tried_sources += 1
+            batches = fitted(replacement.batches, data)
+            if batches is not None:
+                await self._patch(log, segment, damaged, batches, replacement.sources)
                 return
-            if first == len(sources):
-                if log.config.compact and sources[-1].broker_id < 0 and partition.isr_size == 1:
-                    await self._refill(partition, damaged, sources[-1], attempts)
-                elif any(source.broker_id >= 0 for source in sources):
-                    await self._copy_again(partition, damaged, sources)
-                else:
-                    await self._leave_to_bucket(partition, segment, damaged)
+            if tried_sources == len(sources):
+                await self._repair_without_patch(partition, segment, damaged, sources, attempts)
                 return
-            found = await read_replacement(wanted, sources[first:] + sources[:first])
+            # Compaction has changed this copy, but another may still match. Read again, with the next source first.
+            replacement = await read_replacement(wanted, sources[tried_sources:] + sources[:tried_sources])
+
+        # No source has returned a copy.
         if _is_current(log, segment, damaged) and _is_uncommitted(partition, damaged):
             self._drop_uncommitted(partition, damaged)
-        elif found is Missing.NO_COPY and partition.is_leader:
+        elif replacement is Missing.NO_COPY and partition.is_leader:
             attempts.without_copy[damaged] = failures + 1
             if failures + 1 == ATTEMPTS_UNTIL_LOST:
                 logger.error("%r: %s are damaged, and no good copy exists", partition, damaged.records)
                 self._problems.record_loss(_id_of(partition), Tier.VOLUME, damaged.records)
 
+    async def _repair_without_patch(
+        self,
+        partition: Partition,
+        segment: Segment,
+        damaged: DamagedRange,
+        sources: list[Source],
+        attempts: _Attempts,
+    ) -> None:
+        """Repair a range whose good copies all have another size: the last three rows of the module's table."""
+        last_source = sources[-1]
+        if partition.log.config.compact and last_source.is_bucket and partition.isr_size == 1:
+            await self._refill(partition, damaged, last_source, attempts)
+        elif any(not source.is_bucket for source in sources):
+            await self._copy_again(partition, damaged, sources)
+        else:
+            await self._leave_to_bucket(partition, segment, damaged)
+
     async def _patch(
         self, log: Log, segment: Segment, damaged: DamagedRange, batches: bytes, source: str
     ) -> None:
+        """Write good batches over a damaged range, and update what was derived from the damaged bytes."""
         if not _is_current(log, segment, damaged):
             return
         segment.patch(damaged, batches)
@@ -306,22 +362,21 @@ class Repairs(DamageWatcher):
         self.repaired(log, f"{damaged.records} from {source}")
         # A replay may have skipped the range or read its damaged header, and the indexes may lack its batches.
         has_producers = any(header.producer_id >= 0 for _, header in iter_batches(batches))
-        if (
-            segment.was_replayed
-            and not log.staged
-            and (has_producers or log.replay_gaps or log.first_unstable_offset != ALL_SETTLED)
-        ):
-            self._replay(log, damaged.first_offset)
-        await verify_range(
-            log, 0 if has_producers else segment.base_offset, segment.next_offset, self._executor
+        may_affect_producers = (
+            has_producers or bool(log.replay_gaps) or log.first_unstable_offset != ALL_SETTLED
         )
+        if segment.was_replayed and not log.staged and may_affect_producers:
+            self._replay(log, damaged.first_offset)
+        verify_from = 0 if has_producers else segment.base_offset
+        await verify_range(log, verify_from, segment.next_offset, self._executor)
 
     def _replay(self, log: Log, offset: int) -> None:
         """Derive the producer state again from `offset` on. Raises DiskError, which leaves a replay gap."""
         try:
             log.replay_producers(offset, self._replicas.high_watermark_of(log))
         finally:
-            if (partition := self._replicas.partition_of(log)) is not None:
+            partition = self._replicas.partition_of(log)
+            if partition is not None:
                 partition.note_producers_changed()
 
     def _drop_uncommitted(self, partition: Partition, damaged: DamagedRange) -> None:
@@ -335,7 +390,10 @@ class Repairs(DamageWatcher):
     async def _leave_to_bucket(self, partition: Partition, segment: Segment, damaged: DamagedRange) -> None:
         """Offload a damaged segment early, as local retention would. Raises KafkaError."""
         log = partition.log
-        if _is_current(log, segment, damaged) and offload_through(log, segment, partition.high_watermark):
+        if not _is_current(log, segment, damaged):
+            return
+        is_offloading = offload_through(log, segment, partition.high_watermark)
+        if is_offloading:
             await log.wait_for_changes()
             if log.start_offset >= damaged.end_offset:
                 self.repaired(log, f"{damaged.records} by leaving them to the bucket")
@@ -344,10 +402,11 @@ class Repairs(DamageWatcher):
         self, partition: Partition, damaged: DamagedRange, bucket: Source, attempts: _Attempts
     ) -> None:
         """Replace the beginning of a compacted log with the bucket's copy. Raises OSError, KafkaError."""
-        log, remote = partition.log, partition.tier.remote if partition.tier is not None else None
+        log = partition.log
+        remote = partition.tier.remote if partition.tier is not None else None
         if remote is None or log.failed or self._loop.time() < attempts.refill_at:
             return
-        replayed = [other.first_offset for segment, other in log.damage if segment.was_replayed]
+        replayed_offsets = [other.first_offset for segment, other in log.damage if segment.was_replayed]
         try:
             is_repaired = await Refill(log, remote, bucket, self._executor).run()
         except (RemoteError, CorruptBatch, OSError) as error:
@@ -359,40 +418,41 @@ class Repairs(DamageWatcher):
         if is_repaired:
             attempts.refill_problem = ""
             self.repaired(log, f"{damaged.records} from {bucket.name}")
-            if replayed and not (log.staged or log.failed):
-                self._replay(log, min(replayed))
+            if replayed_offsets and not log.staged and not log.failed:
+                self._replay(log, min(replayed_offsets))
 
     async def _copy_again(self, partition: Partition, damaged: DamagedRange, sources: list[Source]) -> None:
         """Discard the log, once an in-sync replica has proved to have a good copy of all of it."""
         log = partition.log
         for source in sources:
             if self._without_own_replica(partition, source.broker_id) is None:
-                continue
+                continue  # the source is not in sync, or this replica must keep its log for now
             end_offset = max(partition.high_watermark, damaged.end_offset)
-            if await has_whole_log(source, log.start_offset, end_offset):
-                if await self._replicas.discard(
-                    partition, partial(self._leave_isr, partition, source.broker_id)
-                ):
-                    self.repaired(log, f"{damaged.records} by copying the partition again")
-                return
+            is_complete = await has_whole_log(source, log.start_offset, end_offset)
+            if not is_complete:
+                continue
+            leave_isr = partial(self._leave_isr, partition, source.broker_id)
+            is_discarded = await self._replicas.discard(partition, leave_isr)
+            if is_discarded:
+                self.repaired(log, f"{damaged.records} by copying the partition again")
+            return
 
-    def _without_own_replica(
-        self, partition: Partition, source_id: int
-    ) -> tuple[PartitionSet, PartitionState] | None:
+    def _without_own_replica(self, partition: Partition, source_id: int) -> _StoredState | None:
         """Return the state in which this replica is not eligible, or None if it must keep its log for now.
 
         A follower waits for a full ISR, so that one replica is copied at a time. The new epoch fences the fetches that
         still report the old log.
         """
-        found = self._state_of(partition)
-        if found is None:
+        stored = self._state_of(partition)
+        if stored is None:
             return None
-        slice_, state = found
-        is_leader, is_member = state.leader == self._broker_id, self._broker_id in state.isr_ids
-        is_next = is_leader or not is_member or len(state.isr) == len(state.replicas)
-        if source_id not in state.isr_ids or state.leader < 0 or not is_next:
+        slice_, state = stored
+        if source_id not in state.isr_ids or state.leader < 0:
             return None
-        return slice_, disqualify(state, self._broker_id, min_isr=slice_.min_insync_replicas)
+        is_in_sync_follower = state.leader != self._broker_id and self._broker_id in state.isr_ids
+        if is_in_sync_follower and len(state.isr) != len(state.replicas):
+            return None
+        return _StoredState(slice_, disqualify(state, self._broker_id, min_isr=slice_.min_insync_replicas))
 
     async def _leave_isr(self, partition: Partition, source_id: int) -> bool:
         """Return whether the store has confirmed that this replica is in neither the ISR nor the ELR."""
@@ -412,10 +472,11 @@ class Repairs(DamageWatcher):
         return True
 
     def _report(self, partition: Partition, attempts: _Attempts, unavailable: list[str]) -> None:
+        """Report the remaining damage as a problem, and drop the counts of the ranges that are no longer damaged."""
         ranges = [damaged for _, damaged in partition.log.damage]
         attempts.without_copy = {key: count for key, count in attempts.without_copy.items() if key in ranges}
         lost = attempts.lost
-        first = (lost or ranges)[0]
+        first = lost[0] if lost else ranges[0]
         cause, next_step = f"{first.records} are damaged ({first.reason})", ""
         if lost:
             cause += ", and no good copy exists"
@@ -454,8 +515,8 @@ def _is_uncommitted(partition: Partition, damaged: DamagedRange) -> bool:
     leadership = partition.leadership
     if leadership is None or damaged.first_offset < partition.high_watermark:
         return False
-    return any(
-        follower.log_end <= damaged.first_offset
-        and (follower.broker_id, follower.generation) in leadership.state.isr
-        for follower in leadership.followers.values()
-    )
+    for follower in leadership.followers.values():
+        is_in_sync = (follower.broker_id, follower.generation) in leadership.state.isr
+        if is_in_sync and follower.log_end <= damaged.first_offset:
+            return True
+    return False

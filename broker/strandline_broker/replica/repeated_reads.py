@@ -40,6 +40,7 @@ class RepeatedReads:
         self._wake = wake
         self._loop = asyncio.get_running_loop()
         # For each log directory and offset: when the last counted fetch arrived, and the number of repeats until then.
+        # These are plain tuples, because `note` runs on the fetch path.
         self._fetches: dict[tuple[str, int], tuple[float, int]] = {}
         # The fetch with the most repeats since the last check. A blocked consumer soon outranks the healthy ones.
         self._candidate: tuple[Log, int] | None = None
@@ -59,18 +60,22 @@ class RepeatedReads:
             if len(self._fetches) >= _MAX_TRACKED:
                 self._fetches.clear()
             self._fetches[key] = (now, 0)
-        elif now >= last[0] + REPEAT_AFTER_S:
-            repeats = last[1] + 1
-            self._fetches[key] = (now, repeats)
-            if repeats > self._candidate_repeats:
-                self._candidate, self._candidate_repeats = (log, offset), repeats
-                self._wake()
+            return
+        counted_at, repeats = last
+        if now < counted_at + REPEAT_AFTER_S:
+            return
+        repeats += 1
+        self._fetches[key] = (now, repeats)
+        if repeats > self._candidate_repeats:
+            self._candidate, self._candidate_repeats = (log, offset), repeats
+            self._wake()
 
     async def check_if_due(self) -> None:
         """Verify the batches of the most repeated fetch, and report any damage to their log."""
         if self._candidate is None or self._loop.time() < self._next_check_at:
             return
-        (log, offset), self._candidate, self._candidate_repeats = self._candidate, None, 0
+        log, offset = self._candidate
+        self._candidate, self._candidate_repeats = None, 0
         self._fetches.pop((log.directory, offset), None)
         if log.failed:
             return
@@ -82,7 +87,8 @@ class RepeatedReads:
             return segment.file, position, segment.size
 
         try:
-            await self._loop.run_in_executor(self._executor, _verify, *await log.when_cached(locate))
+            file, start, end = await log.when_cached(locate)
+            await self._loop.run_in_executor(self._executor, _verify, file, start, end)
         except (CorruptBatch, KafkaError, OSError) as error:
             logger.info("%s: a consumer keeps fetching offset %d: %s", log.directory, offset, error)
             if not log.failed:

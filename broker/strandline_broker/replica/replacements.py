@@ -82,4 +82,7 @@ def encode(partitions: Iterable[PartitionId]) -> bytes:
 def decode(data: bytes) -> set[PartitionId]:
     """Return the partitions in the file. Raises `MALFORMED`."""
     topics = orjson.loads(verified(data))["topics"]
-    return {(UUID(topic_id), int(index)) for topic_id, indexes in topics.items() for index in indexes}
+    partitions: set[PartitionId] = set()
+    for topic_id, indexes in topics.items():
+        partitions.update((UUID(topic_id), int(index)) for index in indexes)
+    return partitions

@@ -35,12 +35,12 @@ class Skips:
     __slots__ = ("_ends", "_resumptions")
 
     def __init__(self) -> None:
-        self._ends: dict[int, int] = {}
+        self._ends: dict[int, int] = {}  # the end of each skip, the most recently noted one last
         self._resumptions: dict[int, _Resumption] = {}
 
     def add(self, fetch_offset: int, log_start: int, now: float) -> None:
         """Note a fetch below the log start."""
-        self._ends.pop(fetch_offset, None)
+        self._ends.pop(fetch_offset, None)  # so that the skip moves to the end of the order
         self._ends[fetch_offset] = log_start
         earlier = self._resumptions.get(fetch_offset)
         if earlier is not None and now > earlier.at + SHARED_RESUMPTION_S:
@@ -62,7 +62,8 @@ class Skips:
 
     def first_from(self, offset: int) -> tuple[int, int]:
         """Return the start and the end of the first skip that starts at or after `offset`, or (-1, -1)."""
-        return min((skip for skip in self._ends.items() if skip[0] >= offset), default=(-1, -1))
+        later_skips = [(start, end) for start, end in self._ends.items() if start >= offset]
+        return min(later_skips, default=(-1, -1))
 
     def jump_after(self, skip_start: int) -> range:
         """Return the offsets of the jump that follows a skip. The range is empty if there was none."""

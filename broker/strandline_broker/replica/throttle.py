@@ -51,8 +51,10 @@ class TokenBucket:
         """Change the rate. A new limit starts with a full bucket, and an existing debt is repaid at the new rate."""
         if rate == self.rate:
             return
-        if self.rate is None or rate is None:
-            self._tokens = self._burst_s * (rate or 0.0)
+        if rate is None:
+            self._tokens = 0.0
+        elif self.rate is None:
+            self._tokens = self._burst_s * rate
         else:
             self._refill(now)
             self._tokens = min(self._tokens, self._burst_s * rate)
@@ -83,7 +85,9 @@ class TokenBucket:
         self._refill(now)
         if max_debt_s is None:
             self._tokens -= byte_count
-        elif (credit := self._tokens + max_debt_s * self.rate) > 0:
+            return
+        credit = self._tokens + max_debt_s * self.rate
+        if credit > 0:
             self._tokens -= min(byte_count, credit)
 
 
@@ -126,8 +130,9 @@ class ReplicationThrottle:
         self._replicas_of = replicas_of
         self._bucket = TokenBucket()
         self.passed_bytes = 0
+        """Bytes transferred for throttled replicas, for metrics."""
         self.held_back = 0
-        """Bytes transferred for throttled replicas, and the number of times that a replica was delayed, for metrics."""
+        """The number of times that a replica was delayed, for metrics."""
 
     @property
     def rate(self) -> float | None:

@@ -3,6 +3,12 @@
 `Log.tier` stores the two offsets that every replica needs. A leader learns the bucket's contents only from the manifest
 that it loads after its claim (design section 7.3). Until then `remote` is None, and requests that need it get a retriable
 error instead of a wrong log start offset or OFFSET_OUT_OF_RANGE. A follower relies on its leader's fetch responses.
+
+    log start              local log start         tiered through              log end
+        |── only in the bucket ──|──── in both places ────|── must stay on the volume ──|
+
+The *manifest* lists the partition's objects in the bucket. A *hold* is a range of offsets that the bucket has lost, so
+every replica keeps its local copy of them.
 """
 
 from __future__ import annotations
@@ -26,7 +32,9 @@ class Renewal(NamedTuple):
     """Why a leader needs another epoch: see `transitions.renew_epoch`."""
 
     above: int
+    """The new leader epoch must be higher than this one."""
     recovering: bool
+    """Whether the bucket may have records that this leader lacks."""
 
 
 class PartitionTier:
@@ -70,6 +78,7 @@ class PartitionTier:
         self.frozen_at: int | None = None
         """While leading and frozen: the offset from which the cleaner must not read. See `freeze`."""
         self._deferred_log_start = 0
+        """While leading: the highest log start offset that was requested during a freeze."""
         self.lost_until = 0
         """While leading: the offset below which the bucket has lost all records."""
         self.on_log_start_requested: Callable[[], None] | None = None
@@ -125,7 +134,7 @@ class PartitionTier:
 
     @property
     def awaits_recovery(self) -> bool:
-        """Whether the leader has requested an epoch in which it recovers its log from the bucket."""
+        """Whether the leader has requested an epoch in which it takes its log from the bucket."""
         return self.renewal is not None and self.renewal.recovering
 
     def clear_leader_state(self) -> None:
@@ -193,7 +202,12 @@ class PartitionTier:
         KafkaError(UNKNOWN_LEADER_EPOCH), which followers retry quickly.
         """
         log = self._log
-        is_past_bucket = log.tier is not None and log.start_offset <= fetch_offset >= log.tier.tiered_through
+        # Fast path for a follower that needs nothing from the bucket. Every fetch of a tiered partition checks it.
+        is_past_bucket = (
+            log.tier is not None
+            and fetch_offset >= log.start_offset
+            and fetch_offset >= log.tier.tiered_through
+        )
         if is_past_bucket and last_fetched_epoch >= 0 and not is_added:
             return False
         if log.config.compact and self.is_fully_local:
@@ -202,16 +216,23 @@ class PartitionTier:
             return False
         if self.on_new_replica is None:
             return True
-        if not self.on_new_replica():
+        is_start_ready = self.on_new_replica()
+        if not is_start_ready:
             raise KafkaError(
                 ErrorCode.UNKNOWN_LEADER_EPOCH, "the start offset for new replicas is not ready yet"
             )
-        start = self.start
-        if start is None or fetch_offset < self._log.start_offset:
-            return bool(self.segment_key) or fetch_offset < self._log.start_offset
-        if fetch_offset == start.offset:
-            return last_fetched_epoch < 0 and bool(start.epochs)
-        return last_fetched_epoch < 0 or fetch_offset < start.offset
+        return self._must_move_to_start(fetch_offset, has_epoch=last_fetched_epoch >= 0)
+
+    def _must_move_to_start(self, fetch_offset: int, *, has_epoch: bool) -> bool:
+        """Return whether a follower must restart at the start for new replicas, now that this start is ready."""
+        if fetch_offset < self._log.start_offset:
+            return True
+        if self.start is None:
+            return bool(self.segment_key)  # the follower can read its state from that object
+        if fetch_offset == self.start.offset:
+            # The follower is at the right offset. It restarts only to get the epochs that it lacks.
+            return not has_epoch and bool(self.start.epochs)
+        return not has_epoch or fetch_offset < self.start.offset
 
     def _needs_new_start(self, fetch_offset: int, last_fetched_epoch: int, *, is_added: bool) -> bool:
         """Return whether this fetch suggests that the follower should start after the tiered records.
@@ -219,10 +240,10 @@ class PartitionTier:
         A follower without an epoch has never had a record, or was interrupted while starting. A returning follower keeps
         its log if it has more than it lacks. Otherwise every restart would remove the older records from its volume.
         """
-        log, end = self._log, self.tiered_through
+        log, tiered_through = self._log, self.tiered_through
         if fetch_offset < log.start_offset:
             return True
-        if self._bounds.held_from < end and last_fetched_epoch >= 0:
+        if self._bounds.held_from < tiered_through and last_fetched_epoch >= 0:
             return False  # the follower's log may have records that the bucket has lost
         if log.config.compact:
             # Every replica copies the whole local log. A new one needs the state of any earlier records in the bucket.
@@ -231,10 +252,12 @@ class PartitionTier:
             # The manifest is being loaded.
             return is_added and self.on_new_replica is not None and fetch_offset < log.end_offset
         if last_fetched_epoch < 0:
-            return fetch_offset <= end
-        if fetch_offset >= end or log.segment_of(fetch_offset) == log.segment_of(end):
-            return False
-        return is_added or end - fetch_offset > fetch_offset - log.start_offset
+            return fetch_offset <= tiered_through
+        if fetch_offset >= tiered_through or log.segment_of(fetch_offset) == log.segment_of(tiered_through):
+            return False  # a restart would skip nothing, or less than one segment
+        lacking_offsets = tiered_through - fetch_offset
+        copied_offsets = fetch_offset - log.start_offset
+        return is_added or lacking_offsets > copied_offsets
 
     # -- sealing early (design section 7.2) ----------------------------------------------------------------------------
 
@@ -270,8 +293,10 @@ class PartitionTier:
         It includes the records that only followers still have.
         """
         bounds = self._bounds
-        wanted = max(bounds.wanted_check, min(self._log.start_offset, bounds.tiered_through))
-        return wanted if wanted > max(bounds.guard.checked_through, bounds.log_start) else 0
+        deleted_here_through = min(self._log.start_offset, bounds.tiered_through)
+        wanted = max(bounds.wanted_check, deleted_here_through)
+        unchecked_from = max(bounds.guard.checked_through, bounds.log_start)
+        return wanted if wanted > unchecked_from else 0
 
     def require_checks(self) -> None:
         """On a new leader, make local retention wait for its own checks of all records that it still has.
@@ -303,10 +328,14 @@ class PartitionTier:
         """
         if not self.guard.holds:
             return False
-        starts = [self.follower_starts.get(follower, 0) for follower in in_sync_followers]
-        oldest = max(self.log_start, min([self._log.start_offset, *starts]))
-        needed = [max(start, oldest) for start, end in self.guard.holds if end > oldest]
-        return bool(needed) and self.follower_starts.get(broker_id, LONG_MAX) > min(needed)
+        local_starts = [self._log.start_offset]
+        local_starts += [self.follower_starts.get(follower, 0) for follower in in_sync_followers]
+        oldest_copy = max(self.log_start, min(local_starts))
+        # For each hold, the first offset that an in-sync replica may still have.
+        needed_offsets = [max(start, oldest_copy) for start, end in self.guard.holds if end > oldest_copy]
+        if not needed_offsets:
+            return False
+        return self.follower_starts.get(broker_id, LONG_MAX) > min(needed_offsets)
 
     # -- the log start -------------------------------------------------------------------------------------------------
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from strandline_broker.replica.fetcher import FollowerSession
+from strandline_broker.replica.follower_session import FollowerSession
 
 A, B = bytes(15) + b"a", bytes(15) + b"b"
 

@@ -31,7 +31,7 @@ def to_do(partition: Partition) -> Recovery:
 
 
 def may_tell(partition: Partition) -> bool:
-    return partition.has_recovered
+    return partition.may_end_recovering
 
 
 def refused(partition: Partition) -> ErrorCode:

@@ -13,7 +13,7 @@ from tests.harness.replica.fetcher_bench import NOW_MS, Bench, Row, entry, recor
 from strandline_broker.errors import ErrorCode
 from strandline_broker.log.producers import ProducerEntry
 from strandline_broker.log.producers import encode as encode_producers
-from strandline_broker.replica.fetcher import Bootstraps
+from strandline_broker.replica.bootstraps import Bootstraps
 from strandline_broker.replica.remote import RemoteUnavailable, TailState
 from strandline_broker.wire.fetch import AppendAge, TierStart, TierUpdate
 
