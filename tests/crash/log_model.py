@@ -11,6 +11,8 @@ from collections import defaultdict
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, NamedTuple
 
+from tests.harness.log.checks import corrupt_batches
+
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.wire.batch import BatchHeader, Record, build_batch, crc_ok, iter_batches
 
@@ -158,7 +160,7 @@ class LogModel:
             newest = max((header.max_timestamp for _, header in segment.headers()), default=-1)
             demand(segment.max_timestamp == newest, f"{segment}: the time index lacks {newest}")
         self.rewind_producers()
-        demand(not log.verify(), f"{log}: {log.verify()}")
+        demand(not corrupt_batches(log), f"{log}: {corrupt_batches(log)}")
         demand(log.size_bytes >= sum(len(batch.content) for batch in found), f"{log}: size {log.size_bytes}")
 
     def check_live(self, log: Log) -> None:

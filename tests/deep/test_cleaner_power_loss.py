@@ -13,6 +13,7 @@ from uuid import UUID
 
 import pytest
 from tests.harness.doubles.sim_disk import PowerLoss, SimDisk
+from tests.harness.log.checks import corrupt_batches
 from tests.harness.log.cleaner_support import Held, contents, keyed, latest_of, prepare, random_pairs
 from tests.harness.log.support import NOW_MS
 from tests.harness.search import sample, seeds
@@ -102,7 +103,7 @@ class World:
                 assert found.get(key) == record, f"the latest value of {key!r} is lost"
             else:
                 assert key not in found or found[key] == record, f"{key!r} was deleted and is back"
-        assert log.verify() == []
+        assert corrupt_batches(log) == []
         for segment, following in zip(log.segments, log.segments[1:], strict=False):
             *_, (_, last_header) = segment.headers()
             assert last_header.next_offset == following.base_offset, "no gap between segments"

@@ -14,6 +14,7 @@ from functools import cache
 from crc32c import crc32c
 from tests.fuzz.target import Target, split
 from tests.harness.doubles.sim_disk import SimDisk
+from tests.harness.log.checks import corrupt_batches
 
 from strandline_broker.errors import IdentityError, KafkaError
 from strandline_broker.log import checkpoints, producers
@@ -106,7 +107,7 @@ def damaged_log(data: bytes) -> None:
     disk = _disk(_unpack(data, sorted(_sound_log())))
     log = _open(disk, clean=False)
     assert log.synced_end == log.end_offset >= log.start_offset >= 0
-    assert not log.verify()
+    assert not corrupt_batches(log)
     before = _read_all(log, 1 << 20)
     batch = bytearray(build_batch([Record(timestamp=_NOW_MS, value=b"new")]))
     staged = log.stage(memoryview(batch), max(3, log.last_epoch), _NOW_MS)
@@ -129,7 +130,7 @@ def damaged_log_trusted(data: bytes) -> None:
         asyncio.run(log.offset_for_timestamp(_NOW_MS + offset, log.end_offset))
         offset += 1 + (log.end_offset - offset) // 20
     asyncio.run(log.max_timestamp(log.end_offset))
-    log.verify()
+    corrupt_batches(log)
 
 
 def damaged_indexes(data: bytes) -> None:

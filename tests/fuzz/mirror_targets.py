@@ -6,6 +6,7 @@ from contextlib import suppress
 
 from tests.fuzz.target import Target
 from tests.harness.doubles.sim_disk import SimDisk
+from tests.harness.log.checks import corrupt_batches
 from tests.harness.mirrored import SOURCE, data, in_transaction, marker
 
 from strandline_broker.errors import DecodeError, ErrorCode, KafkaError
@@ -52,7 +53,7 @@ def batches(body: bytes) -> None:
         recovered = Log.open(disk, "t-0", _CONFIG, now_ms=0, clean=False)
     except KafkaError as error:
         raise AssertionError("the log rejects validated batches") from error
-    assert (recovered.end_offset, recovered.damage, recovered.verify()) == (log.end_offset, [], [])
+    assert (recovered.end_offset, recovered.damage, corrupt_batches(recovered)) == (log.end_offset, [], [])
 
 
 _REQUEST = wire.AppendMirroredRequest(100, [wire.MirroredAppend(bytes(16), 0, SOURCE, 0, 2, _BATCHES[0])])

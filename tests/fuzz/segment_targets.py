@@ -8,6 +8,7 @@ from uuid import UUID
 from crc32c import crc32c
 from tests.fuzz.target import Target
 from tests.harness.doubles.bucket_objects import verify_segment
+from tests.harness.log.checks import position_of_time
 
 from strandline_tiered.formats.envelope import FormatError
 from strandline_tiered.formats.epochs import history_of
@@ -29,7 +30,7 @@ def _look_everywhere(tail: Tail) -> None:
     for offset in (info.base_offset - 1, info.base_offset, info.end_offset, 1 << 62):
         assert 0 <= tail.position_of(offset) <= tail.footer.log_bytes
     for timestamp in (-1, 0, info.max_timestamp, 1 << 62):
-        assert 0 <= tail.position_of_time(timestamp) <= tail.footer.log_bytes
+        assert 0 <= position_of_time(tail, timestamp) <= tail.footer.log_bytes
     assert tail.companions
 
 

@@ -3,6 +3,9 @@
 A batch's checksum does not cover its base offset, length, leader epoch and magic byte. These fields are checked against
 the neighbouring batches and the log's leader epochs. After a damaged batch, the scan searches for the next intact one, so
 one flipped bit affects one batch and not the rest of the segment.
+
+For example, if the second of three batches has a wrong checksum, `scan_segment` yields the first batch, a `DamagedRange`
+with the bytes and offsets of the second one, and the third batch.
 """
 
 from __future__ import annotations
@@ -34,7 +37,7 @@ MAX_BATCH_BYTES: Final = 256 << 20
 """The largest batch that any setting allows. A damaged length field is not followed beyond this size."""
 _SEARCH_BYTES: Final = 1 << 20
 _HEADER_START: Final = re.compile(rb"(?=\x00.{15}\x02)", re.DOTALL)
-"""The highest byte of a base offset, and the magic byte."""
+"""Matches where a header may begin: the highest byte of its base offset is 0, and its magic byte is 2."""
 
 
 class DamagedRange(NamedTuple):
@@ -73,50 +76,59 @@ def scan_segment(
     """
     end_offset, epoch_of = expected.end_offset, expected.epoch_of
     while position < end:
+        # After damage, the search for an intact batch begins at the damaged batch, or here if that is later.
         search_from = 0
         try:
             for batch in iter_verified(file, position, end):
                 position, header = batch
                 base_offset = header.base_offset
-                following = base_offset + header.last_offset_delta + 1
-                if base_offset != next_offset or following > end_offset:
-                    if (
-                        base_offset < next_offset
-                        or following > end_offset
-                        or not (
-                            expected.allows_gap(next_offset, header)
-                            or _is_confirmed(file, position, end, header, end_offset)
-                        )
-                    ):
-                        raise CorruptBatch(
-                            file.path, position, f"offset {base_offset} where {next_offset} was expected"
-                        )
+                batch_end_offset = base_offset + header.last_offset_delta + 1
+                if base_offset != next_offset or batch_end_offset > end_offset:
+                    if not _follows_valid_gap(file, position, end, header, next_offset, expected):
+                        reason = f"offset {base_offset} where {next_offset} was expected"
+                        raise CorruptBatch(file.path, position, reason)
                     if _overlaps_next(file, position, end, header, next_offset):
                         search_from = position + header.size  # either batch may have the wrong offset
                         raise CorruptBatch(
                             file.path, position, f"offset {base_offset} overlaps the next batch"
                         )
-                if (epoch := epoch_of(base_offset)) < 0:
-                    epoch = epoch_of(
-                        following - 1
-                    )  # the epochs begin at the log start, which may be in this batch
-                if header.leader_epoch != epoch >= 0 and header.leader_epoch != -1:
-                    raise CorruptBatch(
-                        file.path, position, f"leader epoch {header.leader_epoch}, not {epoch}"
-                    )
+
+                expected_epoch = epoch_of(base_offset)
+                if expected_epoch < 0:
+                    # The known epochs begin at the log start, which may lie within this batch.
+                    expected_epoch = epoch_of(batch_end_offset - 1)
+                both_epochs_known = expected_epoch >= 0 and header.leader_epoch != -1
+                if both_epochs_known and header.leader_epoch != expected_epoch:
+                    reason = f"leader epoch {header.leader_epoch}, not {expected_epoch}"
+                    raise CorruptBatch(file.path, position, reason)
+
                 yield batch
-                next_offset = following
+                next_offset = batch_end_offset
         except CorruptBatch as error:
-            start = error.position
-            position, following = _next_intact(file, max(start, search_from), end, next_offset, expected)
-            yield DamagedRange(start, position, next_offset, following, error.reason)
-            next_offset = following
+            search_from = max(error.position, search_from)
+            position, intact_offset = _next_intact(file, search_from, end, next_offset, expected)
+            yield DamagedRange(error.position, position, next_offset, intact_offset, error.reason)
+            next_offset = intact_offset
         else:
             return
 
 
+def _follows_valid_gap(
+    file: ReadableFile, position: int, end: int, header: BatchHeader, next_offset: int, expected: Expected
+) -> bool:
+    """Return whether a gap in the log, and not damage, explains why a batch does not have the expected offsets."""
+    if header.base_offset < next_offset or header.next_offset > expected.end_offset:
+        return False
+    if expected.allows_gap(next_offset, header):
+        return True
+    return _is_confirmed(file, position, end, header, expected.end_offset)
+
+
 def _header_at(file: ReadableFile, position: int, end: int) -> BatchHeader | None:
-    data = file.pread(HEADER_SIZE, position) if position + HEADER_SIZE <= end else b""
+    """Return the unchecked header at `position`, or None if there is no room for one before `end`."""
+    if position + HEADER_SIZE > end:
+        return None
+    data = file.pread(HEADER_SIZE, position)
     return read_header(data) if len(data) == HEADER_SIZE else None
 
 
@@ -126,21 +138,22 @@ def _is_confirmed(file: ReadableFile, position: int, end: int, header: BatchHead
     Earlier versions copied compacted logs without recording that they have gaps. In a log without gaps, a batch whose
     offset is too high overlaps the next one.
     """
-    following = _header_at(file, position + header.size, end)
-    if following is None:
+    next_header = _header_at(file, position + header.size, end)
+    if next_header is None:
         return header.next_offset == end_offset
-    return following.magic == MAGIC and header.next_offset <= following.base_offset < end_offset
+    return next_header.magic == MAGIC and header.next_offset <= next_header.base_offset < end_offset
 
 
 def _overlaps_next(
     file: ReadableFile, position: int, end: int, header: BatchHeader, lowest_offset: int
 ) -> bool:
     """Return whether the next batch begins below the end of this one, but would fit if this one began lower."""
-    following = _header_at(file, position + header.size, end)
-    return (
-        following is not None
-        and lowest_offset + header.last_offset_delta < following.base_offset < header.next_offset
-    )
+    next_header = _header_at(file, position + header.size, end)
+    if next_header is None:
+        return False
+    overlaps = next_header.base_offset < header.next_offset
+    would_fit = next_header.base_offset > lowest_offset + header.last_offset_delta
+    return overlaps and would_fit
 
 
 def _next_intact(
@@ -149,32 +162,38 @@ def _next_intact(
     """Return the position and base offset of the first intact batch after `damaged`, or the ends of the segment."""
     for position in _candidates(file, damaged, end):
         header = _header_at(file, position, end)
-        if (
-            header is None
-            or not first_offset < header.base_offset <= header.last_offset < expected.end_offset
-        ):
+        if header is None:
+            continue
+        # The damaged batch had at least the offset `first_offset`, so an intact batch begins above it.
+        if header.base_offset <= first_offset or header.last_offset >= expected.end_offset:
             continue
         try:
             check_header(header, file.path, position, min(end, position + MAX_BATCH_BYTES))
         except CorruptBatch:
             continue
-        if expected.epoch_of(header.base_offset) in (-1, header.leader_epoch) and crc_ok(
-            memoryview(file.pread(header.size, position))
-        ):
+        if expected.epoch_of(header.base_offset) not in (-1, header.leader_epoch):
+            continue
+        data = file.pread(header.size, position)
+        if crc_ok(memoryview(data)):
             return position, header.base_offset
     return end, expected.end_offset
 
 
 def _candidates(file: ReadableFile, damaged: int, end: int) -> Iterator[int]:
-    """Yield the positions at which a batch may begin. A record's value may contain a batch, so the length comes first."""
+    """Yield the positions after the batch at `damaged` at which another batch may begin.
+
+    The position that the damaged batch's length gives comes first. A search for headers is less reliable, because a
+    record's value may itself contain a batch.
+    """
     header = _header_at(file, damaged, end)
     if header is not None and HEADER_SIZE <= header.size <= MAX_BATCH_BYTES:
         # If the checksum or the length is wrong by one bit, the true length is known.
-        flipped = flipped_batch(file, damaged, end, header.base_offset)
-        yield damaged + (flipped or header).size
+        true_header = flipped_batch(file, damaged, end, header.base_offset)
+        yield damaged + (header.size if true_header is None else true_header.size)
     for start in range(damaged + HEADER_SIZE, end, _SEARCH_BYTES):
         chunk = file.pread(min(_SEARCH_BYTES + HEADER_SIZE, end - start), start)
-        yield from (start + match.start() for match in _HEADER_START.finditer(chunk))
+        for match in _HEADER_START.finditer(chunk):
+            yield start + match.start()
 
 
 def flipped_batch(file: ReadableFile, position: int, end: int, next_offset: int) -> BatchHeader | None:
@@ -187,28 +206,51 @@ def flipped_batch(file: ReadableFile, position: int, end: int, next_offset: int)
     if header is None:
         return None
 
-    def read(length: int) -> bytes | None:
-        fits = HEADER_SIZE <= LOG_OVERHEAD + length <= min(end - position, MAX_BATCH_BYTES)
-        return file.pread(LOG_OVERHEAD + length, position) if fits else None
-
-    def is_valid(data: bytes | None) -> bool:
-        return data is not None and crc_ok(memoryview(data))
-
-    data = read(header.length)
-    if is_valid(data):
-        if header.magic != MAGIC:
-            return header._replace(magic=MAGIC) if (header.magic % 256 ^ MAGIC).bit_count() == 1 else None
-        is_flip = ((header.base_offset ^ next_offset) % (1 << 64)).bit_count() == 1
-        return header._replace(base_offset=next_offset) if is_flip else None
+    data = _read_batch(file, position, end, header.length)
+    if _has_valid_checksum(data):
+        return _correct_unchecked_field(header, next_offset)
     if header.magic != MAGIC or header.base_offset < next_offset:
-        return None
+        return None  # the checksum fails too, so more than one bit is wrong
+
+    # A flipped bit in the length makes the checksum cover the wrong bytes.
+    unsigned_length = header.length % (1 << 32)
     for bit in range(32):
-        if is_valid(read(length := header.length % (1 << 32) ^ 1 << bit)):
+        length = unsigned_length ^ (1 << bit)
+        if _has_valid_checksum(_read_batch(file, position, end, length)):
             return header._replace(length=length)
     if data is None:
         return None
+    return _correct_checked_bytes(header, data)
+
+
+def _read_batch(file: ReadableFile, position: int, end: int, length: int) -> bytes | None:
+    """Return the bytes that a batch with this length field would have, or None if the length is impossible."""
+    size = LOG_OVERHEAD + length
+    if size < HEADER_SIZE or size > min(end - position, MAX_BATCH_BYTES):
+        return None
+    return file.pread(size, position)
+
+
+def _has_valid_checksum(data: bytes | None) -> bool:
+    return data is not None and crc_ok(memoryview(data))
+
+
+def _correct_unchecked_field(header: BatchHeader, next_offset: int) -> BatchHeader | None:
+    """Undo one flipped bit in the magic byte or in the base offset, which the checksum does not cover."""
+    # Both fields are signed. The remainders give their bits as they are stored.
+    if header.magic != MAGIC:
+        wrong_bits = (header.magic % 256) ^ MAGIC
+        return header._replace(magic=MAGIC) if wrong_bits.bit_count() == 1 else None
+    wrong_bits = (header.base_offset ^ next_offset) % (1 << 64)
+    return header._replace(base_offset=next_offset) if wrong_bits.bit_count() == 1 else None
+
+
+def _correct_checked_bytes(header: BatchHeader, data: bytes) -> BatchHeader | None:
+    """Return the true header if one bit is flipped in the checksum or in the bytes that it covers."""
     covered = data[ATTRIBUTES_OFFSET:]
     if (crc32c(covered) ^ header.crc).bit_count() == 1:
-        return header
+        return header  # the flipped bit is in the stored checksum
     corrected = find_flipped_bit(covered, header.crc)
-    return read_header(data[:ATTRIBUTES_OFFSET] + corrected[:HEADER_SIZE]) if corrected is not None else None
+    if corrected is None:
+        return None
+    return read_header(data[:ATTRIBUTES_OFFSET] + corrected[:HEADER_SIZE])

@@ -24,7 +24,6 @@ Source: Kafka `UnifiedLog` (`appendAsFollower`, `roll`, `truncateTo`, `truncateF
 
 from __future__ import annotations
 
-import asyncio
 import errno
 import logging
 import struct
@@ -46,8 +45,8 @@ from strandline_broker.log.checkpoints import encode_epochs
 from strandline_broker.log.compaction_history import CompactionHistory
 from strandline_broker.log.config import LONG_MAX
 from strandline_broker.log.evidence import LastRun
-from strandline_broker.log.files import ClosedFile, FileCache, write_file
-from strandline_broker.log.lookup import BatchAt, OffsetAt, batch_from_time, latest_batch
+from strandline_broker.log.files import ClosedFile, FileCache
+from strandline_broker.log.lookup import OffsetAt, find_first_record, find_latest_record
 from strandline_broker.log.names import (
     LEADER_EPOCH_CHECKPOINT,
     LOG_SUFFIX,
@@ -55,15 +54,13 @@ from strandline_broker.log.names import (
 )
 from strandline_broker.log.producers import (
     DEFAULT_EXPIRATION_MS,
-    SNAPSHOTS_KEPT,
     ProducerState,
     load_producers,
     note_control_batch,
-    snapshot_path,
 )
 from strandline_broker.log.producers import encode as encode_snapshot
 from strandline_broker.log.recovery import RecoveryReport, load_log
-from strandline_broker.log.scan import CorruptBatch, iter_verified
+from strandline_broker.log.scan import CorruptBatch
 from strandline_broker.log.segment import (
     MAX_RELATIVE_OFFSET,
     MAX_SHARED_READ_BYTES,
@@ -71,6 +68,7 @@ from strandline_broker.log.segment import (
     Segment,
     TornAppend,
 )
+from strandline_broker.log.snapshot_files import SnapshotFiles
 from strandline_broker.log.transactions import ALL_SETTLED, DamagedIndex
 from strandline_broker.log.validate import validate_client_batch
 from strandline_broker.seams.disk import DiskError, FileSlice, is_out_of_descriptors
@@ -232,13 +230,17 @@ class Log:
         self.directory = directory
         self.keeper: RecoveryPointKeeper | None = None
         self.watcher = _NO_WATCHER
+        # The highest offset from which a consumer was sent records.
         self._furthest_consumed = -1
         self.cleaning: RunningCleaning | None = None
         self.small_files_lock = threading.Lock()
+        """Orders the writes of the leader epochs and the compaction history with each other and with `abandon`."""
         self.in_background: Callable[[Callable[[], None]], object] = lambda job: job()
+        """Runs a slow job that the log's steps need not wait for, such as the removal of a large file."""
         self.request_sync: Callable[[Log], object] = lambda log: None
         """Schedules a sync, normally `Flusher.request`. By default the owner of the log must sync it."""
         self.changes = FileChanges(lambda error: self.fail(f"a file change failed: {error}"))
+        self.snapshots = SnapshotFiles(self.disk, self.changes, directory, lambda: bool(self.failed))
         self.spares: Spares | None = None
         """The source of new segment files while `changes` is not inline."""
         self.on_written: Callable[[], object] = lambda: None
@@ -310,7 +312,7 @@ class Log:
         )
         self.recovery: RecoveryReport = loaded.report
         self.epochs: LeaderEpochs = loaded.epochs
-        self.snapshots: list[int] = loaded.snapshots
+        self.snapshots.reset(loaded.snapshots)
         self.boundaries = Boundaries(
             self.disk,
             self.changes,
@@ -333,6 +335,7 @@ class Log:
             stored=loaded.evidence.times.value,
             has_records=self.size_bytes > 0,
         )
+        # The files that the next sync covers, apart from the active segment (`_active_dirty`).
         self._dirty_files: list[File | ClosedFile] = []
         # The companions of a segment are its indexes and its producer snapshot. These await the scheduling of their sync.
         self._companions: list[File | ClosedFile] = []
@@ -383,7 +386,9 @@ class Log:
     @property
     def written_end(self) -> int:
         """The end of the records that survive a crash of the process. Records in a spare file do not survive."""
-        return min(self.end_offset, *self._unnamed_bases) if self._unnamed_bases else self.end_offset
+        if self._unnamed_bases:
+            return min(self.end_offset, *self._unnamed_bases)
+        return self.end_offset
 
     @property
     def recovery_point(self) -> int:
@@ -420,11 +425,9 @@ class Log:
     @property
     def gaps_below(self) -> int:
         """The offset up to which records may be missing between batches. An earlier version kept no compaction history."""
-        return (
-            LONG_MAX
-            if self._config.compact
-            else max(self.compaction.offsets.compacted_below, self.boundaries.wanted_start)
-        )
+        if self._config.compact:
+            return LONG_MAX
+        return max(self.compaction.offsets.compacted_below, self.boundaries.wanted_start)
 
     def may_end_early(self, segment: Segment) -> bool:
         """Return whether the batches of a sealed segment may end below the next segment without a loss.
@@ -695,36 +698,36 @@ class Log:
             self._unstage()
             raise self._storage_error("the log is waiting for the disk")
         self.staged = []
-        active = self.active
-        segments = len(self.segments)
+        former_active = self.active
+        segment_count = len(self.segments)
         try:
             if self.failed:
                 raise DiskError(errno.EIO, self.failed)
             if (
                 self._needs_roll_check
-                or active.size + self._staged_bytes > active.safe_size
-                or self._next_offset > active.max_next_offset
+                or former_active.size + self._staged_bytes > former_active.safe_size
+                or self._next_offset > former_active.max_next_offset
             ):
                 self._append_rolling(staged)
             else:
-                active.append(staged, self._staged_bytes)
+                former_active.append(staged, self._staged_bytes)
         except OSError as error:
             self._undo(error)
         except CorruptBatch as error:
-            self.report_damage(active.base_offset)
+            self.report_damage(former_active.base_offset)
             self._undo(DiskError(errno.EBADMSG, str(error)))
         self._staged_bytes = 0
         self._active_dirty = True
         # An upload needs the producer state at the end of the sealed segment, and would replay the segment without it.
-        at_roll = None
-        if self.active is not active and self.active.base_offset == self.end_offset:
-            at_roll = (self.end_offset, encode_snapshot(self.producers.settled_entries()))
+        snapshot_at_roll = None
+        if self.active is not former_active and self.active.base_offset == self.end_offset:
+            snapshot_at_roll = (self.end_offset, encode_snapshot(self.producers.settled_entries()))
         self.end_offset = self.producers.map_end_offset = self._next_offset
         self.producers.settle()
         if self.producers.first_unstable_offset != ALL_SETTLED:
             self._index_aborted()
-        if len(self.segments) != segments:
-            self.take_snapshot(self.segments[segments].base_offset, at_roll)
+        if len(self.segments) != segment_count:
+            self.take_snapshot(self.segments[segment_count].base_offset, snapshot_at_roll)
 
     def _index_aborted(self) -> None:
         """Add each newly aborted transaction to the index of the segment that holds its marker."""
@@ -768,23 +771,26 @@ class Log:
     def _append_rolling(self, staged: list[Batch]) -> None:
         """Append with a roll check before each batch, still using one write per segment. Raises DiskError."""
         group: list[Batch] = []
-        pending = 0
-        is_late = False
+        group_bytes = 0
+        is_roll_late = False
         for batch in staged:
-            _, _, last_offset, timestamp, size = batch
-            if not is_late and self.active.should_roll(size, last_offset, timestamp, self.now_ms, pending):
+            _, base_offset, last_offset, timestamp, size = batch
+            if not is_roll_late and self.active.should_roll(
+                size, last_offset, timestamp, self.now_ms, group_bytes
+            ):
                 if group:
-                    self._append_timed(group, pending)
+                    self._append_timed(group, group_bytes)
                     group = []
-                    pending = 0
-                is_late = not self._start_segment(last_offset, batch[1])
+                    group_bytes = 0
+                # Without a spare file the roll must wait, and the remaining batches go to the active segment.
+                is_roll_late = not self._start_segment(last_offset, base_offset)
             group.append(batch)
-            pending += size
-        if is_late and not self.active.can_hold(group[-1][2], pending):
+            group_bytes += size
+        if is_roll_late and not self.active.can_hold(group[-1][2], group_bytes):
             raise DiskError(errno.EAGAIN, "there is no file for the next segment yet", self.directory)
-        self._append_timed(group, pending)
+        self._append_timed(group, group_bytes)
         self.active.update_roll_limits()
-        self._needs_roll_check = is_late
+        self._needs_roll_check = is_roll_late
 
     def _append_timed(self, batches: list[Batch], byte_count: int) -> None:
         """Append to the active segment and record the time if it is needed. Raises DiskError."""
@@ -821,16 +827,19 @@ class Log:
         segment = self._new_segment(start)
         if self.spares is None or self.changes.is_inline:
             segment.create()
-        elif self.changes.pending < _MAX_STEPS_TO_ROLL and (spare := self.spares.take(self._roll_late)):
+        else:
+            spare = None
+            if self.changes.pending < _MAX_STEPS_TO_ROLL:
+                spare = self.spares.take(self._roll_late)
+            if spare is None:
+                self._late_roll = old
+                return False
             segment.begin_in(spare)
             self._unnamed_bases.append(old.next_offset)
             self.changes.after(partial(self._note_named, self._unnamed_bases))
-        else:
-            self._late_roll = old
-            return False
         segment.follow(old)
-        records, *indexes = old.seal()
-        self._dirty_files.append(self.files.to_sync(records))
+        log_file, *indexes = old.seal()
+        self._dirty_files.append(self.files.to_sync(log_file))
         self._companions += indexes
         self._sealing.append(old)
         self.dirty_directories.add(self.directory)
@@ -847,6 +856,7 @@ class Log:
         )
 
     def _note_named(self, bases: list[int]) -> None:
+        """Advance `written_end`, because the oldest spare in use has got its segment's name."""
         # After `reopen`, which replaces the list, an earlier rename no longer applies.
         if self.changes.error is None and bases is self._unnamed_bases:
             del self._unnamed_bases[0]
@@ -884,7 +894,9 @@ class Log:
 
     def roll_if_older(self, now_ms: int, age_ms: int) -> bool:
         """Roll if the active segment's first append is older than `age_ms`, and return the result. Raises KafkaError."""
-        return self.age_ms(self.active.base_offset, now_ms) > age_ms and self.roll(now_ms)
+        if self.age_ms(self.active.base_offset, now_ms) <= age_ms:
+            return False
+        return self.roll(now_ms)
 
     def take_snapshot(self, roll_offset: int = LONG_MAX, earlier: tuple[int, bytes] | None = None) -> None:
         """Write a producer snapshot at the log end. If the disk is full, the only cost is a longer recovery.
@@ -897,44 +909,21 @@ class Log:
             segment for segment in self._sealing if segment.has_unwritten_index and segment in self.segments
         ]
         for segment in self._sealing:
-            if files := segment.retry_indexes():
+            files = segment.retry_indexes()
+            if files:
                 self._companions += files
                 roll_offset = min(roll_offset, segment.next_offset)
         self._flush_transactions()
-        offset, data = earlier or (self.end_offset, b"")
+        offset, data = earlier if earlier is not None else (self.end_offset, None)
         self.producers.end_deleted_gaps(self.start_offset)
         # After a restart, a snapshot of an incomplete state would pass for a complete one.
-        if not self.replay_gaps and (not self.snapshots or self.snapshots[-1] < offset):
-            self._write_snapshot(offset, data or encode_snapshot(self.producers))
+        if not self.replay_gaps and self.snapshots.are_all_below(offset):
+            if data is None:
+                data = encode_snapshot(self.producers)
+            snapshot_file = self.snapshots.write(offset, data, self.transaction_check())
+            if snapshot_file is not None:
+                self._companions.append(snapshot_file)
         self._sync_companions(min(roll_offset, self.end_offset))
-
-    def _write_snapshot(self, offset: int, data: bytes) -> None:
-        path = snapshot_path(self.directory, offset)
-        check_transactions = self.transaction_check()
-
-        def write() -> None:
-            check_transactions()  # recovery replays from the snapshot, so it would miss the unwritten aborts
-            write_file(self.disk, path, data)
-
-        def remove_oldest() -> None:
-            while not self.failed and sum(older <= offset for older in self.snapshots) > SNAPSHOTS_KEPT:
-                oldest = snapshot_path(self.directory, self.snapshots.pop(0))
-                self.changes.add(partial(self.disk.remove, oldest), failed=warn, background=True)
-
-        def warn(error: OSError) -> None:
-            logger.warning("%s: cannot write the producer snapshot at %d: %s", self.directory, offset, error)
-
-        def discard(error: OSError) -> None:
-            # A partial file would displace a good snapshot, and the scrub would report it as damage.
-            warn(error)
-            if not self.failed and offset in self.snapshots:
-                self.snapshots.remove(offset)
-                self.changes.add(partial(self.disk.remove, path), failed=warn, background=True)
-
-        # The offset is listed before the file exists, so that a truncation in between removes the file.
-        self.snapshots.append(offset)
-        if self.changes.add(write, remove_oldest, discard, background=True) is None:
-            self._companions.append(ClosedFile(self.disk, path))
 
     def sync_indexes(self, segment: Segment) -> None:
         """Schedule a sync of the offset index and the time index of a segment, which were rebuilt."""
@@ -948,10 +937,9 @@ class Log:
 
         Returns False if the log has already discarded that snapshot.
         """
-        if offset not in self.snapshots:
+        if offset not in self.snapshots.offsets:
             return False
         self.snapshots.remove(offset)
-        self._remove_snapshot(offset)
         self.take_snapshot()
         return True
 
@@ -963,8 +951,7 @@ class Log:
         assert not self.staged, "batches are staged"
         previous, gaps = self.producers, self.replay_gaps
         offset = min([offset, *(gap.first_offset for gap in gaps)])
-        while self.snapshots and self.snapshots[-1] > offset:
-            self._remove_snapshot(self.snapshots.pop())
+        self.snapshots.remove_above(offset)
         self.producers = ProducerState(
             expiration_ms=previous.expiration_ms, max_producers=previous.max_producers
         )
@@ -991,7 +978,10 @@ class Log:
     def _flush_transactions(self) -> None:
         for segment in self.segments:
             index = segment.transactions
-            if index is not None and index.is_dirty and (file := index.flush()) is not None:
+            if index is None or not index.is_dirty:
+                continue
+            file = index.flush()
+            if file is not None:
                 self._companions.append(file)
         self.record_abort_counts()
 
@@ -1044,10 +1034,14 @@ class Log:
 
         A read `to_send` in a response also returns None while file descriptors are short, because the client fetches again.
         """
+        # Readers at the log end ask for the same offsets, so they can share the newest small read. Its tuple is indexed
+        # for speed: [0] first offset, [1] upper offset, [2] result, [3] tick. A result that has not read its bytes yet
+        # is shared only within its tick, because the page cache may have dropped them since.
         shared = self.active.shared_read
         if (
             shared is not None
-            and shared[0] == offset >= self.boundaries.local_start
+            and shared[0] == offset
+            and offset >= self.boundaries.local_start
             and shared[1] == upper_offset
             and shared[2].length <= max_bytes
             and (shared[2].data is not None or shared[3] == self.files.cold_reads.tick)
@@ -1070,14 +1064,15 @@ class Log:
                 start = segment.position_of(offset)
             else:
                 segment, start = self._find(offset)
-            beyond = upper_offset >= segment.next_offset
-            end = segment.size if beyond else segment.position_of(upper_offset)
+            reads_to_segment_end = upper_offset >= segment.next_offset
+            end = segment.size if reads_to_segment_end else segment.position_of(upper_offset)
             if segment.damage:
                 end = self._end_before_damage(segment, start, end)
             length = end - start
             if length > max_bytes:
                 length = segment.cut(start, start + max_bytes) - start
                 if length <= 0:
+                    # The index has no batch boundary within `max_bytes`, so return only the first batch.
                     header = segment.header_at(start)
                     length = header.size
                     if length > max_bytes and not min_one_batch:
@@ -1116,8 +1111,10 @@ class Log:
         return end
 
     def _corrupt(self, error: CorruptBatch) -> KafkaError:
+        """Report a corrupt batch for a repair, and return the error for the client."""
         logger.error("corrupt batch: %s", error)
-        self.report_damage(split_name(error.path.rpartition("/")[2])[0])
+        base_offset, _ = split_name(error.path.rpartition("/")[2])
+        self.report_damage(base_offset)
         return KafkaError(ErrorCode.CORRUPT_MESSAGE, str(error))
 
     def _find(self, offset: int) -> tuple[Segment, int]:
@@ -1144,13 +1141,13 @@ class Log:
         """
         failed_before = self.failed
 
-        def attempt() -> _Result:
+        def read_if_online() -> _Result:
             if self.failed and not failed_before:
                 raise self._storage_error(self.failed)  # its paths may belong to another log by now
             return read()
 
         try:
-            return await self.files.cold_reads.run(attempt)
+            return await self.files.cold_reads.run(read_if_online)
         except OSError as error:
             raise self._storage_error(error) from error
 
@@ -1159,51 +1156,17 @@ class Log:
 
         Raises KafkaError(CORRUPT_MESSAGE), as does `max_timestamp`.
         """
-        floor = 0
-
-        def search() -> tuple[BatchAt | None, int]:
-            start = max(floor, self.start_offset)
-            return batch_from_time(self.segments[self.segment_of(start) :], timestamp_ms, start, upper_offset)
-
         try:
-            while True:
-                batch, seen_to = await self.when_cached(search)
-                if batch is not None:
-                    found = await batch.first_record(timestamp_ms, max(floor, self.start_offset))
-                    if found is not None:
-                        return found if found[1] < upper_offset else None
-                if seen_to >= upper_offset:
-                    return None
-                floor = seen_to
-                await asyncio.sleep(0)
+            return await find_first_record(self, timestamp_ms, upper_offset)
         except CorruptBatch as error:
             raise self._corrupt(error) from error
 
     async def max_timestamp(self, upper_offset: int) -> OffsetAt | None:
         """Return the first record with the largest timestamp below `upper_offset`, None if none has a timestamp."""
-        best: BatchAt | None = None
-        floor = self.start_offset
-
-        def search() -> tuple[BatchAt | None, int]:
-            segments = self.segments[self.segment_of(floor) :]
-            return latest_batch(segments, best, floor, self.start_offset, upper_offset)
-
         try:
-            while floor < upper_offset:
-                best, floor = await self.when_cached(search)
-                if floor < upper_offset:
-                    await asyncio.sleep(0)
-            if best is None or best.header.max_timestamp < 0:
-                return None
-            header = best.header
-            await self.when_cached(
-                partial(self.files.cold_reads.require_range, best.file, best.position, header.size)
-            )
-            found = await best.first_record(header.max_timestamp, self.start_offset)
+            return await find_latest_record(self, upper_offset)
         except CorruptBatch as error:
             raise self._corrupt(error) from error
-        # If no record has the timestamp that the header claims, fall back to the batch's last offset.
-        return found or (header.max_timestamp, header.last_offset, header.leader_epoch)
 
     @property
     def first_unstable_offset(self) -> int:
@@ -1236,38 +1199,23 @@ class Log:
                 raise self._storage_error(
                     f"the outcome of a transaction is unknown until offset {gap.first_offset} is repaired"
                 )
-        found: list[AbortedTransaction] = []
+        aborted: list[AbortedTransaction] = []
         try:
             for segment in self.segments[self.segment_of(start) :]:
                 if segment.transactions is not None:
-                    overlapping, complete = segment.transactions.overlapping(start, end)
-                    found += overlapping
-                    if complete:
+                    overlapping, is_complete = segment.transactions.overlapping(start, end)
+                    aborted += overlapping
+                    if is_complete:
                         break
         except OSError as error:
             if isinstance(error, DamagedIndex):
                 self.report_damage(segment.base_offset)  # the verification rebuilds the index
             raise self._storage_error(error) from error
-        return found
+        return aborted
 
     def epoch_end_offset(self, epoch: int) -> tuple[int, int]:
         """Return (largest epoch not above `epoch`, its end offset), (-1, -1) if unknown (Kafka's OffsetForLeaderEpoch)."""
         return self.epochs.end_offset(epoch, self.end_offset)
-
-    def verify(self) -> list[CorruptBatch]:
-        """Check the checksum and order of every batch, and return the first problem in each segment. Slow."""
-        findings: list[CorruptBatch] = []
-        for segment in self.segments:
-            next_offset = segment.base_offset
-            try:
-                for position, header in iter_verified(segment.file, 0, segment.size):
-                    if header.base_offset < next_offset:
-                        reason = f"offset {header.base_offset} where {next_offset} was expected"
-                        raise CorruptBatch(segment.path, position, reason)
-                    next_offset = header.last_offset + 1
-            except CorruptBatch as error:
-                findings.append(error)
-        return findings
 
     # -- truncation ------------------------------------------------------------------------------------------
 
@@ -1309,9 +1257,10 @@ class Log:
             if batch_position >= position:
                 break
             end = header.next_offset
-        return min(
-            offset, max([end, *(damaged.end_offset for damaged in segment.damage if damaged.end <= position)])
-        )
+        for damaged in segment.damage:
+            if damaged.end <= position:
+                end = max(end, damaged.end_offset)  # a damaged range before the cut is retained too
+        return min(offset, end)
 
     def _lower_recovery_point(self, offset: int) -> None:
         """Lower the recovery point to `offset` before the records from there on change. Raises DiskError."""
@@ -1346,10 +1295,9 @@ class Log:
         active.next_offset = max(active.next_offset, self.boundaries.wanted_start)
         self.end_offset = self._next_offset = end = active.next_offset
         self.synced_end = min(self.synced_end, end)
-        while self.snapshots and self.snapshots[-1] > end:
-            self._remove_snapshot(self.snapshots.pop())
+        self.snapshots.remove_above(end)
         # Recovery finds gaps below the newest snapshot when it rebuilds a transaction index. This replay would miss them.
-        newest_snapshot = self.snapshots[-1] if self.snapshots else 0
+        newest_snapshot = self.snapshots.offsets[-1] if self.snapshots.offsets else 0
         earlier_gaps = [gap for gap in self.replay_gaps if gap.end_offset <= newest_snapshot]
         self._load_producers()
         if earlier_gaps:
@@ -1361,19 +1309,17 @@ class Log:
 
     def _load_producers(self) -> list[AbortedTransaction]:
         """Load the producer state, and return the replayed aborts, which the indexes normally have already."""
-        self.snapshots = load_producers(
+        kept_snapshots = load_producers(
             self.producers,
             self.segments,
-            self.snapshots,
+            self.snapshots.offsets,
             self.start_offset,
             self.end_offset,
             self.now_ms,
-            self._remove_snapshot,
+            self.snapshots.remove_file,
         )
+        self.snapshots.reset(kept_snapshots)
         return self.producers.take_aborted()
-
-    def _remove_snapshot(self, offset: int) -> None:
-        self.changes.add(partial(self.disk.remove, snapshot_path(self.directory, offset)))
 
     def reset_to(
         self, offset: int, epochs: Iterable[tuple[int, int]] = (), producers: Iterable[ProducerEntry] = ()
@@ -1395,8 +1341,7 @@ class Log:
             self.set_segments([segment])
             self.epochs.clear()
             # A snapshot at `offset` would keep transactions open whose markers the leader may have removed.
-            while self.snapshots:
-                self._remove_snapshot(self.snapshots.pop())
+            self.snapshots.remove_all()
             self.boundaries.reset_local_start(offset)
             self._finish_truncation()
             self.changes.add(partial(self.compaction.reset, 0))
@@ -1535,7 +1480,9 @@ class Log:
                 self.dirty_directories.update(earlier.directories)
                 self.epochs.dirty = self.epochs.dirty or bool(earlier.small_files)
                 earlier.small_files = ()  # superseded by the files written here
-                earlier.round = -1
+                earlier.round = (
+                    -1
+                )  # matches no `sync_round`, so the earlier sync does not advance `synced_end`
         return self.begin_sync()
 
     # -- closing ---------------------------------------------------------------------------------------------
@@ -1670,6 +1617,7 @@ class SyncWork:
         self.directories = directories
         self.end_offset = log.end_offset
         self.round = log.sync_round
+        """`end_offset` becomes the synced end only if the log is still in this round."""
         self.after_step = log.changes.needed_for_sync
         """The step that must run first, such as the rename of a spare."""
         self.is_step = False

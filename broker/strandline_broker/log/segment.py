@@ -5,21 +5,7 @@ High watermarks, leader epochs and durability are handled by the layers above.
 
 An offset lookup first tries two small bounded maps: `marks` (where appends ended) and `hints` (where readers stopped).
 Tailing and sequential readers therefore find their next batch without reading an index or the file. Other readers get the
-nearest preceding batch from the offset index and scan the headers from there.
-
-The indexes have exactly Kafka's format: sorted, fixed-size, big-endian entries, one per `index.interval.bytes` of log.
-
-| index | entry | meaning |
-|-------|-------|---------|
-| `OffsetIndex` | offset (u32), position (u32) | the batch that ends with this offset starts at this position |
-| `TimeIndex` | timestamp in ms (i64), offset (u32) | no record up to this offset has a later timestamp |
-
-Offsets are relative to the base offset. Timestamps increase strictly, and the last entry of a sealed segment holds its
-largest timestamp, which time-based retention uses.
-
-New entries are buffered in memory and written in blocks. They are synced only when the segment is sealed or the log is
-closed, because an index can always be rebuilt from its segment. Lookups search the buffer first, since most readers are
-near the log end, and then the file with a few small reads. An index is never memory-mapped or loaded whole.
+nearest preceding batch from the offset index and scan the headers from there. `indexes.py` describes the indexes.
 
 Appends and reads use the disk directly. Every other change to a file is a step of the log's `FileChanges`.
 Inside `with cold_reads:`, any method that reads may raise `ColdRead`, and can then be called again.
@@ -27,20 +13,19 @@ Inside `with cold_reads:`, any method that reads may raise `ColdRead`, and can t
 
 from __future__ import annotations
 
-import errno
 import logging
 import struct
 import threading
 import zlib
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing, suppress
+from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING
 
 from strandline_broker.log.changes import FileChanges
 from strandline_broker.log.cold_reads import ColdRead
 from strandline_broker.log.files import ClosedFile, write_file
-from strandline_broker.log.index_file import IndexFile
+from strandline_broker.log.indexes import MAX_OFFSET, NO_TIMESTAMP, IndexEntry, OffsetIndex, TimeIndex
 from strandline_broker.log.names import (
     DELETED_SUFFIX,
     INDEX_SUFFIX,
@@ -52,7 +37,7 @@ from strandline_broker.log.names import (
 )
 from strandline_broker.log.scan import CorruptBatch, check_header, iter_headers
 from strandline_broker.log.transactions import TransactionIndex
-from strandline_broker.seams.disk import DiskError, FileSlice
+from strandline_broker.seams.disk import FileSlice
 from strandline_broker.wire.batch import BASE_TIMESTAMP_OFFSET, HEADER_SIZE, BatchHeader, crc_ok, read_header
 
 if TYPE_CHECKING:
@@ -62,12 +47,11 @@ if TYPE_CHECKING:
     from strandline_broker.seams.disk import Buffer, Disk, File, ReadableFile
 
 logger = logging.getLogger(__name__)
-NO_TIMESTAMP = -1
 MAX_RELATIVE_OFFSET = (1 << 31) - 1
 MAX_POSITION = (1 << 31) - 1
-MAX_OFFSET = (1 << 63) - 1
 _unpack_timestamp = struct.Struct(">q").unpack_from
 _NEVER = -2
+"""The append tick of a segment without appends. It is never the current tick or the one before."""
 _MAX_MARKS = 256
 _MAX_HINTS = 128
 MAX_SHARED_READ_BYTES = 4096
@@ -75,11 +59,14 @@ MAX_SHARED_READ_BYTES = 4096
 MIN_BACKFILL_SEGMENT_BYTES = 1 << 20
 """Minimum size at which a segment of backfilled records is rolled because of their timestamps."""
 _ALLOCATE_FROM_BYTES = 1 << 20
+"""A segment preallocates disk blocks once it reaches this size."""
 _MAX_ALLOCATE_AHEAD_BYTES = 16 << 20
 _MAX_UNTRIMMED_BYTES = 1 << 20
 _STAGGER_FROM_BYTES = 1 << 20
+"""With a smaller `segment.bytes`, the first segment does not roll early (see `Segment._size_limit`)."""
 _GOLDEN_RATIO = (1 + 5**0.5) / 2
 _INDEX_CHECK_ENTRIES = 1024
+"""Appends check whether an index is nearly full after this many new entries."""
 # More entries than can be added to an index between two checks of its size.
 _INDEX_MARGIN = 4096
 Batch = tuple["Buffer", int, int, int, int]
@@ -202,6 +189,8 @@ class Segment:
         self.patch_count = 0
         """The number of repairs, each of which invalidates a verification in progress."""
         self._file: File | None = None
+        # Preallocation: the end of the allocated blocks, the size that the file will probably reach (0 if unknown), and
+        # the size at which the next allocation starts.
         self._allocated = self._expected_bytes = 0
         self._allocate_at = _ALLOCATE_FROM_BYTES
         # Keeps appends from resuming while a thread frees the preallocated blocks, which would cut the new records off.
@@ -222,7 +211,9 @@ class Segment:
         self.hidden_time = HiddenTime()
         """Replaced when stored batches change, so that a thread's outdated result is dropped."""
         self.marks: dict[int, int] = {}
+        """The file position of each offset at which a recent append ended."""
         self.hints: dict[int, int] = {}
+        """The file position of each offset at which a recent read began or stopped."""
         self.shared_read: tuple[int, int, FileSlice, int] | None = None
         """The first offset, the upper offset, the result and the tick of the newest small read. See `share_read`."""
         # Kafka's jitter is random. A hash of the path also spreads the partitions, and is deterministic.
@@ -342,16 +333,12 @@ class Segment:
         return self._time_index
 
     def _load_indexes(self) -> None:
-        offsets, times = self._offset_index, self._time_index
-        is_valid = offsets.load() and times.load()
-        if is_valid and len(offsets):
-            relative, position = offsets.entry(len(offsets) - 1)
-            is_valid = position + HEADER_SIZE <= self.size and relative < self.next_offset - self.base_offset
-        if is_valid and self.size:
-            # The time index of a sealed or cleanly closed segment always ends with the largest timestamp.
-            is_valid = times.last_entry[1] < self.next_offset and (
-                len(times) > 0 or not self._has_timestamp()
-            )
+        """Load both indexes, and rebuild them if one is missing or does not match the segment."""
+        times = self._time_index
+        is_valid = self._offset_index.load() and times.load()
+        if is_valid:
+            is_valid = self._indexes_end_within_segment()
+        # Set before `_confirms`, whose search would otherwise start another load.
         self._indexes_loaded = True
         try:
             if is_valid and self.size and len(times):
@@ -371,6 +358,21 @@ class Segment:
                 self._indexes_loaded, self._max_timestamp = False, None  # the next use starts again
                 raise
 
+    def _indexes_end_within_segment(self) -> bool:
+        """Return whether the last entries of the loaded indexes are possible for this segment's size and offsets."""
+        offsets, times = self._offset_index, self._time_index
+        if len(offsets):
+            relative, position = offsets.entry(len(offsets) - 1)
+            if position + HEADER_SIZE > self.size or relative >= self.next_offset - self.base_offset:
+                return False
+        if not self.size:
+            return True
+        _, last_indexed_offset = times.last_entry
+        if last_indexed_offset >= self.next_offset:
+            return False
+        # The time index of a sealed or cleanly closed segment always ends with the largest timestamp.
+        return len(times) > 0 or not self._has_timestamp()
+
     def _has_timestamp(self) -> bool:
         """Return whether the first batch has a timestamp. A corrupt header probably has one."""
         try:
@@ -387,7 +389,10 @@ class Segment:
             header = self.header_at(position)
         except CorruptBatch:
             return True
-        return header.max_timestamp == timestamp or not crc_ok(memoryview(self.pread(header.size, position)))
+        if header.max_timestamp == timestamp:
+            return True
+        # If the batch is damaged, its header may be wrong instead of the index.
+        return not crc_ok(memoryview(self.pread(header.size, position)))
 
     def replace_indexes(
         self, offsets: list[IndexEntry], times: list[IndexEntry], largest: IndexEntry
@@ -516,11 +521,12 @@ class Segment:
 
     def update_roll_limits(self) -> None:
         """Set `roll_timestamp`, above which a batch's timestamp may require a new segment."""
-        first = self.load_first_timestamp() if self.size else NO_TIMESTAMP
-        # Without timestamps the wall clock decides, so every append must call `should_roll`.
-        self.roll_timestamp = (
-            first + self.config.roll_ms - self._jitter_ms if first >= 0 else NO_TIMESTAMP - 1
-        )
+        first_timestamp = self.load_first_timestamp() if self.size else NO_TIMESTAMP
+        if first_timestamp >= 0:
+            self.roll_timestamp = first_timestamp + self.config.roll_ms - self._jitter_ms
+        else:
+            # Without timestamps the wall clock decides, so every append must call `should_roll`.
+            self.roll_timestamp = NO_TIMESTAMP - 1
         self._update_safe_size()
 
     def _update_safe_size(self) -> None:
@@ -559,21 +565,23 @@ class Segment:
         timestamps could otherwise create one file, and one object in the bucket, per record, so they share a segment until
         it reaches a minimum size.
         """
-        filled = self.size + pending_bytes
-        if filled == 0:
+        filled_bytes = self.size + pending_bytes
+        if filled_bytes == 0:
             return last_offset - self.base_offset > MAX_RELATIVE_OFFSET
-        if filled + size > self._size_limit():
+        if filled_bytes + size > self._size_limit():
             return True
         if last_offset - self.base_offset > MAX_RELATIVE_OFFSET:
             return True
         if self._offset_index.is_full or self._time_index.is_full:
             return True
-        first = self.load_first_timestamp()
-        age_ms = max_timestamp - first if first >= 0 else now_ms - self.created_ms
+        first_timestamp = self.load_first_timestamp()
+        age_ms = max_timestamp - first_timestamp if first_timestamp >= 0 else now_ms - self.created_ms
         if age_ms <= self.config.roll_ms - self._jitter_ms:
             return False
         is_backfill = 0 <= max_timestamp < self.created_ms and not self.config.compact
-        return not is_backfill or filled >= min(MIN_BACKFILL_SEGMENT_BYTES, self.config.segment_bytes // 4)
+        return not is_backfill or filled_bytes >= min(
+            MIN_BACKFILL_SEGMENT_BYTES, self.config.segment_bytes // 4
+        )
 
     # -- writing ---------------------------------------------------------------------------------------------
 
@@ -591,7 +599,9 @@ class Segment:
         except OSError:
             self._restore(file, position)
             raise
-        if (tick := self._files.cold_reads.tick) != self._append_tick:
+        tick = self._files.cold_reads.tick
+        if tick != self._append_tick:
+            # This is the first append of a tick. `require_cached` trusts the bytes of this tick and of the previous one.
             self._recent_from = self._tick_position if tick == self._append_tick + 1 else position
             self._append_tick, self._tick_position = tick, position
         if position == 0:
@@ -599,10 +609,10 @@ class Segment:
             self.update_roll_limits()
         interval = self.config.index_interval_bytes
         max_timestamp = self.max_timestamp
-        since = self.bytes_since_index
-        last = self.next_offset - 1
+        bytes_since_index = self.bytes_since_index
+        last_offset = self.next_offset - 1
         is_time_known = self.hidden_time.known_bytes == position
-        for data, _, last, timestamp, size in batches:
+        for data, _, last_offset, timestamp, size in batches:
             # The first condition rules out nearly all batches without decoding their headers.
             if (
                 not 0 <= _unpack_timestamp(data, BASE_TIMESTAMP_OFFSET)[0] <= timestamp
@@ -611,23 +621,23 @@ class Segment:
                 is_time_known = False
             if timestamp > max_timestamp:
                 self._max_timestamp = max_timestamp = timestamp
-                self._max_timestamp_offset = last
-            if since > interval:
-                self._offset_index.append(last, position)
+                self._max_timestamp_offset = last_offset
+            if bytes_since_index > interval:
+                self._offset_index.append(last_offset, position)
                 self._time_index.maybe_append(max_timestamp, self._max_timestamp_offset)
                 self._unchecked_entries += 1
                 if self._unchecked_entries >= _INDEX_CHECK_ENTRIES:
                     self._update_safe_size()
-                since = 0
-            since += size
+                bytes_since_index = 0
+            bytes_since_index += size
             position += size
         if is_time_known:
             self.hidden_time.known_bytes = position
-        self.bytes_since_index = since
+        self.bytes_since_index = bytes_since_index
         self.size = position
-        self.next_offset = last + 1
+        self.next_offset = last_offset + 1
         marks = self.marks
-        marks[last + 1] = position
+        marks[last_offset + 1] = position
         if len(marks) > _MAX_MARKS:
             del marks[next(iter(marks))]
 
@@ -642,6 +652,8 @@ class Segment:
         self._changes.add(partial(file.allocate, self._allocated), background=True)
 
     def _restore(self, file: File, position: int) -> None:
+        """Add a step that removes what a failed append has written after `position`."""
+
         def truncate() -> None:
             try:
                 file.truncate(position)
@@ -764,9 +776,9 @@ class Segment:
         self.next_offset = self.base_offset + MAX_RELATIVE_OFFSET + 1
         self._load_indexes()
         self._reread_tail()
-        if max(self._offset_index.last_offset, self._time_index.last_entry[1]) >= max(
-            self.next_offset, self.base_offset + 1
-        ):
+        last_indexed_offset = max(self._offset_index.last_offset, self._time_index.last_entry[1])
+        # An empty index reports the base offset, which is no error even in an empty segment.
+        if last_indexed_offset >= self.next_offset and last_indexed_offset > self.base_offset:
             logger.warning("%s: its index goes beyond its end, rebuilding it", self.path)
             self._build_indexes()
             self._reread_tail()
@@ -807,11 +819,9 @@ class Segment:
 
     def headers(self, position: int = 0) -> Iterator[tuple[int, BatchHeader]]:
         """Iterate over the batch headers from `position` on. Raises CorruptBatch, also at a damaged range."""
-        return (
-            self._headers_until_damage(position)
-            if self.damage
-            else iter_headers(self._scanned, position, self.size)
-        )
+        if self.damage:
+            return self._headers_until_damage(position)
+        return iter_headers(self._scanned, position, self.size)
 
     def _headers_until_damage(self, position: int) -> Iterator[tuple[int, BatchHeader]]:
         damaged = next((damaged for damaged in self.damage if damaged.end > position), None)
@@ -847,16 +857,17 @@ class Segment:
         return position
 
     def _search(self, offset: int) -> int:
-        indexed, start = self.offset_index.lookup(offset)
-        if any(damaged.start <= start < damaged.end for damaged in self.damage):
-            pass  # the scan begins after that range
-        elif start and not self._has_batch_at(indexed, start):
+        """Like `position_of`, but always use the offset index, and rebuild it if it is wrong."""
+        indexed_offset, start = self.offset_index.lookup(offset)
+        # An entry that points into a damaged range cannot be checked. The scan below begins after that range.
+        points_into_damage = any(damaged.start <= start < damaged.end for damaged in self.damage)
+        if start and not points_into_damage and not self._has_batch_at(indexed_offset, start):
             # Either the index or the segment is corrupt. Scan the segment first, because a rebuild would stop at a corrupt
             # batch and lose the valid index entries after it.
             self.require_cached(0, self.size)
             for _ in self.intact_headers():
                 pass
-            logger.warning("%s: the index is wrong about offset %d, rebuilding it", self.path, indexed)
+            logger.warning("%s: the index is wrong about offset %d, rebuilding it", self.path, indexed_offset)
             self._files.cold_reads.run_waiting(self._build_indexes)
             _, start = self._offset_index.lookup(offset)
         for position, header in self.intact_headers(start):
@@ -884,11 +895,11 @@ class Segment:
         Followers and consumers at the log end all read the same batches, and a shared slice reads its bytes only once. It
         is kept only while the segment holds its file, so the limit on open files also limits this cache.
         """
-        found = FileSlice(self._file or self.file_to_send, start, length)
+        records = FileSlice(self._file or self.file_to_send, start, length)
         self.require_cached(start, length)
         if self._file is not None and not self.damage:
-            self.shared_read = (offset, upper_offset, found, self._files.cold_reads.tick)
-        return found
+            self.shared_read = (offset, upper_offset, records, self._files.cold_reads.tick)
+        return records
 
     def forget_shared_read(self) -> None:
         """Make the next reader read the file again. Damage, a repair, a truncation and a roll all end the sharing."""
@@ -899,14 +910,14 @@ class Segment:
 
         The boundary is cached, because the reader will continue there.
         """
-        indexed, position = self.offset_index.entry_at_most(limit)
+        indexed_offset, position = self.offset_index.entry_at_most(limit)
         if position <= start:
             return start
         try:
             header = self.header_at(position)
         except CorruptBatch:
             return start
-        if header.last_offset != indexed:
+        if header.last_offset != indexed_offset:
             return start  # the index is wrong; avoid splitting a batch and let `_search` rebuild it
         self.remember(header.base_offset, position)
         return position
@@ -986,252 +997,3 @@ class Segment:
 
 class TornAppend(OSError):  # noqa: N818 # named for the condition
     """An append failed and could not be rolled back. The log must be recovered before it is used again."""
-
-
-_SPILL_AT_ENTRIES = 1024
-_BLOCK_ENTRIES = 512
-IndexEntry = tuple[int, int]
-
-
-class SparseIndex(IndexFile[IndexEntry]):
-    """A list of pairs that is sorted by both columns. Subclasses define the format of an entry."""
-
-    __slots__ = ("_block", "_block_end", "_block_start", "base_offset", "max_entries")
-
-    def __init__(
-        self, files: FileCache, changes: FileChanges, path: str, base_offset: int, max_bytes: int
-    ) -> None:
-        super().__init__(files, changes, path)
-        self.base_offset = base_offset
-        self.max_entries = max_bytes // self.entry_format.size
-        # The block that was last read from the file. It serves many lookups of a sequential reader.
-        self._block = b""
-        self._block_start = self._block_end = 0
-
-    def load(self) -> bool:
-        """Load the size of the index file. Return False if the file is missing or corrupt and must be rebuilt."""
-        self._files.require_name(self.path)
-        try:
-            size = self._files.open(self.path).size()
-        except FileNotFoundError:
-            return False
-        self._stored, torn = divmod(size, self.entry_format.size)
-        self._tail.clear()
-        self._forget_block()
-        if torn:
-            self._stored = 0
-            return False
-        return self._plausible()
-
-    def _plausible(self) -> bool:
-        """Check that the first and last entries are in order, which preallocated zeros and garbage rarely are."""
-        count = len(self)
-        if count == 0:
-            return True
-        first, last = self.entry(0), self.entry(count - 1)
-        if count == 1:
-            return first[0] >= 0 and first[1] >= 0
-        before_last = self.entry(count - 2)
-        return 0 <= first[0] <= before_last[0] < last[0] and 0 <= first[1] <= before_last[1] <= last[1]
-
-    def _forget_block(self) -> None:
-        self._block_start = self._block_end = 0
-
-    def _load_block(self, start: int, end: int) -> None:
-        """Read the entries `[start, end)` of the file."""
-        size = self.entry_format.size
-        data = self._files.read(self.path, (end - start) * size, start * size)
-        if len(data) != (end - start) * size:
-            raise DiskError(errno.EIO, "the index file was truncated unexpectedly", self.path)
-        self._block, self._block_start, self._block_end = data, start, end
-
-    def entry(self, number: int) -> IndexEntry:
-        """Return one entry, offsets relative to the base offset. Raises DiskError."""
-        if number >= self._stored:
-            return self._tail[number - self._stored]
-        if not self._block_start <= number < self._block_end:
-            start = max(0, number - _BLOCK_ENTRIES + 1)
-            self._load_block(start, min(self._stored, start + _BLOCK_ENTRIES))
-        return cast(
-            "IndexEntry",
-            self.entry_format.unpack_from(self._block, (number - self._block_start) * self.entry_format.size),
-        )
-
-    def to_bytes(self) -> bytes:
-        """Return the complete index in its file format, including buffered entries. Raises DiskError."""
-        size = self._stored * self.entry_format.size
-        stored = self._files.read(self.path, size, 0) if size else b""
-        if len(stored) != size:
-            raise DiskError(errno.EIO, "the index file was truncated unexpectedly", self.path)
-        return stored + self._encode(self._tail)
-
-    def _count_at_most(self, column: int, limit: int) -> int:
-        """Return how many entries have at most `limit` in a column."""
-        tail = self._tail
-        if tail and tail[0][column] <= limit:
-            low, high = 0, len(tail)
-            while low < high:
-                middle = (low + high) >> 1
-                if tail[middle][column] <= limit:
-                    low = middle + 1
-                else:
-                    high = middle
-            return self._stored + low
-        return self._count_stored(column, limit) if self._stored else 0
-
-    def _count_stored(self, column: int, limit: int) -> int:
-        """Binary-search the file, reading single entries until the range fits into one block."""
-        size = self.entry_format.size
-        unpack = self.entry_format.unpack_from
-        start, end = self._block_start, self._block_end
-        low, high = 0, self._stored
-        if (
-            start < end
-            and unpack(self._block)[column] <= limit < unpack(self._block, (end - start - 1) * size)[column]
-        ):
-            low, high = start, end
-        elif high > _BLOCK_ENTRIES:
-            while high - low > _BLOCK_ENTRIES:
-                middle = (low + high) >> 1
-                data = self._files.read(self.path, size, middle * size)
-                if len(data) != size:
-                    raise DiskError(errno.EIO, "the index file was truncated unexpectedly", self.path)
-                if unpack(data)[column] <= limit:
-                    low = middle + 1
-                else:
-                    high = middle
-        if low < high and not start <= low < high <= end:
-            # Include one more entry on each side, so that a nearby search can tell that this block covers it.
-            low_read, high_read = max(0, low - 1), min(self._stored, high + 1)
-            self._load_block(low_read, high_read)
-            start = low_read
-        block = self._block
-        while low < high:
-            middle = (low + high) >> 1
-            if unpack(block, (middle - start) * size)[column] <= limit:
-                low = middle + 1
-            else:
-                high = middle
-        return low
-
-    def _add(self, entry: IndexEntry) -> None:
-        tail = self._tail
-        tail.append(entry)
-        if len(tail) % _SPILL_AT_ENTRIES == 0:
-            self._spill(len(tail) // 2)
-
-    def _mark_incomplete(self, path: str) -> None:
-        """Make the file end inside an entry, so that `load` rejects it after a crash. The next write removes the mark.
-
-        Extending a file by truncation needs no free block, and it keeps the entries that lookups are reading.
-        """
-        try:
-            with closing(self._files.disk.open(path)) as file:
-                if file.size() % self.entry_format.size == 0:
-                    file.truncate(file.size() + 1)
-        except FileNotFoundError:
-            pass  # a missing index is rebuilt too
-        except OSError as error:
-            logger.warning("%s: cannot mark the index as incomplete: %s", path, error)
-
-    def _truncate_file(self) -> None:
-        self._forget_block()
-        super()._truncate_file()
-
-    def clear(self) -> None:
-        """Remove all entries from the buffer and the file. Raises DiskError."""
-        self._stored = 0
-        self._tail.clear()
-        self._truncate_file()
-
-
-class OffsetIndex(SparseIndex):
-    """Maps offsets to file positions."""
-
-    __slots__ = ()
-
-    entry_format = struct.Struct(">II")
-
-    @property
-    def is_full(self) -> bool:
-        """Whether the segment must roll before the next entry."""
-        return len(self) >= self.max_entries
-
-    @property
-    def last_offset(self) -> int:
-        """The last indexed offset, or the base offset."""
-        return self.base_offset + (self.entry(len(self) - 1)[0] if len(self) else 0)
-
-    def append(self, last_offset: int, position: int) -> None:
-        """Index the batch at `position` that ends with `last_offset`."""
-        relative = last_offset - self.base_offset
-        tail = self._tail
-        if tail:
-            if relative <= tail[-1][0]:
-                return
-        elif self._stored and relative <= self.entry(self._stored - 1)[0]:
-            return
-        self._add((relative, position))
-
-    def lookup(self, offset: int) -> tuple[int, int]:
-        """Return (offset, position) of the last entry at or below `offset`, or the start of the segment."""
-        count = self._count_at_most(0, offset - self.base_offset)
-        if count == 0:
-            return self.base_offset, 0
-        relative, position = self.entry(count - 1)
-        return self.base_offset + relative, position
-
-    def entry_at_most(self, limit: int) -> tuple[int, int]:
-        """Return (last offset, position) of the last entry not beyond position `limit`, or the segment's start."""
-        count = self._count_at_most(1, limit)
-        if count == 0:
-            return self.base_offset, 0
-        relative, position = self.entry(count - 1)
-        return self.base_offset + relative, position
-
-    def first_offset_from(self, position: int) -> int:
-        """Return the last offset of the first indexed batch at or after `position`, or `MAX_OFFSET` if there is none."""
-        count = self._count_at_most(1, position - 1)
-        return self.base_offset + self.entry(count)[0] if count < len(self) else MAX_OFFSET
-
-    def truncate_to(self, offset: int) -> None:
-        """Drop entries at or above `offset`."""
-        self._cut(self._count_at_most(0, offset - self.base_offset - 1))
-
-
-class TimeIndex(SparseIndex):
-    """Maps timestamps to offsets."""
-
-    __slots__ = ()
-
-    entry_format = struct.Struct(">qI")
-
-    @property
-    def is_full(self) -> bool:
-        """Whether the segment must roll; one slot stays free for the entry made at sealing."""
-        return len(self) >= self.max_entries - 1
-
-    @property
-    def last_entry(self) -> tuple[int, int]:
-        """(timestamp, offset) of the last entry, or (-1, base offset)."""
-        if not len(self):
-            return NO_TIMESTAMP, self.base_offset
-        timestamp, relative = self.entry(len(self) - 1)
-        return timestamp, self.base_offset + relative
-
-    def maybe_append(self, timestamp: int, offset: int) -> None:
-        """Add an entry if its timestamp is later than that of the last entry."""
-        if timestamp > (self._tail[-1][0] if self._tail else self.last_entry[0]):
-            self._add((timestamp, offset - self.base_offset))
-
-    def lookup(self, timestamp: int) -> tuple[int, int]:
-        """Return the last entry (timestamp, offset) at or before `timestamp`, or (-1, base offset)."""
-        count = self._count_at_most(0, timestamp)
-        if count == 0:
-            return NO_TIMESTAMP, self.base_offset
-        found, relative = self.entry(count - 1)
-        return found, self.base_offset + relative
-
-    def truncate_to(self, offset: int) -> None:
-        """Drop entries at or above `offset`."""
-        self._cut(self._count_at_most(1, offset - self.base_offset - 1))

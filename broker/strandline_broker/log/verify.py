@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 from strandline_broker.errors import DecodeError, KafkaError
 from strandline_broker.log.damage import DamagedRange, Expected, scan_segment
 from strandline_broker.log.epochs import LeaderEpochs
-from strandline_broker.log.segment import NO_TIMESTAMP, IndexEntry, OffsetIndex, TimeIndex
+from strandline_broker.log.indexes import NO_TIMESTAMP, IndexEntry, OffsetIndex, TimeIndex
 from strandline_broker.log.transactions import AbortedTransaction
 from strandline_broker.seams.threads import sharing_gil
 from strandline_broker.wire.batch import TRANSACTIONAL_FLAG, iter_records, read_end_txn_marker

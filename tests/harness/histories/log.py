@@ -6,6 +6,7 @@ import random
 from pathlib import Path
 
 from tests.harness.doubles.sim_disk import SimDisk
+from tests.harness.log.checks import corrupt_batches
 from tests.harness.log.support import NOW_MS, make_batch
 
 from strandline_broker.errors import KafkaError
@@ -124,7 +125,7 @@ class Model:
             below = [batch for batch in self.batches if batch[1] < upper]
             found = log.read(self.start, 1 << 20, upper, min_one_batch=True) if self.start <= upper else None
             assert (found is not None) == bool(below)
-        assert log.verify() == []
+        assert corrupt_batches(log) == []
         assert log.size_bytes == sum(log.disk.open(segment.path).size() for segment in log.segments)
 
 

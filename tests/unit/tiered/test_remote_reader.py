@@ -17,6 +17,7 @@ from hypothesis import Phase, given
 from hypothesis import strategies as st
 from tests.harness.doubles.faulty_store import Fault, FaultyStore, Kind, RandomFaults, ScriptedFaults
 from tests.harness.doubles.memory_store import MemoryStore
+from tests.harness.log.checks import position_of_time
 from tests.harness.search import examples
 from tests.harness.tiered.segment_objects import companions_of, info_of
 from tests.harness.tiered.store_contract import MIB, pattern
@@ -342,7 +343,7 @@ def test_lookups_by_time_and_offset_need_only_the_tail() -> None:
     async def scenario() -> None:
         bucket = Bucket(2 * MIB)
         reader = bucket.reader()
-        assert (await reader.tail(bucket.segments[0])).position_of_time(1000 + 10 * 9) == 8000
+        assert position_of_time(await reader.tail(bucket.segments[0]), 1000 + 10 * 9) == 8000
         assert await reader.locate(bucket.segments[0], 113) == 12_000
         assert len(bucket.requests) == 1
 

@@ -10,6 +10,7 @@ from crc32c import crc32c
 from hypothesis import given
 from hypothesis import strategies as st
 from tests.harness.doubles.bucket_objects import verify_segment
+from tests.harness.log.checks import position_of_time
 from tests.harness.tiered.segment_objects import RECORD_BYTES, companions_of, info_of, make_object
 from tests.harness.tiered.store_contract import FileLike, pattern
 
@@ -101,7 +102,7 @@ def test_an_empty_segment_is_one_too() -> None:
     tail = verify_segment(made)
     assert made.size == FOOTER_BYTES
     assert tail.companions == Companions()
-    assert tail.position_of(5) == tail.position_of_time(0) == 0
+    assert tail.position_of(5) == position_of_time(tail, 0) == 0
 
 
 @pytest.mark.parametrize("every", [1, 4, 100])
@@ -111,11 +112,11 @@ def test_lookups_begin_at_or_before_what_is_sought_and_not_far_before(every: int
     made = build(info_of(100, records), FileLike(log), companions_of(records, every))
     tail = verify_segment(made)
     for record in range(records):
-        for found in (tail.position_of(100 + record), tail.position_of_time(1000 + 10 * record)):
+        for found in (tail.position_of(100 + record), position_of_time(tail, 1000 + 10 * record)):
             assert max(0, record - every) * RECORD_BYTES <= found <= record * RECORD_BYTES
-    assert tail.position_of(0) == tail.position_of_time(-1) == 0
+    assert tail.position_of(0) == position_of_time(tail, -1) == 0
     assert tail.position_of(1 << 40) <= len(log)
-    assert tail.position_of_time(1 << 60) <= len(log)
+    assert position_of_time(tail, 1 << 60) <= len(log)
 
 
 def test_a_changed_block_of_the_log_is_noticed_wherever_it_is_read() -> None:

@@ -336,11 +336,6 @@ class Tail:
         entry = self.offset_entry(offset)
         return entry[1] if entry is not None else 0
 
-    def position_of_time(self, timestamp: int) -> int:
-        """Return a position from which to scan for the first record with a timestamp (ms) at or after this one."""
-        entry = self.time_entry(timestamp)
-        return self.position_of(entry[1]) if entry is not None else 0
-
     def check(self, start: int, data: Buffer) -> None:
         """Verify the complete blocks in `data`, which begins at position `start` of the log. Raises FormatError."""
         block_bytes, log_bytes = self.footer.block_bytes, self.footer.log_bytes

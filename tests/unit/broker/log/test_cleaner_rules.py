@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from tests.harness.doubles.sim_disk import SimDisk
+from tests.harness.log.checks import corrupt_batches
 from tests.harness.log.cleaner_support import (
     COMPACT,
     Held,
@@ -181,7 +182,7 @@ class TestWhatStays:
         ]
         assert (outcome.records_read, outcome.records_kept, outcome.keys, outcome.end_offset) == (7, 4, 4, 7)
         assert log.end_offset == 8
-        assert log.verify() == []
+        assert corrupt_batches(log) == []
 
     def test_records_without_a_key_go(self, open_log: OpenLog) -> None:
         log = open_log(replace(COMPACT, cleanup_policy=frozenset({"delete"})))
@@ -463,7 +464,7 @@ def test_against_a_model(seed: int, keys: int, segment_bytes: int, map_keys: int
             latest_of([r for r in held if r.value is not None]).items()
             >= {key: record for key, record in latest_of(written).items() if record.value is not None}.items()
         )
-        assert log.verify() == []
+        assert corrupt_batches(log) == []
         clock.advance(rng.choice((1, 40)))
     assert contents(Log.open(log.disk, "t-0", config, now_ms=NOW_MS, clean=False)) == contents(log)
 

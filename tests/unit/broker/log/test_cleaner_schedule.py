@@ -12,6 +12,7 @@ from uuid import UUID
 
 import pytest
 from tests.harness import virtual_run
+from tests.harness.log.checks import corrupt_batches
 from tests.harness.log.cleaner_support import batches_of, contents, keyed, prepare
 from tests.harness.log.support import NOW_MS, append
 
@@ -211,7 +212,7 @@ def test_a_running_cleaning_is_aborted(tmp_path: Path, how: str) -> None:
         assert read_offsets(harness.disk, CLEANER_OFFSETS) == {}
         if how != "purge":
             assert not [name for name in harness.disk.listdir("t-0") if name.endswith(".cleaned")]
-            assert log.verify() == []
+            assert corrupt_batches(log) == []
 
     run(tmp_path, test, asyncio.run, make_worker=Patient)  # the worker needs a real thread to block
 

@@ -11,6 +11,7 @@ from uuid import UUID
 
 import pytest
 from tests.harness.doubles.sim_disk import SimDisk
+from tests.harness.log.checks import corrupt_batches
 from tests.harness.log.cleaner_support import Held, clean, contents, keyed, prepare
 from tests.harness.log.support import NOW_MS, append, read_all
 
@@ -159,7 +160,7 @@ def test_truncation_of_what_is_being_cleaned(step: int, *, after: bool, crash: b
     held = contents(log)
     assert [record for record in held if record not in written] == []
     assert all(record.offset < 17 for record in held)
-    assert log.verify() == []
+    assert corrupt_batches(log) == []
     no_leftovers(log)
     logs, again = managed(disk.crash(random.Random(step)) if crash else disk.kill())
     assert contents(again) == held
@@ -204,7 +205,7 @@ def test_deletion_aborts_and_touches_no_successor(step: int, *, after: bool) -> 
     (new,) = successor
     held = contents(new)
     assert len(held) == 30
-    assert new.verify() == []
+    assert corrupt_batches(new) == []
     again = LogManager(disk.kill(), ManualClock(wall_ms=NOW_MS))
     again.open(lambda _: CONFIG)
     assert contents(again.open_or_create(*KEY, UUID(int=2), CONFIG)) == held
@@ -229,7 +230,7 @@ def test_the_end_of_the_log_aborts(step: int, *, after: bool, clean_stop: bool) 
     assert logs.clean_start is clean_stop
     assert {record.key: record for record in contents(log)} == {record.key: record for record in written}
     assert log.end_offset == 40
-    assert log.verify() == []
+    assert corrupt_batches(log) == []
     clean(log)
     no_leftovers(log)
 

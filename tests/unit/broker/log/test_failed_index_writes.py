@@ -13,7 +13,7 @@ from tests.harness.log.support import NOW_MS, FailingDisk, OpenLog, append, make
 from tests.harness.log.transactions import aborted, end, write
 
 from strandline_broker.errors import KafkaError
-from strandline_broker.log import index_file, segment
+from strandline_broker.log import index_file, indexes, segment
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import Log
 from strandline_broker.log.manager import LogManager
@@ -29,7 +29,7 @@ TIME_INDEX = f"topic-0/{file_name(0, TIME_INDEX_SUFFIX)}"
 
 @pytest.fixture(autouse=True)
 def spill_early(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(segment, "_SPILL_AT_ENTRIES", 8)
+    monkeypatch.setattr(indexes, "_SPILL_AT_ENTRIES", 8)
 
 
 def fill(log: Log) -> Log:
@@ -74,7 +74,7 @@ def test_a_snapshot_that_did_not_fit_is_discarded(
     disk.room = 3
     log.take_snapshot()
     run_steps(log)
-    assert log.snapshots == []
+    assert log.snapshots.offsets == []
     assert not [name for name in disk.listdir("topic-0") if name.endswith(".snapshot")]
 
 

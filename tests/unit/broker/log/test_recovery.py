@@ -6,6 +6,7 @@ import struct
 
 import pytest
 from tests.harness.doubles.sim_disk import SimDisk
+from tests.harness.log.checks import corrupt_batches
 from tests.harness.log.support import (
     NOW_MS,
     FailingDisk,
@@ -232,7 +233,7 @@ def test_a_corrupt_batch_in_the_middle_is_reported_and_harms_no_other_read(
     log = open_log(SMALL, clean=True)
     assert log.end_offset == 40
     base = int(names[1][:20])
-    (finding,) = log.verify()
+    (finding,) = corrupt_batches(log)
     assert (finding.path, finding.position) == (f"topic-0/{names[1]}", 3 * size)
     assert read_all(log, start=int(names[2][:20])) == content[int(names[2][:20]) * size :]
     for _ in range(2):
@@ -243,7 +244,9 @@ def test_a_corrupt_batch_in_the_middle_is_reported_and_harms_no_other_read(
         assert names[1] in caught.value.message
     file.pwrite(content[(base + 3) * size : (base + 4) * size], 3 * size)
     file.pwrite(b"\xee", 3 * size + 70)
-    assert [found.reason for found in log.verify()] == [f"wrong checksum of the batch at offset {base + 3}"]
+    assert [found.reason for found in corrupt_batches(log)] == [
+        f"wrong checksum of the batch at offset {base + 3}"
+    ]
 
 
 def test_a_clean_stop_is_trusted_unless_the_tail_is_corrupt(open_log: OpenLog, disk: FailingDisk) -> None:

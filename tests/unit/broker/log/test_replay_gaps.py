@@ -94,10 +94,10 @@ def test_a_batch_that_is_repaired_after_the_wait_stays_hidden_until_its_replay()
 def test_an_incomplete_state_gets_no_snapshot():
     log, repair = damaged_log(1, True)
     log.take_snapshot()
-    assert log.snapshots == []
+    assert log.snapshots.offsets == []
     repair()
     log.take_snapshot()
-    assert log.snapshots == [2]
+    assert log.snapshots.offsets == [2]
 
 
 @pytest.mark.parametrize("offset", [0, 1], ids=["record", "marker"])

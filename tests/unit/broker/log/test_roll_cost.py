@@ -80,7 +80,7 @@ def test_a_roll_stores_the_producer_state_at_the_end_of_the_sealed_segment():
     log = opened(1000)
     append(log, make_batch(size=600, producer=(7, 0, 0)))
     append(log, make_batch(size=600, producer=(7, 0, 1)), make_batch(producer=(8, 0, 0)))
-    assert log.snapshots == [log.active.base_offset] == [1]
+    assert log.snapshots.offsets == [log.active.base_offset] == [1]
     entries = decode(log.disk.read_bytes(snapshot_path(log.directory, 1)))
     assert [(entry.producer_id, entry.last_sequence) for entry in entries] == [(7, 0)]
 
@@ -92,4 +92,4 @@ def test_a_roll_stores_the_producer_state_at_the_end_of_the_sealed_segment():
 def test_a_roll_between_staged_batches_stores_the_state_at_the_log_end():
     log = opened(1000)
     append(log, *(make_batch(size=600, producer=(7, 0, sequence)) for sequence in range(2)))
-    assert (log.active.base_offset, log.snapshots) == (1, [2])
+    assert (log.active.base_offset, log.snapshots.offsets) == (1, [2])

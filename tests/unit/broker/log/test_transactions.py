@@ -156,7 +156,7 @@ def test_a_reset_to_the_offset_of_a_snapshot_forgets_open_transactions(open_log:
     log = open_log(SMALL)
     write(log, 7)
     log.roll(NOW_MS)
-    assert log.snapshots == [log.end_offset]
+    assert log.snapshots.offsets == [log.end_offset]
     log.reset_to(log.end_offset)
     assert log.first_unstable_offset == ALL_SETTLED
     log.close()
@@ -196,7 +196,7 @@ def test_a_full_disk_keeps_entries_in_memory(open_log: OpenLog, disk: FailingDis
     snapshots = list(log.snapshots)
     disk.room = 0
     log.take_snapshot()
-    assert log.snapshots == snapshots, "recovery begins at a snapshot and would not find the abort"
+    assert log.snapshots.offsets == snapshots, "recovery begins at a snapshot and would not find the abort"
     disk.room = None
     assert aborted(log) == [(7, 0, 1)]
     log.close()

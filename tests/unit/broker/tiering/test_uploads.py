@@ -59,7 +59,7 @@ def test_producers_are_those_of_the_segments_end_with_and_without_a_snapshot() -
     log = partition.log
     for number, segment in enumerate(sealed(partition)):
         segments = log.segments[: number + 1]
-        for snapshots in (list(log.snapshots), [], log.snapshots[:2], [segment.end_offset + 1]):
+        for snapshots in (list(log.snapshots), [], log.snapshots.offsets[:2], [segment.end_offset + 1]):
             (producer,) = decode(producers_at(log, segments, snapshots, segment.end_offset))
             assert (producer.last_offset, producer.last_sequence) == (segment.end_offset - 1,) * 2
     # One that cannot be read is passed over.

@@ -1,0 +1,104 @@
+"""Keeps track of the producer snapshot files of an open log, and writes and removes them.
+
+A snapshot holds the producer state below one offset, so that recovery replays only the later batches. `producers.py`
+describes the format. The log decides when to take a snapshot. Every write and removal is a step of the log's `FileChanges`.
+"""
+
+from __future__ import annotations
+
+import logging
+from functools import partial
+from typing import TYPE_CHECKING
+
+from strandline_broker.log.files import ClosedFile, write_file
+from strandline_broker.log.producers import SNAPSHOTS_KEPT, snapshot_path
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from strandline_broker.log.changes import FileChanges
+    from strandline_broker.seams.disk import Disk
+
+logger = logging.getLogger(__name__)
+
+
+class SnapshotFiles:
+    """The producer snapshots in one log's directory. Iterating yields their offsets."""
+
+    __slots__ = ("_changes", "_directory", "_disk", "_is_log_offline", "offsets")
+
+    def __init__(
+        self, disk: Disk, changes: FileChanges, directory: str, is_log_offline: Callable[[], bool]
+    ) -> None:
+        self._disk = disk
+        self._changes = changes
+        self._directory = directory
+        self._is_log_offline = is_log_offline
+        self.offsets: list[int] = []
+        """The offsets of the snapshots in ascending order, including those whose write is still queued."""
+
+    def __iter__(self) -> Iterator[int]:
+        return iter(self.offsets)
+
+    def reset(self, offsets: list[int]) -> None:
+        """Replace the list of snapshots with those that a load of the producer state has kept."""
+        self.offsets = offsets
+
+    def are_all_below(self, offset: int) -> bool:
+        """Return whether a snapshot at `offset` would be newer than all existing ones."""
+        return not self.offsets or self.offsets[-1] < offset
+
+    def write(self, offset: int, data: bytes, check_transactions: Callable[[], None]) -> ClosedFile | None:
+        """Add a step that writes a snapshot. Return the file to sync afterwards, or None if an inline write failed.
+
+        `check_transactions` raises DiskError if a transaction index could not be written. The snapshot is then not written
+        either, because recovery replays only the batches after it and would miss the unwritten aborts.
+        """
+        path = snapshot_path(self._directory, offset)
+
+        def write_snapshot() -> None:
+            check_transactions()
+            write_file(self._disk, path, data)
+
+        def warn(error: OSError) -> None:
+            logger.warning("%s: cannot write the producer snapshot at %d: %s", self._directory, offset, error)
+
+        def remove_oldest() -> None:
+            while not self._is_log_offline() and self._count_through(offset) > SNAPSHOTS_KEPT:
+                oldest_path = snapshot_path(self._directory, self.offsets.pop(0))
+                self._changes.add(partial(self._disk.remove, oldest_path), failed=warn, background=True)
+
+        def discard(error: OSError) -> None:
+            # A partial file would displace a good snapshot, and the scrub would report it as damage.
+            warn(error)
+            if not self._is_log_offline() and offset in self.offsets:
+                self.offsets.remove(offset)
+                self._changes.add(partial(self._disk.remove, path), failed=warn, background=True)
+
+        # The offset is listed before the file exists, so that a truncation in between removes the file.
+        self.offsets.append(offset)
+        inline_error = self._changes.add(write_snapshot, remove_oldest, discard, background=True)
+        return ClosedFile(self._disk, path) if inline_error is None else None
+
+    def _count_through(self, offset: int) -> int:
+        """Return the number of snapshots at or below `offset`."""
+        return sum(listed <= offset for listed in self.offsets)
+
+    def remove(self, offset: int) -> None:
+        """Remove the snapshot at `offset`. Raises DiskError."""
+        self.offsets.remove(offset)
+        self.remove_file(offset)
+
+    def remove_above(self, offset: int) -> None:
+        """Remove the snapshots above `offset`, newest first. Raises DiskError."""
+        while self.offsets and self.offsets[-1] > offset:
+            self.remove_file(self.offsets.pop())
+
+    def remove_all(self) -> None:
+        """Remove all snapshots, newest first. Raises DiskError."""
+        while self.offsets:
+            self.remove_file(self.offsets.pop())
+
+    def remove_file(self, offset: int) -> None:
+        """Add a step that removes the file of a snapshot, without changing `offsets`. Raises DiskError."""
+        self._changes.add(partial(self._disk.remove, snapshot_path(self._directory, offset)))
