@@ -38,11 +38,12 @@ logger = logging.getLogger(__name__)
 
 def count_aborts(segments: Sequence[Segment]) -> AbortsBySegment:
     """Return the sizes of the transaction index files that have entries."""
-    return {
-        segment.base_offset: segment.transactions.flushed_count
-        for segment in segments
-        if segment.transactions is not None and segment.transactions.flushed_count
-    }
+    counts: AbortsBySegment = {}
+    for segment in segments:
+        index = segment.transactions
+        if index is not None and index.flushed_count:
+            counts[segment.base_offset] = index.flushed_count
+    return counts
 
 
 def first_incomplete(segments: Sequence[Segment], recorded: Reading[AbortsBySegment]) -> Segment | None:
@@ -53,7 +54,8 @@ def first_incomplete(segments: Sequence[Segment], recorded: Reading[AbortsBySegm
     expected: Counter[int] = Counter()
     for offset, count in (recorded.value or {}).items():
         if bases[0] <= offset < segments[-1].next_offset:
-            expected[bases[bisect_right(bases, offset) - 1]] += count
+            containing_base = bases[bisect_right(bases, offset) - 1]
+            expected[containing_base] += count
     indexed = count_aborts(segments)
     for segment in segments:
         if indexed.get(segment.base_offset, 0) < expected[segment.base_offset]:

@@ -17,6 +17,7 @@ import logging
 import struct
 import zlib
 from bisect import bisect_right
+from itertools import pairwise
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from strandline_broker.log.files import write_end
@@ -103,7 +104,9 @@ class AppendTimes:
         self._disk = disk
         self._path = f"{directory}/{APPEND_TIMES}"
         self._marks = stored.marks if stored is not None else []
+        # Whether the marks come from the leader, so that appends set none.
         self._follows_leader = False
+        # Whether the next append sets a mark even if it does not begin a segment.
         self._wants_mark = False
         self.uploaded_end = stored.uploaded_end if stored is not None else 0
         """The last known end offset of the uploaded records. It never causes a deletion."""
@@ -124,7 +127,8 @@ class AppendTimes:
             return 0
         mark = self._marks[self._index_of(offset)]
         is_known = mark.is_known and mark.offset <= offset
-        return max(now_ms - mark.time_ms, 0) + (0 if is_known else unknown_ms)
+        age_ms = max(now_ms - mark.time_ms, 0)
+        return age_ms if is_known else age_ms + unknown_ms
 
     def ages(self, now_ms: int) -> tuple[AppendAge, ...]:
         """Return the marks for a follower. They are ages, so the two brokers' clocks need not agree."""
@@ -146,9 +150,8 @@ class AppendTimes:
         if self._follows_leader or not (begins_segment or self._wants_mark):
             return
         self._wants_mark = False
-        self._replace_from(
-            [Mark(segment_base if begins_segment else offset, now_ms, is_known=True)], segment_base
-        )
+        mark_offset = segment_base if begins_segment else offset
+        self._replace_from([Mark(mark_offset, now_ms, is_known=True)], segment_base)
 
     def learn(self, ages: Sequence[AppendAge], now_ms: int, segment_base: int) -> None:
         """Use the leader's marks, because a follower that catches up appends records long after they were written."""
@@ -168,21 +171,28 @@ class AppendTimes:
         self._set([mark._replace(time_ms=mark.time_ms + delta_ms) for mark in self._marks])
 
     def _index_of(self, offset: int) -> int:
+        """Return the index of the mark that applies to `offset`, or 0 if the offset lies below all marks."""
         return max(bisect_right(self._marks, offset, key=lambda mark: mark.offset) - 1, 0)
 
     def _replace_from(self, newer: list[Mark], segment_base: int) -> None:
         """Replace the marks from the first of `newer` on, and keep only those for the active segment and for uploads."""
         marks = [mark for mark in self._marks if mark.offset < newer[0].offset] + newer
-        following = [*(mark.offset for mark in marks[1:]), None]
-        marks = [
-            mark
-            for mark, end in zip(marks, following, strict=True)
-            if end is None or end > self.uploaded_end or mark.offset <= segment_base < end
-        ]
-        while len(marks) > MAX_MARKS:
-            # The previous mark applies instead, so drop the mark that is closest to it in time.
-            del marks[min(range(1, len(marks) - 1), key=lambda at: marks[at].time_ms - marks[at - 1].time_ms)]
-        self._set(marks)
+        kept: list[Mark] = []
+        for mark, next_mark in pairwise(marks):
+            covers_pending_upload = next_mark.offset > self.uploaded_end
+            covers_active_base = mark.offset <= segment_base < next_mark.offset
+            if covers_pending_upload or covers_active_base:
+                kept.append(mark)
+        kept.append(marks[-1])
+
+        def ms_since_previous(index: int) -> int:
+            return kept[index].time_ms - kept[index - 1].time_ms
+
+        while len(kept) > MAX_MARKS:
+            # The previous mark applies instead of a dropped one, so drop the mark that is closest to it in time.
+            inner_indexes = range(1, len(kept) - 1)
+            del kept[min(inner_indexes, key=ms_since_previous)]
+        self._set(kept)
 
     def _set(self, marks: list[Mark]) -> None:
         self.newest_offset = marks[-1].offset if marks else -1
@@ -193,7 +203,9 @@ class AppendTimes:
     @property
     def stored(self) -> StoredTimes | None:
         """What the file should contain once the log's steps have finished, or None if the log needs no file."""
-        return StoredTimes(self.uploaded_end, self._marks) if self.uploaded_end or self._marks else None
+        if not self.uploaded_end and not self._marks:
+            return None
+        return StoredTimes(self.uploaded_end, self._marks)
 
     def store(self) -> None:
         """Schedule a rewrite of the file. A queued step writes the newest marks, so one such step is enough."""

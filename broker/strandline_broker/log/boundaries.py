@@ -69,6 +69,7 @@ class LogTier:
         self.wanted_start = log_start
         """The log start once all queued writes have finished."""
         self.guard = NO_GUARD
+        """The leader's limits on local deletion: the holds, and how far it has checked the objects."""
         self.held_from = LONG_MAX
         """The start of the first hold of which this log has records."""
         self.tiered_through = 0
@@ -156,10 +157,10 @@ class Boundaries:
     @property
     def is_moving(self) -> bool:
         """Whether a new start offset is waiting to become durable."""
+        if self.wanted_start > self.local_start:
+            return True
         tier = self.tier
-        return self.wanted_start > self.local_start or (
-            tier is not None and tier.wanted_start > tier.log_start
-        )
+        return tier is not None and tier.wanted_start > tier.log_start
 
     def stored_value(self, file: SmallFile[T]) -> T | None:
         """Return the value that a file should have, or None if the file still has to be written."""
@@ -220,6 +221,7 @@ class Boundaries:
             self._add_step(self._tier_writer(self.tier), self._adopt_tier_start)
 
     def _adopt_tier_start(self) -> None:
+        """Use the log start that `tier-log-start` is known to have, if it is higher than the current one."""
         tier, stored_start = self.tier, self._stored.get(TIER_START, 0)
         if tier is not None and stored_start > tier.log_start:
             tier.log_start = stored_start
@@ -243,7 +245,7 @@ class Boundaries:
 
     def _use_guard(self, tier: LogTier, guard: DeletionGuard) -> None:
         if guard != tier.guard:
-            tier.sweep_at_ms = 0
+            tier.sweep_at_ms = 0  # local retention must check the log again
         tier.guard = guard
         tier.held_from = min(
             (start for start, end in guard.holds if end > self.local_start), default=LONG_MAX
@@ -262,16 +264,20 @@ class Boundaries:
             self._add_step(self._tier_writer(self.tier))
 
     def _add_step(self, job: Callable[[], None], done: Callable[[], None] | None = None) -> None:
+        """Add a step that writes start offsets. If it fails, the wanted offsets fall back to those in effect."""
+        wanted_start = self.wanted_start
+        wanted_tier_start = self.tier.wanted_start if self.tier is not None else -1
+
         def failed(error: OSError) -> None:
             logger.error("%s: cannot record the log start offset: %s", self._directory, error)
+            # An offset that has changed since this step was added belongs to a later step.
             if self.wanted_start == wanted_start:
                 self.wanted_start = self.local_start
             if self.tier is not None and self.tier.wanted_start == wanted_tier_start:
                 self.tier.wanted_start = self.tier.log_start
 
-        wanted_start = self.wanted_start
-        wanted_tier_start = self.tier.wanted_start if self.tier is not None else -1
-        if (error := self._changes.add(job, done, failed, background=True)) is not None:
+        error = self._changes.add(job, done, failed, background=True)
+        if error is not None:
             raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, f"{self._directory}: {error}") from error
 
     def _local_writer(self, offset: int) -> Callable[[], None]:
@@ -293,7 +299,8 @@ class Boundaries:
             # The log start comes first, because holds without it would show that its file was lost.
             if log_start > self._stored.get(TIER_START, -1):
                 self._write(TIER_START, log_start)
-            if (holds := tier.guard.holds) != self._stored.get(HOLDS):
+            holds = tier.guard.holds
+            if holds != self._stored.get(HOLDS):
                 self._stored.pop(HOLDS, None)  # the content is unknown after a failed write
                 self._write(HOLDS, holds)
 

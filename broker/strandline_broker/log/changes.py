@@ -39,11 +39,11 @@ _finishing: Final = threading.RLock()
 
 def attempt(job: Callable[[], object], attempts: int = ATTEMPTS) -> OSError | None:
     """Run a job and return its error. A shortage of file descriptors loses no data, so that error is retried."""
-    for left in reversed(range(attempts)):
+    for retries_left in reversed(range(attempts)):
         try:
             job()
         except OSError as error:
-            if not (left and is_out_of_descriptors(error)):
+            if retries_left == 0 or not is_out_of_descriptors(error):
                 return error
             time.sleep(_ATTEMPT_INTERVAL_S)
         except Exception as error:
@@ -85,16 +85,21 @@ class FileChanges:
         """`on_failed` is called with the error of a step that has no handler."""
         self.schedule: Callable[[], object] | None = None
         """Schedules `run` on a thread, and `finish` on the event loop afterwards."""
+        # A step is added on the event loop, then runs on a thread, and is finished when the loop has applied its result.
+        # Each counter is the number of the newest step that has reached that stage.
         self.added = self._ran = self._finished = 0
         self.needed_for_sync = 0
         """The newest step that must have run before a sync of the log begins."""
         self.blocks_appends = False
+        """Whether the log must reject appends, because step number `_blocked_through` has not finished."""
         self._blocked_through = 0
         self.error: OSError | None = None
         """Why steps are skipped, or None while they run."""
         self._on_failed = on_failed
         self._steps: list[_Step] = []
+        # Each step that has run but is not finished, with its error. The step is None if it was skipped.
         self._results: list[tuple[_Step | None, OSError | None]] = []
+        # The callbacks of `after`, each with the number of the step that it waits for.
         self._waiters: list[tuple[int, Callable[[], object]]] = []
         self._is_running = False
         self._inline_thread = 0
@@ -169,7 +174,8 @@ class FileChanges:
         """Apply the results of the steps that have run. Return False if one of them has taken the log offline."""
         is_online = self._apply_results()
         while self._waiters and self._waiters[0][0] <= self._finished:
-            self._waiters.pop(0)[1]()
+            _, callback = self._waiters.pop(0)
+            callback()
         return is_online
 
     def _apply_results(self) -> bool:
@@ -180,7 +186,7 @@ class FileChanges:
                 self._finished += 1
                 self.blocks_appends = self._finished < self._blocked_through
                 if step is None:
-                    continue
+                    continue  # the step was skipped
                 if error is None:
                     if step.done is not None:
                         step.done()
@@ -207,9 +213,11 @@ class FileChanges:
             result: tuple[_Step | None, OSError | None] = (None, None)
             try:
                 if self.error is None:
-                    result = (step, attempt(step.job))
+                    error = attempt(step.job)
+                    result = (step, error)
                     if step.failed is None:
-                        self.error = self.error or result[1]
+                        # Keep an error that `cancel` has set during the job.
+                        self.error = self.error or error
             finally:
                 with _progress:
                     self._results.append(result)
@@ -224,13 +232,13 @@ class FileChanges:
     @contextmanager
     def inline(self) -> Iterator[None]:
         """Complete all queued steps. Inside the block, the steps that the calling thread adds run immediately. Blocks."""
-        outer, self._inline_thread = self._inline_thread, threading.get_ident()
+        outer_thread, self._inline_thread = self._inline_thread, threading.get_ident()
         try:
             self.run(self.added)
             self._apply_results()
             yield
         finally:
-            self._inline_thread = outer
+            self._inline_thread = outer_thread
 
     def cancel(self, error: OSError) -> None:
         """Skip all steps that have not started, and wait for the running one. Blocks."""

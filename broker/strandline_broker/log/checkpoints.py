@@ -47,6 +47,7 @@ def _encode(lines: Iterable[str]) -> bytes:
 
 
 def _decode(data: bytes) -> list[list[str]]:
+    """Return the fields of each entry of a checkpoint. An empty file has no entries. Raises CorruptCheckpoint."""
     try:
         lines = verified(data).decode("ascii").split("\n")
         if not data:
@@ -71,6 +72,13 @@ def _decode_rows(data: bytes, width: int) -> list[list[int]]:
         return [list(map(int, fields)) for fields in entries]
     except ValueError as error:
         raise CorruptCheckpoint(str(error)) from error
+
+
+def _encode_pairs(pairs: tuple[tuple[int, int], ...]) -> bytes:
+    """Encode a checkpoint that has two numbers on each line and always has a checksum."""
+    header = b"0\n%d\n" % len(pairs)
+    lines = b"".join(b"%d %d\n" % pair for pair in pairs)
+    return with_checksum(header + lines)
 
 
 def encode_offsets(offsets: Mapping[TopicPartition, int]) -> bytes:
@@ -101,7 +109,7 @@ def decode_epochs(data: bytes) -> list[tuple[int, int]]:
 
 def encode_holds(holds: Holds) -> bytes:
     """Encode a `tier-holds` file. Kafka does not read it, so it has a checksum even without entries."""
-    return with_checksum(b"0\n%d\n" % len(holds) + b"".join(b"%d %d\n" % hold for hold in holds))
+    return _encode_pairs(holds)
 
 
 def decode_holds(data: bytes) -> Holds:
@@ -113,14 +121,14 @@ def decode_holds(data: bytes) -> Holds:
 
 def encode_abort_counts(counts: AbortsBySegment) -> bytes:
     """Encode an `abort-counts` file. Kafka does not read it, so it has a checksum even without entries."""
-    return with_checksum(b"0\n%d\n" % len(counts) + b"".join(b"%d %d\n" % row for row in counts.items()))
+    return _encode_pairs(tuple(counts.items()))
 
 
 def decode_abort_counts(data: bytes) -> AbortsBySegment:
     """Decode an `abort-counts` file. Raises CorruptCheckpoint."""
     if not has_checksum(data):
         raise CorruptCheckpoint("the file is incomplete")
-    return {row[0]: row[1] for row in _decode_rows(data, 2)}
+    return {base_offset: count for base_offset, count in _decode_rows(data, 2)}  # noqa: C416 # the rows are lists
 
 
 def encode_single_offset(offset: int) -> bytes:
@@ -155,7 +163,8 @@ def encode_partition_metadata(topic_id: UUID) -> bytes:
 def decode_partition_metadata(data: bytes) -> UUID:
     """Return the topic id of a `partition.metadata` file. Raises CorruptCheckpoint."""
     try:
-        values = dict(line.split(": ", 1) for line in verified(data).decode("ascii").splitlines() if line)
+        lines = verified(data).decode("ascii").splitlines()
+        values = dict(line.split(": ", 1) for line in lines if line)
         return UUID(bytes=base64.urlsafe_b64decode(values["topic_id"].strip() + "=="))
     except (ValueError, KeyError) as error:
         raise CorruptCheckpoint(f"partition.metadata: {error}") from error

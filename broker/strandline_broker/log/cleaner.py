@@ -50,7 +50,7 @@ from collections.abc import Awaitable, Callable, Generator, Iterable, Sequence
 from concurrent.futures import Executor
 from dataclasses import dataclass
 from functools import partial
-from itertools import islice
+from itertools import islice, pairwise
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from strandline_broker.errors import KafkaError
@@ -170,6 +170,7 @@ class LogCleaner:
         self._removal_limit_of = removal_limit_of
         self.metrics = CleanerMetrics()
         self._uncleanable: dict[Log, _FailedWith] = {}
+        # The logs that have a `CleanerStopped` problem, with the partition under which it was reported.
         self._reported: dict[Log, PartitionId] = {}
         self._retry_at_s: dict[Log, float] = {}
         self._current: Cleaning | None = None
@@ -211,26 +212,28 @@ class LogCleaner:
 
     async def clean_once(self) -> bool:
         """Clean the dirtiest log that is due; return whether one was cleaned."""
-        found = await self._choose_log()
-        if found is None or self._stopping:
+        choice = await self._choose_log()
+        if choice is None or self._stopping:
             return False
-        key, best = found
-        if self._verify is not None:
-            log, sync_round = best.log, best.log.sync_round
-            try:
-                is_verified = await self._verify(log, best.upper_offset)
-                if not is_verified and log.damage:
-                    raise DiskError(errno.EBADMSG, f"{log.damage[0][1].records} are damaged")
-            except OSError as error:
-                self._note_failure(key, log, error)
-                return False
-            if (
-                not is_verified
-                or self._stopping
-                or log.sync_round != sync_round
-                or not self._may_clean(key, log)
-            ):
-                return False
+        key, best = choice
+        if self._verify is None:
+            return await self._clean(key, best)
+
+        log = best.log
+        sync_round = log.sync_round
+        try:
+            is_verified = await self._verify(log, best.upper_offset)
+            if not is_verified and log.damage:
+                _, first_damage = log.damage[0]
+                raise DiskError(errno.EBADMSG, f"{first_damage.records} are damaged")
+        except OSError as error:
+            self._note_failure(key, log, error)
+            return False
+        if not is_verified or self._stopping:
+            return False
+        # The verification yielded to other tasks, which may have truncated or closed the log.
+        if log.sync_round != sync_round or not self._may_clean(key, log):
+            return False
         return await self._clean(key, best)
 
     def _candidate(self, key: TopicPartition, log: Log, now_ms: int) -> Candidate | None:
@@ -239,29 +242,36 @@ class LogCleaner:
         return candidate(log, self._logs.cleaned.get(key), self._stable_offset_of(log), now_ms)
 
     async def _choose_log(self) -> tuple[TopicPartition, Candidate] | None:
+        """Scan all logs, and return the dirtiest one that is due. Also update the failures and the dirty ratio."""
         now_ms = self._clock.now_ms()
         self._forget_past_failures()
         candidates: dict[Log, tuple[TopicPartition, Candidate]] = {}
         for number, (key, log) in enumerate(self._logs.logs.copy().items(), 1):
             if number % _LOGS_PER_SLICE == 0:
                 await asyncio.sleep(0)
-            if self._may_clean(key, log):
-                try:
-                    entry = await log.files.cold_reads.run(partial(self._candidate, key, log, now_ms))
-                except Exception as error:  # noqa: BLE001 # one bad log must not block the others
-                    self._note_failure(key, log, error)
-                    continue
-                if entry is not None:
-                    candidates[log] = key, entry
-                    if not entry.is_due:
-                        self._forget_failure(log)
+            if not self._may_clean(key, log):
+                continue
+            try:
+                entry = await log.files.cold_reads.run(partial(self._candidate, key, log, now_ms))
+            except Exception as error:  # noqa: BLE001 # one bad log must not block the others
+                self._note_failure(key, log, error)
+                continue
+            if entry is None:
+                continue
+            candidates[log] = key, entry
+            if not entry.is_due:
+                self._forget_failure(log)
+
         entries = [entry for _, entry in candidates.values()]
         self.metrics.max_dirty_ratio = max((entry.dirty_ratio for entry in entries), default=0.0)
         best = dirtiest(entries)
-        # The scan yielded to other tasks, so check again.
-        if best is None or not self._may_clean(candidates[best.log][0], best.log):
+        if best is None:
             return None
-        return candidates[best.log]
+        best_key, _ = candidates[best.log]
+        # The scan yielded to other tasks, so check again.
+        if not self._may_clean(best_key, best.log):
+            return None
+        return best_key, best
 
     def _forget_past_failures(self) -> None:
         """Forget the failures of logs that are closed or no longer compacted, or whose configuration has changed."""
@@ -278,15 +288,18 @@ class LogCleaner:
     def _forget_failure(self, log: Log) -> None:
         self._uncleanable.pop(log, None)
         self._retry_at_s.pop(log, None)
-        if (partition_id := self._reported.pop(log, None)) is not None:
+        partition_id = self._reported.pop(log, None)
+        if partition_id is not None:
             self._logs.problems.clear(Kind.CLEANER_STOPPED, partition_id)
 
     def _report_stopped(self, key: TopicPartition, log: Log, error: Exception) -> None:
-        if (topic_id := self._logs.topic_id(*key)) is not None:
-            self._reported[log] = (topic_id, key[1])
-            self._logs.problems.report(
-                Kind.CLEANER_STOPPED, f"compaction failed: {error}", self._reported[log]
-            )
+        topic, partition = key
+        topic_id = self._logs.topic_id(topic, partition)
+        if topic_id is None:
+            return
+        partition_id = (topic_id, partition)
+        self._reported[log] = partition_id
+        self._logs.problems.report(Kind.CLEANER_STOPPED, f"compaction failed: {error}", partition_id)
 
     def _may_clean(self, key: TopicPartition, log: Log) -> bool:
         return (
@@ -302,9 +315,10 @@ class LogCleaner:
     # -- one cleaning ----------------------------------------------------------------------------------------
 
     async def _clean(self, key: TopicPartition, best: Candidate) -> bool:
+        """Run one cleaning and record its outcome. Return whether the clean part of the log has grown."""
         log = best.log
         worker = self._make_worker()
-        started = self._clock.monotonic()
+        started_s = self._clock.monotonic()
         try:
             limit = self._removal_limit_of(log)
             self._current = cleaning = Cleaning(
@@ -327,7 +341,7 @@ class LogCleaner:
             self.metrics.cpu_s += getattr(worker, "cpu_s", 0.0)
             await self._run_blocking(worker.close)
         self._forget_failure(log)
-        self._note_success(best, outcome, self._clock.monotonic() - started)
+        self._note_success(best, outcome, self._clock.monotonic() - started_s)
         if outcome.removals_deferred and limit.follower_id >= 0:
             self._note_deferred(log, outcome, limit)
         self._resume_retention(log)
@@ -412,9 +426,10 @@ class LogCleaner:
             return
         self.metrics.failed += 1
         # Damage that arose after the verification is found by the next one, and then repaired.
-        if isinstance(error, OSError) or (isinstance(error, CorruptBatch) and self._verify is not None):
+        is_repairable = isinstance(error, CorruptBatch) and self._verify is not None
+        if isinstance(error, OSError) or is_repairable:
             logger.warning("%s: cleaning failed, retrying in %.0f s: %s", log.directory, _DISK_RETRY_S, error)
-            if log in self._retry_at_s:
+            if log in self._retry_at_s:  # this is at least the second failure in a row
                 self._report_stopped(key, log, error)
             self._retry_at_s[log] = self._clock.monotonic() + _DISK_RETRY_S
             return
@@ -477,15 +492,18 @@ def candidate(log: Log, cleaned_offset: int | None, stable_offset: int, now_ms: 
     if config.min_compaction_lag_ms > 0:
         lag_cutoff_ms = now_ms - config.min_compaction_lag_ms + 1
         read_hidden_times(log, dirty, lag_cutoff_ms, now_ms)
-        limit = min(limit, next((s.base_offset for s in dirty if not is_older(s, lag_cutoff_ms)), limit))
-    upper = log.segments[log.segment_of(limit)].base_offset
+        for segment in dirty:
+            if not is_older(segment, lag_cutoff_ms):
+                limit = min(limit, segment.base_offset)
+                break
+    upper_offset = log.segments[log.segment_of(limit)].base_offset
     return Candidate(
         log,
-        first_dirty,
-        upper,
-        sum(segment.size for segment in log.segments[:first_index]),
-        sum(segment.size for segment in dirty if segment.base_offset < upper),
-        _overdue(dirty, config, now_ms),
+        first_dirty_offset=first_dirty,
+        upper_offset=upper_offset,
+        clean_bytes=sum(segment.size for segment in log.segments[:first_index]),
+        dirty_bytes=sum(segment.size for segment in dirty if segment.base_offset < upper_offset),
+        overdue=_overdue(dirty, config, now_ms),
     )
 
 
@@ -499,17 +517,20 @@ def first_dirty_offset(log: Log, cleaned_offset: int | None) -> int:
 def _overdue(dirty: Sequence[Segment], config: LogConfig, now_ms: int) -> bool:
     if config.max_compaction_lag_ms == LONG_MAX:
         return False
-    oldest = now_ms - config.max_compaction_lag_ms
-    return any(0 < _first_record_ms(segment) < oldest for segment in dirty)
+    cutoff_ms = now_ms - config.max_compaction_lag_ms
+    return any(0 < _first_record_ms(segment) < cutoff_ms for segment in dirty)
 
 
 def _first_record_ms(segment: Segment) -> int:
     """Return the time of a segment's first batch, even if its header lacks the largest timestamp, or else -1."""
-    if (timestamp := segment.load_first_timestamp()) >= 0:
+    timestamp = segment.load_first_timestamp()
+    if timestamp >= 0:
         return timestamp
     # A mirror's segment may begin with an empty batch, which has no time.
-    headers = islice(segment.intact_headers(), 2)
-    return next((header.base_timestamp for _, header in headers if header.record_count), timestamp)
+    for _, header in islice(segment.intact_headers(), 2):
+        if header.record_count:
+            return header.base_timestamp
+    return timestamp
 
 
 def dirtiest(candidates: Iterable[Candidate]) -> Candidate | None:
@@ -529,18 +550,22 @@ def aborted_later(log: Log, upper_offset: int) -> tuple[AbortedTransaction, ...]
 
 def sources_of(log: Log, upper_offset: int) -> list[SourceSegment]:
     """Return the sealed segments below `upper_offset`, which is the base of a segment."""
-    return [
-        SourceSegment(
+    sources = []
+    for segment, next_segment in pairwise(log.segments):
+        if segment.base_offset >= upper_offset:
+            continue
+        # Damage below the log start needs no repair, so the cleaning begins after it.
+        deleted_damage = [damaged for damaged in segment.damage if damaged.end_offset <= log.start_offset]
+        source = SourceSegment(
             segment.path,
             segment.base_offset,
-            following.base_offset,
+            next_segment.base_offset,
             segment.size,
-            max((found.end for found in segment.damage if found.end_offset <= log.start_offset), default=0),
-            aborted_count=len(segment.transactions or ()),
+            start_position=max((damaged.end for damaged in deleted_damage), default=0),
+            aborted_count=len(segment.transactions) if segment.transactions is not None else 0,
         )
-        for segment, following in zip(log.segments, log.segments[1:], strict=False)
-        if segment.base_offset < upper_offset
-    ]
+        sources.append(source)
+    return sources
 
 
 Steps = Generator[Work, Any, "CleaningResult"]
@@ -622,7 +647,7 @@ class Cleaning(SegmentSwap):
             outcome = CleaningResult(mapped.end_offset, mapped.full, mapped.keys, mapped.bytes_read)
             for group in group_sources(self.job.sources, mapped.end_offset, log.config):
                 self._raise_if_aborted()
-                cleaned: Cleaned = yield _call(self._write, group)
+                cleaned: Cleaned = yield partial(self._write, group)
                 outcome.add(group, cleaned)
                 if cleaned.changed:
                     yield from self._swap_group(group, cleaned)
@@ -639,7 +664,8 @@ class Cleaning(SegmentSwap):
         new = self._replacement(group.base_offset)
         new.size = cleaned.size
         new.next_offset = group.next_offset
-        if self.aborted or log.failed or [segment.path for segment in old] != [s.path for s in group.sources]:
+        sources_changed = [segment.path for segment in old] != [source.path for source in group.sources]
+        if self.aborted or log.failed or sources_changed:
             yield lambda: remove_files(log, new.paths())
             raise CleaningAborted
         yield from self._swap(old, [new], partial(self._admit, cleaned))
@@ -651,10 +677,6 @@ class Cleaning(SegmentSwap):
             if cleaned.removed_below > self.removal_limit_of(self.log).offset:
                 raise CleaningAborted
             self.log.compaction.count_removal()
-
-
-def _call(function: Callable[[Group], Cleaned], group: Group) -> Work:
-    return lambda: function(group)
 
 
 def run_inline(cleaning: Cleaning) -> CleaningResult:

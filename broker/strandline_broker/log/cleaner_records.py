@@ -100,10 +100,11 @@ def rewrite_batch(
     If `new_horizon_ms` is given, this delete horizon becomes the base timestamp.
     """
     body, base_timestamp, max_timestamp = selection.records, header.base_timestamp, selection.max_timestamp
+    attributes = header.attributes
     if new_horizon_ms is not None:
         body = Scanner(body, 0, len(body), selection.kept, base_timestamp).rebase(body, new_horizon_ms)
         base_timestamp = new_horizon_ms
-    attributes = header.attributes | (0 if new_horizon_ms is None else DELETE_HORIZON_FLAG)
+        attributes |= DELETE_HORIZON_FLAG
     payload = compress(Compression(header.compression), body)
     batch = bytearray(HEADER_SIZE + len(payload))
     batch[HEADER_SIZE:] = payload
@@ -134,7 +135,7 @@ def _write_header(
         len(batch) - LOG_OVERHEAD,
         header.leader_epoch,
         header.magic,
-        0,
+        0,  # the checksum, which `set_crc` fills in
         attributes,
         header.last_offset_delta,
         base_timestamp,

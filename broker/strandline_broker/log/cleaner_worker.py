@@ -196,6 +196,7 @@ class Mapped:
     bytes_read: int
     keys: int
     full: bool
+    """Whether the map ran out of room before the end of the dirty part."""
 
 
 @dataclass(slots=True)
@@ -245,13 +246,16 @@ class TransactionTracker:
 
     def __init__(self, aborted: Iterable[AbortedTransaction], start_offset: int) -> None:
         """`aborted` must include every aborted transaction that overlaps the batches from `start_offset` on."""
-        left = [transaction for transaction in aborted if transaction.last_offset >= start_offset]
+        overlapping = [transaction for transaction in aborted if transaction.last_offset >= start_offset]
         # Sorted in reverse, so that `pop` returns the next transaction.
-        self._upcoming = sorted(left, key=lambda transaction: transaction.first_offset, reverse=True)
+        self._upcoming = sorted(overlapping, key=lambda transaction: transaction.first_offset, reverse=True)
+        # The aborted transactions that have begun and whose markers are still ahead, by producer id.
         self._aborted: dict[int, AbortedTransaction] = {}
+        # The producers whose current transaction has had a batch.
         self._with_batches: set[int] = set()
 
     def _advance(self, offset: int) -> None:
+        """Begin the aborted transactions that start at or below `offset`."""
         while self._upcoming and self._upcoming[-1].first_offset <= offset:
             transaction = self._upcoming.pop()
             self._aborted[transaction.producer_id] = transaction
@@ -292,6 +296,7 @@ class InlineWorker:
         self._monotonic = monotonic
         self._sleep = sleep
         self._cancelled = False
+        # The offset map, which has the latest offset of each key. It covers the dirty records below `_mapped_end`.
         self._latest: dict[bytes, int] = {}
         self._mapped_end = 0
 
@@ -304,6 +309,7 @@ class InlineWorker:
         self._latest = {}
 
     def _progress(self, byte_count: int) -> None:
+        """Count bytes against the rate limit, which may sleep. Raises CleaningAborted after `cancel`."""
         if self._check is not None:
             self._check()
         if self._cancelled:
@@ -324,20 +330,20 @@ class InlineWorker:
             aborted += self._aborted_in(source)
         self._transactions = TransactionTracker(aborted, job.first_dirty_offset)
         bytes_read = 0
-        full = False
+        is_full = False
         for source in job.sources:
             if source.next_offset <= job.first_dirty_offset:
                 continue
             for chunk, batches in self._chunks(source):
                 bytes_read += len(chunk)
-                full = self._index(source, chunk, batches, max_keys)
-                if full:
+                is_full = self._index(source, chunk, batches, max_keys)
+                if is_full:
                     break
-            if full:
+            if is_full:
                 break
             self._mapped_end = source.next_offset
         self._transactions = TransactionTracker(aborted, 0)  # now for `write`, which reads from the start
-        return Mapped(self._mapped_end, bytes_read, len(self._latest), full)
+        return Mapped(self._mapped_end, bytes_read, len(self._latest), is_full)
 
     def _aborted_in(self, source: SourceSegment) -> list[AbortedTransaction]:
         """Return the aborted transactions whose markers lie in a segment. Raises DecodeError, DiskError."""
@@ -392,7 +398,8 @@ class InlineWorker:
                 for file in segment.seal():
                     file.datasync()
                 # A log keeps the entries of a failed write in memory, but this segment reaches the log only as files.
-                if segment.has_unwritten_index or (segment.transactions and segment.transactions.is_dirty):
+                has_unwritten_aborts = bool(segment.transactions and segment.transactions.is_dirty)
+                if segment.has_unwritten_index or has_unwritten_aborts:
                     raise DiskError(
                         errno.ENOSPC, "cannot write an index of the cleaned segment", segment.path
                     )
@@ -408,11 +415,12 @@ class InlineWorker:
         """Fill the new segment, and return whether any batch was changed or removed."""
         rewritten = False
         epoch_starts = frozenset(self._job.epoch_starts)
-        filled = [source for source in group.sources if source.size]
-        for source in filled:
-            end = source.size if source is filled[-1] else -1
+        nonempty_sources = [source for source in group.sources if source.size]
+        for source in nonempty_sources:
+            is_last_source = source is nonempty_sources[-1]
             position = source.start_position
-            rewritten = rewritten or position > 0
+            if position > 0:
+                rewritten = True  # the batches before that position are dropped
             for chunk, batches in self._chunks(source):
                 view = memoryview(chunk)
                 output: list[Batch] = []
@@ -424,13 +432,24 @@ class InlineWorker:
                         where = f"the batch at offset {header.base_offset}"
                         raise CorruptBatch(source.path, -1, f"wrong checksum of {where}")
                     result.records_read += header.record_count
-                    clean = self._clean_marker if header.is_control else self._clean_batch
-                    keep = position == end or header.base_offset in epoch_starts
-                    kept, timestamp = clean(source, chunk, batch, start, header, result, segment, keep=keep)
-                    rewritten = rewritten or kept is not batch
-                    if kept is not None:
-                        output.append((kept, header.base_offset, header.last_offset, timestamp, len(kept)))
-                        byte_count += len(kept)
+                    ends_group = is_last_source and position == source.size
+                    keep = ends_group or header.base_offset in epoch_starts
+                    if header.is_control:
+                        cleaned_batch, timestamp = self._clean_marker(
+                            source, chunk, batch, start, header, result, segment, keep=keep
+                        )
+                    else:
+                        cleaned_batch, timestamp = self._clean_batch(
+                            source, chunk, batch, start, header, result, keep=keep
+                        )
+                    if cleaned_batch is not batch:
+                        rewritten = True
+                    if cleaned_batch is not None:
+                        size = len(cleaned_batch)
+                        output.append(
+                            (cleaned_batch, header.base_offset, header.last_offset, timestamp, size)
+                        )
+                        byte_count += size
                 if output:
                     segment.append(output, byte_count)
                 result.bytes_read += len(chunk)
@@ -445,7 +464,6 @@ class InlineWorker:
         start: int,
         header: BatchHeader,
         result: Cleaned,
-        _: Segment,
         *,
         keep: bool,
     ) -> tuple[memoryview | bytearray | None, int]:
@@ -475,7 +493,8 @@ class InlineWorker:
             header,
             drop_tombstones=self._claim_removal(header, result),
         )
-        result.removals_deferred += selection.tombstones and self._is_expired(header)
+        if selection.tombstones and self._is_expired(header):
+            result.removals_deferred += 1
         result.records_kept += selection.kept
         result.records_without_key += selection.keyless
         if selection.kept == 0:
@@ -500,21 +519,32 @@ class InlineWorker:
     ) -> tuple[memoryview | bytearray | None, int]:
         """Clean a control batch like `_clean_batch`. Index its aborted transaction in `segment` if that is still needed."""
         had_batches, aborted = self._transactions.end(header)
-        if had_batches or not header.is_transactional or header.base_offset >= self._mapped_end:
+        is_still_needed = had_batches or not header.is_transactional or header.base_offset >= self._mapped_end
+        if is_still_needed:
             if aborted is not None:
                 segment.index_for_transactions().add((aborted,))
-        elif not header.has_delete_horizon and header.record_count:
+            result.records_kept += header.record_count
+            return batch, header.max_timestamp
+
+        if not header.record_count:
+            # An earlier cleaning has removed the marker and left this empty batch.
+            keep = keep or self._is_last_of_producer(header)
+            return (batch if keep else None), header.max_timestamp
+
+        if not header.has_delete_horizon:
+            # No batch of the transaction remains, so `delete.retention.ms` starts now for its marker.
             data, position, end = _records(source, chunk, start, header)
             everything = select_records({}, 0, data, position, end, header, drop_tombstones=False)
             result.records_kept += header.record_count
             return rewrite_batch(everything, header, self._job.delete_horizon_ms)
-        elif not header.record_count or self._claim_removal(header, result):
+
+        is_removed = self._claim_removal(header, result)
+        if is_removed:
             keep = keep or self._is_last_of_producer(header)
-            if header.record_count:
-                return (empty_batch(header) if keep else None), header.max_timestamp
-            return (batch if keep else None), header.max_timestamp
-        else:
-            result.removals_deferred += self._is_expired(header)
+            return (empty_batch(header) if keep else None), header.max_timestamp
+
+        if self._is_expired(header):
+            result.removals_deferred += 1
         result.records_kept += header.record_count
         return batch, header.max_timestamp
 
@@ -533,12 +563,14 @@ class InlineWorker:
         """Whether an active producer's last sequence, or its epoch, would be lost with this batch."""
         if header.producer_id < 0:
             return False
-        known = self._job.last_batches.get(header.producer_id)
-        if known is None:
+        last_batch = self._job.last_batches.get(header.producer_id)
+        if last_batch is None:
             return False
-        if known[0] < 0:
-            return header.is_control and known[1] == header.producer_epoch
-        return known[0] == header.last_offset
+        last_offset, epoch = last_batch
+        if last_offset < 0:
+            # The producer has no data batch in this epoch, so only a marker records the epoch.
+            return header.is_control and epoch == header.producer_epoch
+        return last_offset == header.last_offset
 
     # -- reading ---------------------------------------------------------------------------------------------
 
@@ -578,7 +610,9 @@ def _read_batches(
         start += size
     if batches:
         return chunk, batches, start
-    return chunk, batches, header.size if len(chunk) >= HEADER_SIZE else HEADER_SIZE
+    if len(chunk) < HEADER_SIZE:
+        return chunk, batches, HEADER_SIZE  # the size is unknown until the header has been read
+    return chunk, batches, header.size
 
 
 def _records(source: SourceSegment, chunk: bytes, start: int, header: BatchHeader) -> tuple[bytes, int, int]:
@@ -627,9 +661,9 @@ class Throttle:
         """Count bytes that were read or written, and sleep if the rate is exceeded."""
         if self._rate > 0:
             self._bytes += byte_count
-            ahead = self._bytes / self._rate - (self._monotonic() - self._started)
-            if ahead > 0:
-                self._sleep(ahead)
+            ahead_s = self._bytes / self._rate - (self._monotonic() - self._started)
+            if ahead_s > 0:
+                self._sleep(ahead_s)
 
 
 _MODULE = "strandline_broker.log.cleaner_worker"

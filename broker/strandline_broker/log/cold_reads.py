@@ -50,9 +50,12 @@ class Load:
 
     path: str
     blocks: range
+    """The numbers of all blocks to load, or `_NAME`."""
     unread: range
+    """The blocks that no step has read yet."""
     started_tick: int
     advanced_tick: int
+    """When the last step finished, or else when the load started."""
     waiters: dict[object, Callable[[], object]] = field(default_factory=dict)
     """What to call for each waiter when the load has finished or failed."""
 
@@ -79,6 +82,7 @@ class ColdReads:
         self._disk = disk
         self._executor: Executor | None = None
         self._loop_thread = 0
+        # The number of nested `with` blocks on the event loop.
         self._depth = 0
         # Unfinished loads by path and first block. Each is either queued or running.
         self._loads: dict[tuple[str, int], Load] = {}
@@ -86,6 +90,7 @@ class ColdReads:
         self._running: dict[Load, None] = {}
         # By path and block, oldest first.
         self._outcomes: OrderedDict[tuple[str, int], _Outcome] = OrderedDict()
+        # How long an outcome is relied on.
         self._valid_ticks = _MIN_VALID_TICKS
         self.tick = 0
         self.finished_loads = 0
@@ -102,11 +107,14 @@ class ColdReads:
         """Count a second, and forget the outcomes that are too old to rely on."""
         self.tick += 1
         # A lookup may need several loads, so its earlier outcomes must outlast the slowest load.
-        oldest = next(iter(self._loads.values()), None)
-        waited_ticks = self.tick - oldest.started_tick if oldest is not None else 0
+        oldest_load = next(iter(self._loads.values()), None)
+        waited_ticks = self.tick - oldest_load.started_tick if oldest_load is not None else 0
         self._valid_ticks = max(_MIN_VALID_TICKS + waited_ticks, self._valid_ticks - 1)
         outcomes = self._outcomes
-        while outcomes and next(iter(outcomes.values())).tick + self._valid_ticks <= self.tick:
+        while outcomes:
+            oldest_outcome = next(iter(outcomes.values()))
+            if oldest_outcome.tick + self._valid_ticks > self.tick:
+                break
             outcomes.popitem(last=False)
 
     @property
@@ -169,8 +177,8 @@ class ColdReads:
     def require_range(self, file: File, offset: int, length: int) -> None:
         """Like `require_name`, for reading a range."""
         if length > 0 and self._executor is not None and not file.is_cached(offset, length):
-            last = (offset + length - 1) // BLOCK_BYTES
-            self._require_blocks(file.path, range(offset // BLOCK_BYTES, last + 1))
+            last_block = (offset + length - 1) // BLOCK_BYTES
+            self._require_blocks(file.path, range(offset // BLOCK_BYTES, last_block + 1))
 
     def reload(self, ranges: Iterable[FileSlice], resume: Callable[[], None]) -> bool:
         """Load the first of some ranges that was evicted and then call `resume`, or return False. Raises DiskError."""
@@ -183,6 +191,7 @@ class ColdReads:
         return False
 
     def _require_blocks(self, path: str, blocks: range) -> None:
+        """Raise ColdRead at the first block that was not loaded recently, or DiskError if its load has failed."""
         for block in blocks:
             outcome = self._outcomes.get((path, block))
             if outcome is None:
@@ -190,7 +199,7 @@ class ColdReads:
             if outcome.error is not None:
                 raise DiskError(outcome.error.errno, outcome.error.strerror, path)
             if outcome.tick != self.tick:
-                self._record(path, range(block, block + 1))
+                self._record(path, range(block, block + 1))  # a block in use stays valid
 
     # -- loading -----------------------------------------------------------------------------------------------
 
@@ -216,9 +225,10 @@ class ColdReads:
 
     def _read_blocks(self, path: str, blocks: range) -> None:
         """Bring blocks into the page cache. Blocks. Raises OSError."""
-        offset, length = (
-            (0, 0) if blocks == _NAME else (blocks.start * BLOCK_BYTES, len(blocks) * BLOCK_BYTES)
-        )
+        if blocks == _NAME:
+            offset, length = 0, 0
+        else:
+            offset, length = blocks.start * BLOCK_BYTES, len(blocks) * BLOCK_BYTES
         try:
             self._disk.load(path, offset, length)
         except OSError as error:
@@ -227,6 +237,7 @@ class ColdReads:
                 raise
 
     def _finish_step(self, load: Load, step: asyncio.Future[None]) -> None:
+        """Queue the next step of a load, or wake its waiters if the load is complete or has failed."""
         del self._running[load]
         error = step.exception()
         if error is None:

@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 NO_SOURCE = (-1, -1)
+"""The `source` of a log that has not copied compacted records from a leader."""
 
 
 class StoredHistory(NamedTuple):
@@ -136,7 +137,10 @@ class CompactionHistory:
 
     def was_reset_to(self, offset: int) -> bool:
         """Return whether the history is as `reset(offset)` leaves it."""
-        return self.offsets[:2] == (offset, offset) and self.source == NO_SOURCE
+        offsets = self.offsets
+        return (
+            offsets.compacted_below == offset and offsets.removed_below == offset and self.source == NO_SOURCE
+        )
 
     def reset(self, offset: int) -> None:
         """Set both offsets, also to a lower value, and forget the source. Blocks. Raises DiskError."""
@@ -152,6 +156,7 @@ class CompactionHistory:
             self._store(self.offsets, self.source)
 
     def _raised(self, compacted_below: int, removed_below: int) -> CompactionOffsets:
+        """Return this log's offsets, each raised to at least the given value."""
         own = self.offsets
         return CompactionOffsets(
             max(own.compacted_below, compacted_below), max(own.removed_below, removed_below), own.removals

@@ -89,13 +89,15 @@ class LogConfig:
             raise ValueError("segment.bytes, segment.index.bytes and index.interval.bytes must be positive")
         object.__setattr__(self, "codec", _CODECS[self.compression_type])
         object.__setattr__(self, "log_append_time", self.message_timestamp_type == "LogAppendTime")
-        finite = self.message_timestamp_before_max_ms != LONG_MAX
+        limits_age = self.message_timestamp_before_max_ms != LONG_MAX
         limits_size = self.max_decompressed_message_bytes < UNLIMITED_RECORD_BYTES
-        object.__setattr__(self, "restricts_records", finite or limits_size or self.compact)
-        records = max(BATCH_RECORDS_MIN, self.max_message_bytes // _BYTES_PER_RECORD)
-        object.__setattr__(self, "max_batch_records", records)
-        latest = self.max_compaction_lag_ms if self.compact and self.max_compaction_lag_ms > 0 else LONG_MAX
-        object.__setattr__(self, "roll_ms", min(self.segment_ms, latest))
+        object.__setattr__(self, "restricts_records", limits_age or limits_size or self.compact)
+        max_batch_records = max(BATCH_RECORDS_MIN, self.max_message_bytes // _BYTES_PER_RECORD)
+        object.__setattr__(self, "max_batch_records", max_batch_records)
+        max_lag_ms = (
+            self.max_compaction_lag_ms if self.compact and self.max_compaction_lag_ms > 0 else LONG_MAX
+        )
+        object.__setattr__(self, "roll_ms", min(self.segment_ms, max_lag_ms))
         object.__setattr__(self, "is_following", bool(self.mirror_source) and not self.mirror_promoted)
 
     @property
@@ -132,8 +134,12 @@ class LogConfig:
     @property
     def local_retention(self) -> tuple[int, int]:
         """The local retention as (milliseconds, bytes). A setting of -2 selects the total retention (KIP-405)."""
-        ms, size = self.local_retention_ms, self.local_retention_bytes
-        return self.retention_ms if ms == -2 else ms, self.retention_bytes if size == -2 else size
+        local_ms, local_bytes = self.local_retention_ms, self.local_retention_bytes
+        if local_ms == -2:
+            local_ms = self.retention_ms
+        if local_bytes == -2:
+            local_bytes = self.retention_bytes
+        return local_ms, local_bytes
 
     @classmethod
     def from_topic_config(cls, values: Mapping[str, str]) -> LogConfig:
@@ -141,11 +147,11 @@ class LogConfig:
 
         Raises ValueError for values that the topic configuration's validators would have rejected.
         """
-        given = {
-            name: _FROM_TEXT[name](text)
-            for key, text in values.items()
-            if (name := key.replace(".", "_")) in _FROM_TEXT
-        }
+        given: dict[str, Any] = {}
+        for key, text in values.items():
+            name = key.replace(".", "_")
+            if name in _FROM_TEXT:
+                given[name] = _FROM_TEXT[name](text)
         if "internal.segment.bytes" in values:
             given["segment_bytes"] = int(values["internal.segment.bytes"])
         return cls(**given)

@@ -8,7 +8,6 @@ the majority decides: one flipped bit changes the epoch of only one batch.
 from __future__ import annotations
 
 from contextlib import suppress
-from itertools import islice
 from typing import TYPE_CHECKING
 
 from strandline_broker.log.scan import CorruptBatch
@@ -28,15 +27,31 @@ def is_contradicted(epochs: LeaderEpochs, segments: Sequence[Segment], start_off
     """
 
     def differs(header: BatchHeader) -> bool:
-        return header.base_offset >= start_offset and (
-            header.leader_epoch not in (-1, epochs.epoch_of(header.base_offset))
-        )
+        if header.base_offset < start_offset:
+            return False
+        return header.leader_epoch not in (-1, epochs.epoch_of(header.base_offset))
 
-    starts = [start_offset, *(start for _, start in epochs.entries), segments[-1].next_offset]
-    edges = sorted({offset for start in starts for offset in (start - 1, start) if offset >= start_offset})
-    if not any(map(differs, _headers_at(segments, edges))):
+    edges = _epoch_edges(epochs, start_offset, segments[-1].next_offset)
+    if not any(differs(header) for header in _headers_at(segments, edges)):
         return False
-    return len(list(islice(filter(differs, _all_headers(segments)), 2))) > 1
+    # One differing batch may itself be damaged. A second one outvotes the file.
+    differing_count = 0
+    for header in _all_headers(segments):
+        if differs(header):
+            differing_count += 1
+            if differing_count > 1:
+                return True
+    return False
+
+
+def _epoch_edges(epochs: LeaderEpochs, start_offset: int, end_offset: int) -> list[int]:
+    """Return the offsets on both sides of each epoch's start and of the log's ends, from `start_offset` on."""
+    boundaries = [start_offset, end_offset]
+    boundaries += [epoch_start for _, epoch_start in epochs.entries]
+    edges: set[int] = set()
+    for boundary in boundaries:
+        edges.update((boundary - 1, boundary))
+    return sorted(offset for offset in edges if offset >= start_offset)
 
 
 def _headers_at(segments: Sequence[Segment], offsets: Sequence[int]) -> Iterator[BatchHeader]:

@@ -44,9 +44,14 @@ class LeaderEpochs:
         if epoch < 0 or start_offset < 0:
             return
         entries = self._entries
-        if entries and entries[-1][0] == epoch and start_offset >= entries[-1][1]:
-            return
-        while entries and (entries[-1][0] >= epoch or entries[-1][1] >= start_offset):
+        if entries:
+            last_epoch, last_start = entries[-1]
+            if last_epoch == epoch and last_start <= start_offset:
+                return  # the epoch has already begun
+        while entries:
+            last_epoch, last_start = entries[-1]
+            if last_epoch < epoch and last_start < start_offset:
+                break
             entries.pop()
         entries.append((epoch, start_offset))
         self._changed()
@@ -58,23 +63,32 @@ class LeaderEpochs:
             return UNDEFINED_EPOCH, UNDEFINED_OFFSET
         if epoch == self.latest_epoch:
             return epoch, log_end_offset
-        after = bisect_right(entries, epoch, key=lambda entry: entry[0])
-        if after == len(entries):
-            return UNDEFINED_EPOCH, UNDEFINED_OFFSET
-        if after == 0:
-            return epoch, entries[0][1]
-        return entries[after - 1][0], entries[after][1]
+        next_index = bisect_right(entries, epoch, key=lambda entry: entry[0])
+        if next_index == len(entries):
+            return UNDEFINED_EPOCH, UNDEFINED_OFFSET  # `epoch` is newer than all known epochs
+        _, next_start = entries[next_index]
+        if next_index == 0:
+            return epoch, next_start  # `epoch` is older than all known epochs
+        known_epoch, _ = entries[next_index - 1]
+        return known_epoch, next_start
+
+    def _count_begun(self, offset: int) -> int:
+        """Return the number of epochs that start at or below `offset`."""
+        return bisect_right(self._entries, offset, key=lambda entry: entry[1])
 
     def epoch_of(self, offset: int) -> int:
         """Return the epoch in which the record at `offset` was written, -1 if unknown."""
-        after = bisect_right(self._entries, offset, key=lambda entry: entry[1])
-        return self._entries[after - 1][0] if after else UNDEFINED_EPOCH
+        begun = self._count_begun(offset)
+        if begun == 0:
+            return UNDEFINED_EPOCH
+        epoch, _ = self._entries[begun - 1]
+        return epoch
 
     def entry_of(self, offset: int) -> tuple[int, int]:
         """Return the (epoch, start offset) that contains `offset`, the first one for an earlier offset, or (-1, -1)."""
         if not self._entries:
             return UNDEFINED_EPOCH, UNDEFINED_OFFSET
-        return self._entries[max(bisect_right(self._entries, offset, key=lambda entry: entry[1]) - 1, 0)]
+        return self._entries[max(self._count_begun(offset) - 1, 0)]
 
     def truncate_from_end(self, end_offset: int) -> None:
         """Drop epochs that start at or above `end_offset`."""
@@ -85,10 +99,13 @@ class LeaderEpochs:
 
     def truncate_from_start(self, start_offset: int) -> None:
         """Drop the epochs that end before `start_offset`, and make the first remaining epoch begin there."""
-        after = bisect_right(self._entries, start_offset, key=lambda entry: entry[1])
-        if after == 0 or (after == 1 and self._entries[0][1] == start_offset):
+        begun = self._count_begun(start_offset)
+        if begun == 0:
             return
-        self._entries[:after] = [(self._entries[after - 1][0], start_offset)]
+        epoch, epoch_start = self._entries[begun - 1]
+        if begun == 1 and epoch_start == start_offset:
+            return
+        self._entries[:begun] = [(epoch, start_offset)]
         self._changed()
 
     def clear(self) -> None:

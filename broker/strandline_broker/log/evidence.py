@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from strandline_broker.log.append_times import StoredTimes
     from strandline_broker.log.checkpoints import AbortsBySegment, Holds
     from strandline_broker.log.compaction_history import StoredHistory
-    from strandline_broker.log.small_files import Reading
+    from strandline_broker.log.small_files import Reading, SmallFile
     from strandline_broker.seams.disk import Disk
 
 
@@ -120,7 +120,8 @@ def decide(evidence: Evidence) -> Decision:
 
     first_base = evidence.segment_bases[0] if evidence.segment_bases else local_start
     # A log that starts at 0 has no `log-start-offset`.
-    starts_at_zero = local_start == 0 < evidence.last_run.recovery_point and not evidence.local_start.exists
+    has_synced_records = evidence.last_run.recovery_point > 0
+    starts_at_zero = local_start == 0 and has_synced_records and not evidence.local_start.exists
     if recorded_start is None and not starts_at_zero:
         local_start = max(local_start, first_base)
 
@@ -137,11 +138,18 @@ def decide(evidence: Evidence) -> Decision:
 def _recorded_local_start(evidence: Evidence) -> int | None:
     """Return the offset in `log-start-offset`, or None if the file is lost or other files contradict it."""
     offset, checkpointed = evidence.local_start.value, evidence.last_run.checkpointed_start
-    if offset is None or evidence.local_start.state is not FileState.UNCHECKED or offset <= checkpointed:
+    if offset is None or evidence.local_start.state is not FileState.UNCHECKED:
         return offset
-    if offset in evidence.segment_bases or offset == evidence.first_epoch_start:
+    # The file has no checksum. An offset that is too high would delete records, so another file must support it.
+    is_confirmed = (
+        offset <= checkpointed or offset in evidence.segment_bases or offset == evidence.first_epoch_start
+    )
+    if is_confirmed:
         return offset
-    return None if evidence.last_run.clean or _differ_in_one_bit(offset, checkpointed) else offset
+    if evidence.last_run.clean:
+        return None  # a clean shutdown would have checkpointed this offset
+    # After a crash the checkpoint may lag, so the file is believed unless one flipped bit explains the difference.
+    return None if _differ_in_one_bit(offset, checkpointed) else offset
 
 
 def _local_start(evidence: Evidence, recorded_start: int | None) -> int:
@@ -158,6 +166,7 @@ def _tier_start(evidence: Evidence, local_start: int) -> int | None:
     """Return the log start across both tiers, or None if nothing shows that the log is tiered."""
     offset, in_memory = evidence.tier_start.value, evidence.last_run.in_memory
     if offset is not None and evidence.tier_start.state is FileState.UNCHECKED:
+        # The file has no checksum, so its offset counts only as far as other evidence supports it.
         epoch_start = evidence.first_epoch_start
         offset = min(offset, epoch_start if epoch_start is not None else local_start)
     if in_memory is not None and in_memory.tier_start is not None:
@@ -166,7 +175,8 @@ def _tier_start(evidence: Evidence, local_start: int) -> int | None:
         return offset
     # The first leader epoch cannot replace the offset, because the epochs may have been rebuilt from the local batches.
     has_uploaded = evidence.times.value is not None and evidence.times.value.uploaded_end > 0
-    return 0 if evidence.tier_start.exists or evidence.holds.exists or has_uploaded else None
+    is_tiered = evidence.tier_start.exists or evidence.holds.exists or has_uploaded
+    return 0 if is_tiered else None
 
 
 def _holds(evidence: Evidence, local_start: int) -> Holds:
@@ -177,7 +187,7 @@ def _holds(evidence: Evidence, local_start: int) -> Holds:
         return evidence.holds.value
     if not evidence.holds.exists and evidence.tier_start.state is FileState.UNCHECKED:
         return ()  # the versions without checksums had no holds
-    return ((local_start, LONG_MAX),)
+    return ((local_start, LONG_MAX),)  # the file is lost, so hold all local records
 
 
 def _has_epochs_below(evidence: Evidence, offset: int) -> bool:
@@ -192,22 +202,13 @@ def _has_epochs_below(evidence: Evidence, offset: int) -> bool:
 
 
 def _warnings(evidence: Evidence, bounds: Bounds) -> tuple[str, ...]:
-    warnings = []
-    for file, reading, offset, must_exist in (
-        (
-            LOCAL_START,
-            evidence.local_start,
-            bounds.local_start,
-            bounds.local_start > (bounds.tier_start or 0),
-        ),
-        (TIER_START, evidence.tier_start, bounds.tier_start or 0, bounds.tier_start is not None),
-    ):
-        if reading.value is None and (reading.exists or must_exist):
-            warnings.append(file.describe_loss(reading))
-        elif reading.value is not None and reading.value > offset:
-            warnings.append(
-                f"no other file confirms the offset {reading.value} in {file.name}; using {offset}"
-            )
+    tier_start = bounds.tier_start or 0
+    warnings = _start_warnings(
+        LOCAL_START, evidence.local_start, bounds.local_start, must_exist=bounds.local_start > tier_start
+    )
+    warnings += _start_warnings(
+        TIER_START, evidence.tier_start, tier_start, must_exist=bounds.tier_start is not None
+    )
     if bounds.holds and evidence.holds.value is None:
         warnings.append(HOLDS.describe_loss(evidence.holds))
     if evidence.compaction.state is FileState.DAMAGED:
@@ -215,5 +216,18 @@ def _warnings(evidence: Evidence, bounds: Bounds) -> tuple[str, ...]:
     return tuple(warnings)
 
 
+def _start_warnings(
+    file: SmallFile[int], reading: Reading[int], offset: int, *, must_exist: bool
+) -> list[str]:
+    """Return a warning if the file of a start offset is lost, or has a higher offset than the decided one."""
+    if reading.value is None:
+        is_lost = reading.exists or must_exist
+        return [file.describe_loss(reading)] if is_lost else []
+    if reading.value > offset:
+        return [f"no other file confirms the offset {reading.value} in {file.name}; using {offset}"]
+    return []
+
+
 def _differ_in_one_bit(first: int, second: int) -> bool:
+    """Return whether the decimal texts of two numbers differ in exactly one bit."""
     return (int.from_bytes(b"%d" % first) ^ int.from_bytes(b"%d" % second)).bit_count() == 1

@@ -31,6 +31,7 @@ class FileWorker:
         self._loop = loop
         self._executor = executor
         self._on_failed = on_failed
+        # The logs that have a job in the executor, as an ordered set.
         self._active: dict[Log, None] = {}
         self._finished_jobs = 0
 
@@ -41,8 +42,16 @@ class FileWorker:
 
     def awaited(self) -> list[Hashable]:
         """Return tokens for the running steps or else for the queue, each of which changes when that work advances."""
-        running: list[Hashable] = [(log, step) for log in self._active if (step := log.changes.running)]
-        return running or ([(self, self._finished_jobs)] if self._active else [])
+        running: list[Hashable] = []
+        for log in self._active:
+            step_number = log.changes.running
+            if step_number:
+                running.append((log, step_number))
+        if running:
+            return running
+        if self._active:
+            return [(self, self._finished_jobs)]
+        return []
 
     def request(self, log: Log) -> None:
         """Schedule the steps of `log`, unless they are already scheduled."""
@@ -60,7 +69,8 @@ class FileWorker:
     def _finish(self, log: Log) -> None:
         self._finished_jobs += 1
         try:
-            if not log.changes.finish():
+            is_online = log.changes.finish()
+            if not is_online:
                 self._on_failed(log)
         finally:
             del self._active[log]

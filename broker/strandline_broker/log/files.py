@@ -81,7 +81,9 @@ class FileCache:
         self._writers: OrderedDict[Writer, int] = OrderedDict()
         self._newest: Writer | None = None
         self._lock = threading.Lock()
+        # Lets `open` notice an eviction that happened while it did not hold the lock.
         self._evictions = 0
+        # Maps the target of each queued rename to the path that the file may still have.
         self._former_paths: dict[str, str] = {}
 
     def __len__(self) -> int:
@@ -105,7 +107,8 @@ class FileCache:
     def require_name(self, path: str) -> None:
         """Raise ColdRead if the caller must not wait for the disk and `open` would. Raises DiskError."""
         if path not in self._files and self.cold_reads.must_not_wait:
-            if (former := self._former_paths.get(path)) is not None:
+            former = self._former_paths.get(path)
+            if former is not None:
                 self.cold_reads.require_name(former)
             self.cold_reads.require_name(path)
 
@@ -129,7 +132,8 @@ class FileCache:
 
     def _open_by_either_path(self, path: str) -> File:
         # Try the former path first, because the rename may happen between the two attempts.
-        if (former := self._former_paths.get(path)) is not None:
+        former = self._former_paths.get(path)
+        if former is not None:
             with suppress(FileNotFoundError):
                 file = self.disk.open(former)
                 file.path = path
@@ -189,7 +193,10 @@ class FileCache:
     def add_writer(self, writer: Writer) -> None:
         """Register a writer that is about to hold its file. If there are too many, idle writers release theirs."""
         max_writers = max(1, self.max_open_files * 15 // 16)
-        while (idle := self._take_idle_writer(max_writers)) is not None:
+        while True:
+            idle = self._take_idle_writer(max_writers)
+            if idle is None:
+                break
             idle.release()
         with self._lock:
             self._writers[writer] = writer.size
@@ -215,6 +222,7 @@ class FileCache:
             self._writers.pop(writer, None)
 
     def _shrink(self, count: int) -> None:
+        """Evict the least recently used files until `count` remain, but keep at least one. Hold the lock."""
         while len(self._files) > max(1, count):
             self._files.popitem(last=False)
 

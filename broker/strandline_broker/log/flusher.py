@@ -55,7 +55,9 @@ class Flusher:
         self._executor = executor
         self._on_synced = on_synced
         self._on_failed = on_failed
+        # The logs that wait for a sync, as an ordered set.
         self._requested: dict[Log, None] = {}
+        # The logs whose sync is queued or running.
         self._syncing: set[Log] = set()
         # Syncs that no thread has started. The threads share this deque, so it is never replaced.
         self._queue: deque[list[SyncWork]] = deque()
@@ -63,6 +65,7 @@ class Flusher:
         self.shared_syncs: set[SyncWork] = set()
         """The first work of each running sync of many logs, which may rightly take long."""
         self._threads = 0
+        # How many threads may sync at once. It is above 1 only while the disk is slow.
         self._threads_wanted = 1
         self._idle: asyncio.Future[None] | None = None
         self.groups = 0
@@ -76,8 +79,11 @@ class Flusher:
 
     def awaited(self) -> list[Hashable]:
         """Return a token for each running sync of one log and for the queue. A token changes when its work advances."""
-        is_queue_due = self._threads and not self.shared_syncs
-        return [*self._running.copy(), *([(self, self.groups)] if is_queue_due else [])]
+        is_queue_due = self._threads > 0 and not self.shared_syncs
+        tokens: list[Hashable] = [*self._running.copy()]
+        if is_queue_due:
+            tokens.append((self, self.groups))
+        return tokens
 
     def _start(self) -> None:
         """Submit the requested syncs to a thread."""
@@ -85,13 +91,16 @@ class Flusher:
         with_new_epochs: list[SyncWork] = []
         for log in requested:
             if log in self._syncing:
-                self._requested[log] = None
-            elif (work := log.begin_sync()) is not None:
-                self._syncing.add(log)
-                if work.small_files:
-                    with_new_epochs.append(work)
-                else:
-                    self._queue.append([work])
+                self._requested[log] = None  # two syncs of one log must not overlap
+                continue
+            work = log.begin_sync()
+            if work is None:
+                continue
+            self._syncing.add(log)
+            if work.small_files:
+                with_new_epochs.append(work)
+            else:
+                self._queue.append([work])
         if len(with_new_epochs) >= SYNC_TOGETHER_FROM_LOGS:
             self._queue.append(with_new_epochs)
         elif with_new_epochs:
@@ -130,14 +139,20 @@ class Flusher:
 
     def _finish(self, works: list[SyncWork], ended: bool, slow: bool) -> None:
         """Process a thread's results. `ended` is true if the thread has finished."""
-        self._threads -= ended
+        if ended:
+            self._threads -= 1
         self._threads_wanted = MAX_PARALLEL_SYNCS if slow else 1
-        self.groups += bool(works)
+        if works:
+            self.groups += 1
         synced: list[Log] = []
         failed: list[Log] = []
         for work in works:
             self._syncing.discard(work.log)
-            (synced if work.log.finish_sync(work) else failed).append(work.log)
+            has_succeeded = work.log.finish_sync(work)
+            if has_succeeded:
+                synced.append(work.log)
+            else:
+                failed.append(work.log)
         # Start the next group first, so that its sync overlaps with sending the responses of this group.
         self._start_if_needed()
         for log in failed:

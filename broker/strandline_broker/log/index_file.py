@@ -46,6 +46,7 @@ class IndexFile(Generic[Entry]):
         self.path = path
         self._stored = 0
         self._tail: list[Entry] = []
+        # The number of unfinished writes.
         self._writes = 0
         # Counts truncations, each of which invalidates the unfinished writes.
         self._cuts = 0
@@ -67,7 +68,8 @@ class IndexFile(Generic[Entry]):
 
     def flush(self) -> ClosedFile | None:
         """Write all buffered entries. Return the file to sync afterwards, or None if an inline write failed."""
-        return ClosedFile(self._files.disk, self.path) if self._write(len(self._tail)) else None
+        is_accepted = self._write(len(self._tail))
+        return ClosedFile(self._files.disk, self.path) if is_accepted else None
 
     @contextmanager
     def rebuilding(self) -> Iterator[None]:
@@ -89,9 +91,14 @@ class IndexFile(Generic[Entry]):
             self._write(count)
 
     def _write(self, count: int, *, whole: bool = False) -> bool:
-        disk, path, cuts = self._files.disk, self.path, self._cuts
-        position, data = self._stored * self.entry_format.size, self._encode(self._tail[:count])
-        stored = self._stored + count
+        """Add a step that writes the oldest `count` buffered entries. Return False if an inline write failed.
+
+        With `whole`, the file must be empty, and a crash leaves all entries or an invalid file.
+        """
+        disk, path, cuts_before = self._files.disk, self.path, self._cuts
+        position = self._stored * self.entry_format.size
+        data = self._encode(self._tail[:count])
+        stored_after = self._stored + count
 
         def write() -> None:
             has_failed = True
@@ -110,9 +117,9 @@ class IndexFile(Generic[Entry]):
         def done() -> None:
             self._writes -= 1
             self._files.evict(path)  # the cached file has the former size
-            if cuts == self._cuts:
-                del self._tail[: stored - self._stored]
-                self._stored = stored
+            if cuts_before == self._cuts:
+                del self._tail[: stored_after - self._stored]
+                self._stored = stored_after
 
         def failed(error: OSError) -> None:
             self._writes -= 1

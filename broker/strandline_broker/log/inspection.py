@@ -99,7 +99,10 @@ async def first_record(
     to read, they count as having the header's time. Raises DecodeError for a damaged batch, and any exception of `read`.
     """
     record = await _search(header, read, timestamp_ms, floor, header.next_offset)
-    return record if record is not None and record[0] >= timestamp_ms else None
+    if record is None:
+        return None
+    record_timestamp, _ = record
+    return record if record_timestamp >= timestamp_ms else None
 
 
 async def latest_record(
@@ -121,7 +124,7 @@ async def _search(
         return None
     if header.is_log_append_time:
         if header.record_count == header.last_offset_delta + 1:
-            return header.max_timestamp, floor
+            return header.max_timestamp, floor  # every offset of the batch has a record
         # All records have the header's time, so the first in the range is wanted.
         timestamp_ms = -LONG_MAX - 1
 
@@ -132,8 +135,12 @@ async def _search(
             scanner.search(timestamp_ms, floor - header.base_offset, end - header.base_offset, pause)
         except DecodeError as error:
             needs_thread = pause is None and isinstance(error, TooLargeError)
-            if needs_thread or len(batch) < header.size or not crc_ok(memoryview(batch)):
+            if needs_thread:
                 raise
+            is_damaged = len(batch) < header.size or not crc_ok(memoryview(batch))
+            if is_damaged:
+                raise
+            # The producer wrote these unreadable records, so they count as having the header's time.
             return header.max_timestamp, floor
         if scanner.max_timestamp_offset_delta < 0:
             return None

@@ -541,10 +541,10 @@ class Log:
         last_offset = base_offset + delta
         if producer_id >= 0:
             producers = self.producers
-            earlier = producers.validate_batch(producer_id, producer_epoch, sequence, delta)
-            if earlier is not None:
-                append_time = earlier.timestamp if config.log_append_time else -1
-                return Staged(earlier.first_offset, earlier.last_offset, append_time, _DUPLICATE)
+            duplicate_of = producers.validate_batch(producer_id, producer_epoch, sequence, delta)
+            if duplicate_of is not None:
+                append_time = duplicate_of.timestamp if config.log_append_time else -1
+                return Staged(duplicate_of.first_offset, duplicate_of.last_offset, append_time, _DUPLICATE)
             transactional = attributes & TRANSACTIONAL_FLAG != 0
             if transactional:
                 assert verification is not None, "a transactional batch has a verification"
@@ -669,7 +669,8 @@ class Log:
             if base_offset > self._next_offset and base_offset > gaps_below:
                 raise DecodeError(f"batch with offset {base_offset} where {self._next_offset} was expected")
             if epoch != self.epochs.latest_epoch:
-                if leader_epoch >= 0 and not self.epochs.latest_epoch < epoch <= leader_epoch:
+                is_possible = self.epochs.latest_epoch < epoch <= leader_epoch
+                if leader_epoch >= 0 and not is_possible:
                     raise DecodeError(
                         f"batch at offset {base_offset} with the impossible leader epoch {epoch}"
                     )
@@ -698,29 +699,29 @@ class Log:
             self._unstage()
             raise self._storage_error("the log is waiting for the disk")
         self.staged = []
-        former_active = self.active
+        active = self.active
         segment_count = len(self.segments)
         try:
             if self.failed:
                 raise DiskError(errno.EIO, self.failed)
             if (
                 self._needs_roll_check
-                or former_active.size + self._staged_bytes > former_active.safe_size
-                or self._next_offset > former_active.max_next_offset
+                or active.size + self._staged_bytes > active.safe_size
+                or self._next_offset > active.max_next_offset
             ):
                 self._append_rolling(staged)
             else:
-                former_active.append(staged, self._staged_bytes)
+                active.append(staged, self._staged_bytes)
         except OSError as error:
             self._undo(error)
         except CorruptBatch as error:
-            self.report_damage(former_active.base_offset)
+            self.report_damage(active.base_offset)
             self._undo(DiskError(errno.EBADMSG, str(error)))
         self._staged_bytes = 0
         self._active_dirty = True
         # An upload needs the producer state at the end of the sealed segment, and would replay the segment without it.
         snapshot_at_roll = None
-        if self.active is not former_active and self.active.base_offset == self.end_offset:
+        if self.active is not active and self.active.base_offset == self.end_offset:
             snapshot_at_roll = (self.end_offset, encode_snapshot(self.producers.settled_entries()))
         self.end_offset = self.producers.map_end_offset = self._next_offset
         self.producers.settle()
@@ -786,8 +787,10 @@ class Log:
                 is_roll_late = not self._start_segment(last_offset, base_offset)
             group.append(batch)
             group_bytes += size
-        if is_roll_late and not self.active.can_hold(group[-1][2], group_bytes):
-            raise DiskError(errno.EAGAIN, "there is no file for the next segment yet", self.directory)
+        if is_roll_late:
+            _, _, group_last_offset, _, _ = group[-1]
+            if not self.active.can_hold(group_last_offset, group_bytes):
+                raise DiskError(errno.EAGAIN, "there is no file for the next segment yet", self.directory)
         self._append_timed(group, group_bytes)
         self.active.update_roll_limits()
         self._needs_roll_check = is_roll_late
@@ -914,7 +917,10 @@ class Log:
                 self._companions += files
                 roll_offset = min(roll_offset, segment.next_offset)
         self._flush_transactions()
-        offset, data = earlier if earlier is not None else (self.end_offset, None)
+        offset = self.end_offset
+        data: bytes | None = None
+        if earlier is not None:
+            offset, data = earlier
         self.producers.end_deleted_gaps(self.start_offset)
         # After a restart, a snapshot of an incomplete state would pass for a complete one.
         if not self.replay_gaps and self.snapshots.are_all_below(offset):
@@ -1480,9 +1486,8 @@ class Log:
                 self.dirty_directories.update(earlier.directories)
                 self.epochs.dirty = self.epochs.dirty or bool(earlier.small_files)
                 earlier.small_files = ()  # superseded by the files written here
-                earlier.round = (
-                    -1
-                )  # matches no `sync_round`, so the earlier sync does not advance `synced_end`
+                # This matches no `sync_round`, so the earlier sync does not advance `synced_end`.
+                earlier.round = -1
         return self.begin_sync()
 
     # -- closing ---------------------------------------------------------------------------------------------

@@ -116,6 +116,7 @@ class LogManager:
         self._recovery_points: dict[TopicPartition, int] = {}
         self._starts: dict[TopicPartition, int] = {}
         self._high_watermarks: dict[TopicPartition, int] = {}
+        # The known content of each checkpoint file, by its name.
         self._written: dict[str, Mapping[TopicPartition, int]] = {}
         self._topic_ids: dict[TopicPartition, UUID] = {}
         # The last leader epoch of each closed log.
@@ -135,9 +136,11 @@ class LogManager:
         self._fresh: set[TopicPartition] = set()
         # Closed logs whose close failed. The next start must recover them, so the shutdown cannot be clean.
         self._unrecovered: set[TopicPartition] = set()
+        # Whether the data directory may have unsynced entries.
         self._names_dirty = False
         # Whether the checkpoint files may still have entries for deleted or renamed logs.
         self._checkpoints_stale = False
+        # The directories whose failed deletion has been logged.
         self._undeletable: set[str] = set()
         self.clean_start = False
         """Whether the last shutdown was clean."""
@@ -154,6 +157,7 @@ class LogManager:
         # Serializes the threads that open logs while they check or change which topic id owns a directory name.
         self._names_lock = threading.Lock()
         self.checkpoint_round = 0
+        """Incremented whenever a log stores a recovery point, which earlier `Checkpoint`s must not overwrite."""
         self.names_round = 0
         """Incremented whenever a log gives up its name or its recorded offsets."""
 
@@ -210,16 +214,20 @@ class LogManager:
                 self.offline[key] = str(error)
 
     def _find_missing(self, present: set[TopicPartition]) -> None:
+        """Record as lost and missing each log that has a checkpointed offset but no directory."""
         # With `flush: Replicated`, a log may have a high watermark long before its first sync.
         for name in (HIGH_WATERMARKS, RECOVERY_POINTS):
             with suppress(CorruptCheckpoint):  # `_read_offsets` reports it
                 offsets = read_offsets(self._disk, self._path(name))
-                self.lost |= {key: offset for key, offset in offsets.items() if offset and key not in present}
+                for key, offset in offsets.items():
+                    if offset and key not in present:
+                        self.lost[key] = offset
         self.missing = set(self.lost)
 
     def _note_diverged(self, name: str) -> None:
         try:
-            if (topic_id := self._read_topic_id(self._path(name))) is not None:
+            topic_id = self._read_topic_id(self._path(name))
+            if topic_id is not None:
                 self._diverged[name] = topic_id
         except (OSError, CorruptCheckpoint) as error:
             logger.warning("%s will not be purged with its topic: %s", name, error)
@@ -235,6 +243,7 @@ class LogManager:
         return clean
 
     def _read_offsets(self, name: str, present: set[TopicPartition]) -> dict[TopicPartition, int]:
+        """Return a checkpoint's offsets for the `present` logs, and remove all other entries from its file."""
         try:
             offsets = read_offsets(self._disk, self._path(name))
             if name == LOG_STARTS:
@@ -282,18 +291,7 @@ class LogManager:
         if log.recovery.lost_synced:
             self.lost.setdefault(key, log.recovery.recovery_point)
             self._high_watermarks.pop(key, None)  # an old copy may end with records that were never committed
-        cleaned = self.cleaned.get(key, 0)
-        if cleaned > max(log.compaction.offsets.compacted_below, log.start_offset):
-            log.compaction.cover_untracked_cleaning(cleaned)
-            # The directory may also be a backup from before that cleaning.
-            self.cleaned[key] = log.start_offset
-        if log.end_offset < cleaned or (cleaned and log.recovery.lost_synced):
-            # Otherwise a tombstone could expire while an older value of its key remains.
-            logger.warning(
-                "%s may be older than its cleaner checkpoint, so the whole log counts as dirty", directory
-            )
-            with self.checkpoint_lock:
-                self._set_cleaned(key, log.start_offset)
+        self._reconcile_cleaner_checkpoint(key, log)
         log.keeper = self
         log.in_background = self._in_background
         log.request_sync = self.request_sync
@@ -302,6 +300,22 @@ class LogManager:
             log.spares = self.spares
         self.logs[key] = log
         return log
+
+    def _reconcile_cleaner_checkpoint(self, key: TopicPartition, log: Log) -> None:
+        """Make a newly opened log count as dirty if it does not match the cleaner's checkpoint. Raises DiskError."""
+        cleaned_offset = self.cleaned.get(key, 0)
+        if cleaned_offset > max(log.compaction.offsets.compacted_below, log.start_offset):
+            # The log's compaction history does not know of this cleaning.
+            log.compaction.cover_untracked_cleaning(cleaned_offset)
+            # The directory may also be a backup from before that cleaning.
+            self.cleaned[key] = log.start_offset
+        if log.end_offset < cleaned_offset or (cleaned_offset and log.recovery.lost_synced):
+            # Otherwise a tombstone could expire while an older value of its key remains.
+            logger.warning(
+                "%s may be older than its cleaner checkpoint, so the whole log counts as dirty", log.directory
+            )
+            with self.checkpoint_lock:
+                self._set_cleaned(key, log.start_offset)
 
     def _read_topic_id(self, directory: str) -> UUID | None:
         try:
@@ -321,15 +335,17 @@ class LogManager:
 
     def _was_renamed(self, key: TopicPartition, topic_id: UUID) -> bool:
         """Return whether a missing log is in another directory, because a crash came before the next checkpoint."""
-        for other, other_id in self._topic_ids.items():
-            if other[1] != key[1]:
+        _, partition = key
+        for other_key, other_id in self._topic_ids.items():
+            _, other_partition = other_key
+            if other_partition != partition:
                 continue
             if other_id == topic_id:
                 return True
             # The log of an earlier topic with this name is hidden, but a checkpoint has no entry for that directory.
-            is_listed = other in self._recovery_points and other in self._high_watermarks
-            if other == hidden_log_key(*key, other_id) and not is_listed:
-                log = self.logs.get(other)
+            is_listed = other_key in self._recovery_points and other_key in self._high_watermarks
+            if other_key == hidden_log_key(*key, other_id) and not is_listed:
+                log = self.logs.get(other_key)
                 if log is None or log.end_offset > 0:
                     return True
         return False
@@ -360,12 +376,10 @@ class LogManager:
 
         Returns the name of the directory, or None if this broker has no such log. No partition may be using the log.
         """
-        keys = (key for key, held in self._topic_ids.items() if (held, key[1]) == (topic_id, partition))
-        if (key := next(keys, None)) is None:
+        key = self._key_of(topic_id, partition)
+        if key is None:
             return None
-        if (log := self.logs.get(key)) is not None:
-            with log.changes.inline():
-                self.set_aside(*key)
+        self._set_aside_inline(key)
         # With a recovery point above zero, a start after the rename finds the loss.
         self.lost[key] = max(self._recovery_points.get(key, 0), 1)
         self.checkpoint().write()
@@ -378,6 +392,21 @@ class LogManager:
         self._forget([key])
         self._recreate(key, topic_id)
         return target
+
+    def _key_of(self, topic_id: UUID, partition: int) -> TopicPartition | None:
+        """Return the key of a partition's log, visible or hidden, or None if this broker has no such log."""
+        for key, key_topic_id in self._topic_ids.items():
+            _, key_partition = key
+            if key_topic_id == topic_id and key_partition == partition:
+                return key
+        return None
+
+    def _set_aside_inline(self, key: TopicPartition) -> None:
+        """Close a log if it is open, and complete its steps, so that its directory can be renamed. Blocks."""
+        log = self.logs.get(key)
+        if log is not None:
+            with log.changes.inline():
+                self.set_aside(*key)
 
     # -- logs by name ----------------------------------------------------------------------------------------
 
@@ -406,20 +435,7 @@ class LogManager:
         visible_key, hidden_key = (topic, partition), hidden_log_key(topic, partition, topic_id)
         key, other_key = (hidden_key, visible_key) if hidden else (visible_key, hidden_key)
         with self._names_lock:
-            self._sync_names()
-            known = self._topic_ids.get(key) or self._read_topic_id(self._path(log_directory(*key)))
-            if known is not None and known != topic_id:
-                self._move_aside(key, known)
-                known = None
-            if known is None:
-                if not hidden:
-                    self._rewrite_stale_checkpoints()
-                is_free = not self._disk.exists(self._path(log_directory(*key)))
-                if is_free and self._topic_ids.get(other_key) == topic_id:
-                    self._rename(other_key, key, topic_id)
-                    known = topic_id
-                else:
-                    self._rewrite_stale_checkpoints()
+            has_topic_id = self._claim_directory(key, other_key, topic_id, hidden=hidden)
         log = self.logs.get(key)
         if log is None:
             try:
@@ -430,7 +446,7 @@ class LogManager:
             self._fresh.discard(key)
             self._unrecovered.discard(key)
             self.offline.pop(key, None)
-        if known is None:
+        if not has_topic_id:
             if log.end_offset > log.start_offset:
                 raise KafkaError(
                     ErrorCode.INCONSISTENT_TOPIC_ID,
@@ -444,6 +460,33 @@ class LogManager:
             log.config = config
         return log
 
+    def _claim_directory(
+        self, key: TopicPartition, other_key: TopicPartition, topic_id: UUID, *, hidden: bool
+    ) -> bool:
+        """Make the directory name of `key` available to a topic, and return whether it now has that topic's id.
+
+        `other_key` is the partition's hidden key if `key` is the visible one, and the reverse. Hold `_names_lock`.
+        """
+        self._sync_names()
+        directory = self._path(log_directory(*key))
+        owner_id = self._topic_ids.get(key)
+        if owner_id is None:
+            owner_id = self._read_topic_id(directory)
+        if owner_id == topic_id:
+            return True
+        if owner_id is not None:
+            self._move_aside(key, owner_id)
+
+        if not hidden:
+            self._rewrite_stale_checkpoints()
+        is_free = not self._disk.exists(directory)
+        if is_free and self._topic_ids.get(other_key) == topic_id:
+            self._rename(other_key, key, topic_id)
+            return True
+        # The caller will create a new log, which must not inherit the checkpoint entries of an earlier one.
+        self._rewrite_stale_checkpoints()
+        return False
+
     def create(self, new: Iterable[NewLog]) -> list[NewLog]:
         """Create those logs in `new` that do not exist yet, and return them. `open_or_create` opens them later.
 
@@ -456,20 +499,20 @@ class LogManager:
                 return []
             self._rewrite_stale_checkpoints()
             # Use `-delete` names until the contents are durable, so that a restart removes incomplete logs.
-            doomed = [
+            temporary_paths = [
                 self._path(
                     renamed_directory(log.topic, log.partition, self._next_unique_id(), DELETE_DIR_SUFFIX)
                 )
                 for log in absent
             ]
             try:
-                self._write_new(absent, doomed)
+                self._write_new(absent, temporary_paths)
                 self._names_dirty = True
-                for log, path in zip(absent, doomed, strict=True):
+                for log, path in zip(absent, temporary_paths, strict=True):
                     self._disk.rename(path, self._path(log_directory(log.topic, log.partition)))
                 self._sync_names()
             except OSError:
-                for path in doomed:
+                for path in temporary_paths:
                     self._remove_in_background(path)
                 raise
             for log in absent:
@@ -532,9 +575,7 @@ class LogManager:
 
     def _rename(self, old: TopicPartition, new: TopicPartition, topic_id: UUID) -> None:
         """Close a log and move its directory and its checkpointed offsets to another key. Raises DiskError."""
-        if (log := self.logs.get(old)) is not None:
-            with log.changes.inline():
-                self.set_aside(*old)
+        self._set_aside_inline(old)
         self._disk.rename(self._path(log_directory(*old)), self._path(log_directory(*new)))
         self._names_dirty = self._checkpoints_stale = True
         self._topic_ids.pop(old, None)
@@ -610,13 +651,16 @@ class LogManager:
 
         A log that cannot be deleted is reported and does not affect the others. The next call retries it.
         """
-        for name in [name for name, held in self._diverged.items() if held == topic_id]:
+        diverged_names = [name for name, owner_id in self._diverged.items() if owner_id == topic_id]
+        for name in diverged_names:
             # An interrupted removal may have deleted the topic id, so only the name tells the next start to continue.
-            if doomed := self._rename_to_delete(name):
+            new_name = self._rename_to_delete(name)
+            if new_name is not None:
                 del self._diverged[name]
-                self._remove_in_background(self._path(doomed))
-        keys = [key for key, held in self._topic_ids.copy().items() if held == topic_id]
-        return self.delete(keys) and topic_id not in self._diverged.values()
+                self._remove_in_background(self._path(new_name))
+        keys = [key for key, owner_id in self._topic_ids.copy().items() if owner_id == topic_id]
+        all_deleted = self.delete(keys)
+        return all_deleted and topic_id not in self._diverged.values()
 
     def delete(self, keys: Collection[TopicPartition]) -> bool:
         """Permanently delete logs, and return whether all were deleted. Errors are handled as in `purge`."""
@@ -626,33 +670,33 @@ class LogManager:
                 log.abandon("deleted")
         renamed = {key: self._rename_to_delete(log_directory(*key)) for key in keys}
         self._forget([key for key in keys if renamed[key]])
-        doomed = [name for name in renamed.values() if name]
+        names_to_remove = [name for name in renamed.values() if name]
         try:
-            if doomed:
+            if names_to_remove:
                 # Sync the renames first, or a power failure could restore a half-deleted log under its old name.
                 self._disk.sync_dir(self._root)
         except OSError as error:
             logger.error("cannot remove deleted logs until the next start: %s", error)
             return False
-        for name in doomed:
+        for name in names_to_remove:
             self._remove_in_background(self._path(name))
-        return len(doomed) == len(renamed)
+        return len(names_to_remove) == len(renamed)
 
-    def _rename_to_delete(self, name: str) -> str:
-        """Mark a directory for deletion by renaming it. Return the new name, or "" if the rename failed."""
+    def _rename_to_delete(self, name: str) -> str | None:
+        """Mark a directory for deletion by renaming it. Return the new name, or None if the rename failed."""
         topic, partition = parse_renamed_directory(name) or parse_log_directory(name) or (name, 0)
-        doomed = renamed_directory(topic, partition, self._next_unique_id(), DELETE_DIR_SUFFIX)
+        new_name = renamed_directory(topic, partition, self._next_unique_id(), DELETE_DIR_SUFFIX)
         try:
-            self._disk.rename(self._path(name), self._path(doomed))
+            self._disk.rename(self._path(name), self._path(new_name))
         except FileNotFoundError:
-            return doomed  # already removed
+            return new_name  # already removed
         except OSError as error:
             if name not in self._undeletable:
                 logger.error("%s cannot be deleted, will retry: %s", name, error)
             self._undeletable.add(name)
-            return ""
+            return None
         self._undeletable.discard(name)
-        return doomed
+        return new_name
 
     def _next_unique_id(self) -> str:
         self._unique_ids += 1
@@ -715,7 +759,9 @@ class LogManager:
         to a subset, which is useful because each rolled log holds its files until it is synced.
         """
         unsynced: list[Log] = []
-        for log in self if logs is None else logs:
+        if logs is None:
+            logs = self
+        for log in logs:
             if log.failed:
                 continue  # a thread may be reopening the log
             try:
@@ -736,7 +782,8 @@ class LogManager:
         if key is None or key not in self._topic_ids:
             return
         partition_id = (self._topic_ids[key], key[1])
-        if (cause := retention_blocker(log)) is None:
+        cause = retention_blocker(log)
+        if cause is None:
             self.problems.clear(Kind.REPLICA_DAMAGED, partition_id, key="retention")
         else:
             next_step = "delete the segment's records with kafka-delete-records.sh, or replace the volume"
@@ -816,7 +863,8 @@ class LogManager:
             offsets = {**offsets, **self.lost}
         offsets = {key: offset for key, offset in offsets.items() if offset or name == CLEANER_OFFSETS}
         # The cached copy is removed during the write, because the file's contents are unknown after a failure.
-        if self._written.pop(name, None) != offsets:
+        written_offsets = self._written.pop(name, None)
+        if written_offsets != offsets:
             self._disk.write_atomic(self._path(name), encode_offsets(offsets))
         self._written[name] = offsets
 
@@ -828,10 +876,9 @@ class LogManager:
         """Lower the recorded recovery point before a truncation (see `log.RecoveryPointKeeper`)."""
         with self.checkpoint_lock:
             self.checkpoint_round += 1
-            points = dict(self._recovery_points) | {
-                key: offset if entry is log else entry.recovery_point
-                for key, entry in self.logs.copy().items()
-            }
+            points = dict(self._recovery_points)
+            for key, open_log in self.logs.copy().items():
+                points[key] = offset if open_log is log else open_log.recovery_point
             self.write_offsets(RECOVERY_POINTS, points)
             # Records that are appended after the truncation will be dirty.
             for key, cleaned in self.cleaned.copy().items():
@@ -867,13 +914,18 @@ class LogManager:
                 stack.enter_context(log.changes.inline())
             if len(logs) >= SYNC_TOGETHER_FROM_LOGS:
                 return self._close_together(logs)
-            return all([_close(log) for log in logs])  # noqa: C419 # every log must be closed
+            all_clean = True
+            for log in logs:
+                is_clean = _close(log)
+                all_clean = all_clean and is_clean
+            return all_clean
 
     def _close_together(self, logs: Sequence[Log]) -> bool:
         works = []
         for log in logs:
             try:
-                if (work := log.begin_close()) is not None:
+                work = log.begin_close()
+                if work is not None:
                     works.append(work)
             except (OSError, KafkaError) as error:
                 log.fail(f"close failed: {error}")
@@ -909,6 +961,7 @@ class LogManager:
 
 
 def _close(log: Log) -> bool:
+    """Close a log, and return whether the close is clean so far."""
     try:
         log.close()
     except KafkaError as error:

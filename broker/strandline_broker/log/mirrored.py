@@ -94,15 +94,20 @@ def validate_batches(records: memoryview, first_offset: int, config: LogConfig) 
 
 
 def _header_at(records: memoryview, position: int) -> BatchHeader:
-    left = len(records) - position
-    if left > MAGIC_OFFSET and (magic := records[position + MAGIC_OFFSET]) != MAGIC:
-        raise KafkaError(
-            ErrorCode.UNSUPPORTED_FOR_MESSAGE_FORMAT,
-            f"magic {magic}: only record batch format v2 is supported",
-        )
-    if left < HEADER_SIZE or not HEADER_SIZE <= (header := read_header(records, position)).size <= left:
-        raise invalid_record(f"the last {left} bytes do not begin with a whole batch")
-    return header
+    """Return the header of the batch at `position`. Raises KafkaError unless a whole v2 batch begins there."""
+    remaining_bytes = len(records) - position
+    if remaining_bytes > MAGIC_OFFSET:
+        magic = records[position + MAGIC_OFFSET]
+        if magic != MAGIC:
+            raise KafkaError(
+                ErrorCode.UNSUPPORTED_FOR_MESSAGE_FORMAT,
+                f"magic {magic}: only record batch format v2 is supported",
+            )
+    if remaining_bytes >= HEADER_SIZE:
+        header = read_header(records, position)
+        if HEADER_SIZE <= header.size <= remaining_bytes:
+            return header
+    raise invalid_record(f"the last {remaining_bytes} bytes do not begin with a whole batch")
 
 
 def _check_offsets(header: BatchHeader, next_offset: int) -> None:
@@ -175,28 +180,35 @@ def join_batches(
 ) -> memoryview:
     """Return a log without gaps from `first_offset` to `end_offset`, or its first `MAX_APPEND_OFFSETS` offsets."""
     parts: list[bytes | memoryview] = []
-    limit, next_offset = first_offset + MAX_APPEND_OFFSETS, first_offset
-    empty: list[MirroredBatch] = []  # the source's empty batches from `next_offset` on
+    limit_offset, next_offset = first_offset + MAX_APPEND_OFFSETS, first_offset
+    empty_batches: list[MirroredBatch] = []  # the source's empty batches from `next_offset` on
 
     def fill(until: int) -> None:
-        if empty and (empty[0].header.base_offset, empty[0].header.next_offset) == (next_offset, until):
-            parts.append(empty[0].data)
+        """Cover the offsets from `next_offset` up to `until` with empty batches."""
+        first_empty = empty_batches[0].header if empty_batches else None
+        if (
+            first_empty is not None
+            and first_empty.base_offset == next_offset
+            and first_empty.next_offset == until
+        ):
+            # One batch of the source covers exactly these offsets, so it needs no replacement.
+            parts.append(empty_batches[0].data)
         else:
             # The timestamp shows the copier that the source had a batch here.
-            timestamp = max((header.max_timestamp for header, _ in empty), default=NO_TIMESTAMP)
-            for base_offset in range(next_offset, min(until, limit), FILLER_OFFSETS):
+            timestamp = max((header.max_timestamp for header, _ in empty_batches), default=NO_TIMESTAMP)
+            for base_offset in range(next_offset, min(until, limit_offset), FILLER_OFFSETS):
                 last_offset = min(base_offset + FILLER_OFFSETS, until) - 1
                 parts.append(_filler(base_offset, last_offset, leader_epoch, timestamp))
-        empty.clear()
+        empty_batches.clear()
 
     for batch in batches:
         header, data = batch
-        if header.base_offset >= limit:
+        if header.base_offset >= limit_offset:
             end_offset = header.base_offset
             break
         set_leader_epoch(data, leader_epoch)
-        if not header.record_count and header.next_offset <= limit:
-            empty.append(batch)
+        if not header.record_count and header.next_offset <= limit_offset:
+            empty_batches.append(batch)
             continue
         if header.base_offset > next_offset:
             fill(header.base_offset)

@@ -68,7 +68,9 @@ def split_name(name: str) -> tuple[int, str]:
 
 def log_directory(topic: str, partition: int) -> str:
     """Return the directory name of a partition, or of a `hidden_log_key`."""
-    return topic.removeprefix(_HIDDEN_PREFIX) if topic.startswith(_HIDDEN_PREFIX) else f"{topic}-{partition}"
+    if topic.startswith(_HIDDEN_PREFIX):
+        return topic.removeprefix(_HIDDEN_PREFIX)  # a hidden key contains the whole directory name
+    return f"{topic}-{partition}"
 
 
 def hidden_log_key(topic: str, partition: int, topic_id: UUID) -> tuple[str, int]:
@@ -78,8 +80,13 @@ def hidden_log_key(topic: str, partition: int, topic_id: UUID) -> tuple[str, int
 
 def parse_hidden_directory(name: str) -> tuple[str, int] | None:
     """Return the `hidden_log_key` of a directory, or None if the directory does not hold a hidden log."""
-    parsed = parse_renamed_directory(name) if name.endswith(STRAY_DIR_SUFFIX) else None
-    return (_HIDDEN_PREFIX + name, parsed[1]) if parsed is not None else None
+    if not name.endswith(STRAY_DIR_SUFFIX):
+        return None
+    parsed = parse_renamed_directory(name)
+    if parsed is None:
+        return None
+    _, partition = parsed
+    return _HIDDEN_PREFIX + name, partition
 
 
 def renamed_directory(topic: str, partition: int, unique: str, suffix: str) -> str:

@@ -121,7 +121,9 @@ class ProducerEntry(NamedTuple):
     batches: tuple[ProducerBatch, ...] = ()
     last_timestamp: int = NO_TIMESTAMP
     coordinator_epoch: int = -1
+    """The coordinator epoch of the producer's last marker, or -1 if it has none."""
     txn_first_offset: int = NO_OFFSET
+    """The first offset of the producer's open transaction, or `NO_OFFSET` if it has none."""
 
     @property
     def last_sequence(self) -> int:
@@ -188,6 +190,7 @@ class ProducerState:
         self, *, expiration_ms: int = DEFAULT_EXPIRATION_MS, max_producers: int = DEFAULT_MAX_PRODUCERS
     ) -> None:
         self._entries: dict[int, ProducerEntry] = {}
+        # The entry that each changed producer had at the last `settle`, or None if the producer was unknown.
         self._undo: dict[int, ProducerEntry | None] = {}
         self.expiration_ms = expiration_ms
         self.max_producers = max_producers
@@ -226,9 +229,11 @@ class ProducerState:
         entry = self._entries.get(producer_id)
         if entry is None:
             return None
-        known = entry[1]
-        if epoch == known:
+        # This runs for every batch, so the fields are indexed: [1] is `epoch` and [2] is `batches`.
+        known_epoch = entry[1]
+        if epoch == known_epoch:
             batches = entry[2]
+            # `batches[-1][0]` is the `last_sequence` of the newest batch.
             expected = (batches[-1][0] + 1) & MAX_SEQUENCE if batches else 0
             if first_sequence == expected or first_sequence < 0:
                 return None
@@ -240,12 +245,12 @@ class ProducerState:
                 ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER,
                 f"producer {producer_id}: sequence {first_sequence} where {expected} was expected",
             )
-        if epoch < known:
+        if epoch < known_epoch:
             raise KafkaError(
                 ErrorCode.INVALID_PRODUCER_EPOCH,
-                f"producer {producer_id}: epoch {epoch} is older than {known}, the last seen",
+                f"producer {producer_id}: epoch {epoch} is older than {known_epoch}, the last seen",
             )
-        if first_sequence > 0 and known != NO_PRODUCER_EPOCH:
+        if first_sequence > 0 and known_epoch != NO_PRODUCER_EPOCH:
             raise KafkaError(
                 ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER,
                 f"producer {producer_id}: epoch {epoch} must start with sequence 0, not {first_sequence}",
@@ -370,7 +375,10 @@ class ProducerState:
     def oldest_open_transaction(self) -> ProducerEntry | None:
         """The producer whose transaction has been without a marker for the longest time."""
         oldest = self._transactions.oldest_open if self._transactions is not None else None
-        return self._entries.get(oldest[1]) if oldest is not None else None
+        if oldest is None:
+            return None
+        _, producer_id = oldest
+        return self._entries.get(producer_id)
 
     # -- recording batches -----------------------------------------------------------------------------------
 
@@ -392,11 +400,13 @@ class ProducerState:
         last_sequence = (first_sequence + offset_delta) & MAX_SEQUENCE if first_sequence >= 0 else NO_SEQUENCE
         batch = _new(ProducerBatch, (last_sequence, last_offset, offset_delta, timestamp))
         if entry is None:
-            first = NO_OFFSET
+            txn_first_offset = NO_OFFSET
             if transactional:
-                first = last_offset - offset_delta
-                self._begin(producer_id, first)
-            self._entries[producer_id] = ProducerEntry(producer_id, epoch, (batch,), timestamp, -1, first)
+                txn_first_offset = last_offset - offset_delta
+                self._begin(producer_id, txn_first_offset)
+            self._entries[producer_id] = ProducerEntry(
+                producer_id, epoch, (batch,), timestamp, -1, txn_first_offset
+            )
             if len(self._entries) > self.max_producers:
                 note_reached(
                     "partition_producers",
@@ -404,13 +414,14 @@ class ProducerState:
                 )
                 self.evict(max(1, self.max_producers // 8))
             return
-        first = entry.txn_first_offset
-        if transactional and first == NO_OFFSET:
-            first = last_offset - offset_delta
-            self._begin(producer_id, first)
-        kept = (*entry[2][1 - BATCHES_KEPT :], batch) if entry[1] == epoch else (batch,)
+        txn_first_offset = entry.txn_first_offset
+        if transactional and txn_first_offset == NO_OFFSET:
+            txn_first_offset = last_offset - offset_delta
+            self._begin(producer_id, txn_first_offset)
+        # The fields are indexed for speed: [1] is `epoch`, [2] is `batches` and [4] is `coordinator_epoch`.
+        recent_batches = (*entry[2][1 - BATCHES_KEPT :], batch) if entry[1] == epoch else (batch,)
         self._entries[producer_id] = _new(
-            ProducerEntry, (producer_id, epoch, kept, timestamp, entry[4], first)
+            ProducerEntry, (producer_id, epoch, recent_batches, timestamp, entry[4], txn_first_offset)
         )
 
     def note_header(self, header: BatchHeader) -> None:
@@ -482,11 +493,13 @@ class ProducerState:
         does not matter to this log, which has none of its records.
         """
         for gap in self.replay_gaps:
-            if gap.end_offset <= start_offset and self._transactions is not None:
-                for entry in self.open_transactions():
-                    if entry.batches and entry.last_offset < gap.first_offset:
-                        self._transactions.forget(entry.txn_first_offset)
-                        self._entries[entry.producer_id] = entry._replace(txn_first_offset=NO_OFFSET)
+            if gap.end_offset > start_offset or self._transactions is None:
+                continue
+            for entry in self.open_transactions():
+                # The marker may have been in the gap only if the producer's last batch precedes the gap.
+                if entry.batches and entry.last_offset < gap.first_offset:
+                    self._transactions.forget(entry.txn_first_offset)
+                    self._entries[entry.producer_id] = entry._replace(txn_first_offset=NO_OFFSET)
         if self.awaits_gaps:
             remaining = [gap.first_offset for gap in self.replay_gaps if gap.end_offset > start_offset]
             self._awaited_from = min(remaining, default=ALL_SETTLED)
@@ -519,14 +532,15 @@ class ProducerState:
 
     def expire(self, now_ms: int) -> int:
         """Remove producers that were idle for `expiration_ms` and have no open transaction. Return their number."""
-        limit = now_ms - self.expiration_ms
-        for entry in [entry for entry in self._entries.values() if entry.last_timestamp < 0]:
+        cutoff_ms = now_ms - self.expiration_ms
+        without_timestamp = [entry for entry in self._entries.values() if entry.last_timestamp < 0]
+        for entry in without_timestamp:
             # The last batch has no timestamp, so the idle time counts from this check.
             self._entries[entry.producer_id] = entry._replace(last_timestamp=now_ms)
         expired = [
             entry.producer_id
             for entry in self._entries.values()
-            if entry.last_timestamp <= limit and entry.txn_first_offset == NO_OFFSET
+            if entry.last_timestamp <= cutoff_ms and entry.txn_first_offset == NO_OFFSET
         ]
         for producer_id in expired:
             if producer_id not in self._undo:
@@ -563,21 +577,23 @@ class ProducerState:
 
 def evict_excess_producers(states: Iterable[ProducerState], max_producers: int) -> None:
     """Evict producers, from the largest states first, until all states together have at most `max_producers`."""
-    logs = tuple(states)
-    total = sum(map(len, logs))
+    all_states = tuple(states)
+    total = sum(map(len, all_states))
     if total <= max_producers:
         return
     note_reached("producers", f"a broker's logs have {total} idempotent producers; {_EVICTION_WARNING}")
-    largest = [(-len(state), number, state) for number, state in enumerate(logs)]
+    # A heap returns its smallest item, so the sizes are negated. The number breaks ties.
+    largest = [(-len(state), number, state) for number, state in enumerate(all_states)]
     heapify(largest)
     while total > max_producers:
-        size, number, state = largest[0]
+        negated_size, number, state = largest[0]
         # Evict up to half of a log's producers at once, because each eviction sorts all of them.
-        evicted = state.evict(min(total - max_producers, (1 - size) // 2))
+        half = (-negated_size + 1) // 2
+        evicted = state.evict(min(total - max_producers, half))
         if not evicted:
             return  # the remaining producers have open transactions
         total -= evicted
-        heapreplace(largest, (size + evicted, number, state))
+        heapreplace(largest, (negated_size + evicted, number, state))
 
 
 SNAPSHOTS_KEPT = 16
@@ -603,46 +619,50 @@ def load_producers(
     sequence. A snapshot below the first segment is dropped, and its producers become unknown. It misses deleted batches, so
     it would cause valid sequences to be rejected.
     """
-    left, above = list(snapshots), list[int]()
+    candidates = list(snapshots)
+    # Valid snapshots that are too new to load from. They stay on the disk.
+    skipped: list[int] = []
     directory = segments[0].directory
     disk: Disk = segments[0].disk
-    covered = segments[0].base_offset
+    replay_from = segments[0].base_offset
     producers.load((), start_offset, now_ms)
-    while left:
-        offset = left[-1]
+    while candidates:
+        offset = candidates[-1]
         try:
-            if offset < covered:
-                raise CorruptSnapshot(f"the log starts at {covered}")
+            if offset < replay_from:
+                raise CorruptSnapshot(f"the log starts at {replay_from}")
             entries = decode(disk.read_bytes(snapshot_path(directory, offset)))
         except (FileNotFoundError, CorruptSnapshot) as error:
             logger.warning("%s/%d: dropping the producer snapshot: %s", directory, offset, error)
-            remove_snapshot(left.pop())
+            remove_snapshot(candidates.pop())
             continue
         # A snapshot does not record which markers are above the high watermark. Their transactions are not settled yet, so
         # replay from an earlier snapshot.
-        if (
-            offset > producers.committed_end
-            and any(entry.coordinator_epoch >= 0 for entry in entries)
-            and (len(left) > 1 or len(snapshots) < SNAPSHOTS_KEPT)
-        ):
-            above.insert(0, left.pop())
+        may_hide_unsettled = offset > producers.committed_end and any(
+            entry.coordinator_epoch >= 0 for entry in entries
+        )
+        # The oldest snapshot of a full set is used anyway. Without it, the whole log would be replayed.
+        can_start_earlier = len(candidates) > 1 or len(snapshots) < SNAPSHOTS_KEPT
+        if may_hide_unsettled and can_start_earlier:
+            skipped.insert(0, candidates.pop())
             continue
         producers.load(entries, offset, now_ms)
-        covered = offset
+        replay_from = offset
         break
-    if covered < end_offset:
-        replay(producers, segments, covered, end_offset)
+    if replay_from < end_offset:
+        replay(producers, segments, replay_from, end_offset)
         producers.end_deleted_gaps(start_offset)
         producers.expire(now_ms)
     producers.map_end_offset = end_offset
-    return left + above
+    return candidates + skipped
 
 
 def replay(producers: ProducerState, segments: list[Segment], start_offset: int, end_offset: int) -> None:
     """Replay the batches in `[start_offset, end_offset)`. After a corrupt header, the rest of the segment is a gap."""
-    first = max(0, bisect_right(segments, start_offset, key=lambda segment: segment.base_offset) - 1)
-    for segment in segments[first:]:
+    first_index = max(0, bisect_right(segments, start_offset, key=lambda segment: segment.base_offset) - 1)
+    for segment in segments[first_index:]:
         segment.was_replayed = True
+        # The damaged offsets within the replayed range, as (first offset, end offset).
         gaps = [
             (damaged.first_offset, damaged.end_offset)
             for damaged in segment.damage
@@ -654,13 +674,15 @@ def replay(producers: ProducerState, segments: list[Segment], start_offset: int,
             for position, header in segment.intact_headers(segment.position_of(start_offset)):
                 if header.base_offset >= end_offset:
                     break
+                # Record each gap in offset order, because `note_gap` notes which transactions are open there.
                 while gaps and gaps[0][0] < header.base_offset:
                     producers.note_gap(*gaps.pop(0))
                 note_batch(producers, segment, position, header)
                 replayed_end = header.next_offset
         except CorruptBatch as error:
             logger.warning("cannot recover the producer state after a corrupt batch: %s", error)
-            gaps = sorted([*gaps, (min(replayed_end, segment.next_offset - 1), segment.next_offset)])
+            unread_from = min(replayed_end, segment.next_offset - 1)
+            gaps = sorted([*gaps, (unread_from, segment.next_offset)])
         for gap in gaps:
             producers.note_gap(*gap)
     producers.settle()
@@ -717,12 +739,14 @@ def encode(entries: Iterable[ProducerEntry]) -> bytes:
     last_offsets = sorted(entry.last_offset for entry in entries if len(entry.batches) > 1)
     recent_offsets = set(last_offsets[-MAX_PRODUCERS_WITH_ALL_BATCHES:])
     body = bytearray()
-    for producer_id, epoch, batches, timestamp, coordinator, txn in entries:
+    for producer_id, epoch, batches, timestamp, coordinator_epoch, txn_first_offset in entries:
         sequence, offset, delta, _ = batches[-1] if batches else _NO_BATCH
         if offset in recent_offsets:
             for earlier_batch in batches[:-1]:
-                body += _ENTRY.pack(producer_id, epoch, *earlier_batch, coordinator, txn)
-        body += _ENTRY.pack(producer_id, epoch, sequence, offset, delta, timestamp, coordinator, txn)
+                body += _ENTRY.pack(producer_id, epoch, *earlier_batch, coordinator_epoch, txn_first_offset)
+        body += _ENTRY.pack(
+            producer_id, epoch, sequence, offset, delta, timestamp, coordinator_epoch, txn_first_offset
+        )
     content = _COUNT.pack(len(body) // _ENTRY.size) + body
     return struct.pack(">hI", VERSION, crc32c(content)) + content
 
@@ -739,11 +763,18 @@ def decode(data: bytes) -> list[ProducerEntry]:
     if count < 0 or len(data) != _HEADER.size + count * _ENTRY.size:
         raise CorruptSnapshot(f"{count} entries in {len(data)} bytes")
     entries: list[ProducerEntry] = []
-    for producer_id, epoch, sequence, offset, delta, timestamp, coordinator, txn in _ENTRY.iter_unpack(
-        memoryview(data)[_HEADER.size :]
-    ):
-        earlier = entries.pop() if entries and entries[-1].producer_id == producer_id else None
-        kept = earlier.batches[1 - BATCHES_KEPT :] if earlier is not None and earlier.epoch == epoch else ()
-        batches = (*kept, ProducerBatch(sequence, offset, delta, timestamp)) if offset >= 0 else ()
-        entries.append(ProducerEntry(producer_id, epoch, batches, timestamp, coordinator, txn))
+    for row in _ENTRY.iter_unpack(memoryview(data)[_HEADER.size :]):
+        producer_id, epoch, sequence, offset, delta, timestamp, coordinator_epoch, txn_first_offset = row
+        # Consecutive rows of one producer are its batches, oldest first. Each row replaces the entry built so far.
+        earlier_batches: tuple[ProducerBatch, ...] = ()
+        if entries and entries[-1].producer_id == producer_id:
+            earlier = entries.pop()
+            if earlier.epoch == epoch:
+                earlier_batches = earlier.batches[1 - BATCHES_KEPT :]
+        batches: tuple[ProducerBatch, ...] = ()
+        if offset >= 0:
+            batches = (*earlier_batches, ProducerBatch(sequence, offset, delta, timestamp))
+        entries.append(
+            ProducerEntry(producer_id, epoch, batches, timestamp, coordinator_epoch, txn_first_offset)
+        )
     return entries

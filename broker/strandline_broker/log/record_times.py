@@ -57,11 +57,12 @@ def is_reading_times(log: Log) -> bool:
 
 def read_hidden_times(log: Log, segments: Iterable[Segment], cutoff_ms: int, now_ms: int) -> None:
     """Start reading what `is_older` needs, up to the first segment that is not older. A later check sees the results."""
+    # A truncation replaces `Segment.hidden_time` and an append changes the size, so both are captured here.
     unread: list[tuple[Segment, HiddenTime, int]] = []
     for segment in segments:
         hidden = segment.hidden_time
         if hidden.is_queued:
-            return
+            return  # an earlier call is still reading this log
         if max(segment.max_timestamp, hidden.newest_ms) >= cutoff_ms:
             break
         if hidden.known_bytes < segment.size:
@@ -92,8 +93,12 @@ def read_hidden_times(log: Log, segments: Iterable[Segment], cutoff_ms: int, now
 
 
 def _run_step(log: Log, steps: Iterator[int]) -> None:
+    """Read about `_STEP_BYTES`, and then queue another job for the rest. Blocks."""
     read_bytes = 0
-    while not log.failed and (size := next(steps, None)) is not None:
+    while not log.failed:
+        size = next(steps, None)
+        if size is None:
+            return
         read_bytes += size
         if read_bytes >= _STEP_BYTES:
             log.in_background(partial(_run_step, log, steps))
@@ -121,7 +126,8 @@ def _read(file: File, hidden: HiddenTime, size: int, now_ms: int) -> Iterator[in
             if header.lacks_max_timestamp:
                 batch_ms = newest_record_ms(header, file.pread(header.size, position))
                 newest_ms = max(newest_ms, batch_ms)
-                has_unknown_time |= batch_ms < 0
+                if batch_ms < 0:
+                    has_unknown_time = True
             yield header.size
     except (CorruptBatch, OSError) as error:
         logger.warning("%s ages from its modification time, because it cannot be read: %s", file.path, error)

@@ -65,6 +65,7 @@ if TYPE_CHECKING:
     from strandline_broker.log.config import LogConfig
     from strandline_broker.log.evidence import Decision, Evidence, LastRun
     from strandline_broker.log.files import FileCache
+    from strandline_broker.log.transactions import AbortedTransaction
     from strandline_broker.seams.disk import Disk, File
     from strandline_broker.wire.batch import BatchHeader
 
@@ -84,6 +85,7 @@ class RecoveryReport:
     truncated_bytes: int = 0
     removed_segments: int = 0
     reason: str = ""
+    """Why recovery has cut the log short, or "" if it has not."""
 
     @property
     def lost_synced(self) -> bool:
@@ -138,6 +140,8 @@ def load_log(
 
 
 class _Loader:
+    """Opens one log. `load` runs the stages in order, and the fields carry their findings to the later stages."""
+
     def __init__(
         self,
         files: FileCache,
@@ -161,11 +165,15 @@ class _Loader:
         self.segments: list[Segment] = []
         self.snapshots: list[int] = []
         self.names_changed = False
+        """Whether the directory has changed since its last sync."""
         self.synced = False
+        """Whether this loader has synced the directory."""
         self.dirty: list[ClosedFile] = []
+        """The files of the validated segments, which may need a sync."""
         self.unproven: list[tuple[str, int, int]] = []
         """The (path, start, end) byte ranges that were accepted above the recovery point."""
         self.epoch_changes: list[tuple[int, int]] = []
+        """The leader epoch and the base offset of each validated batch that begins an epoch."""
         self.newest_batch = (-1, -1)
         """The leader epoch and the base offset of the batch that was validated last."""
         self.flipped_headers: list[BatchHeader] = []
@@ -179,28 +187,12 @@ class _Loader:
         """Base offset of the first segment that lacks its offset index, or entries of its transaction index."""
 
     def load(self, producers: ProducerState, *, names_changed: bool, names_synced: bool) -> LoadedLog:
+        """Open the segments, and then load the leader epochs, the producers and the aborted transactions."""
         self.names_changed = names_changed
-        start_offset, lacks_start = self.start_offset, self.decision.lacks_first_segment
+        start_offset = self.start_offset
         self._list_files(start_offset)
         is_new = not self.segments
-        if lacks_start and self.report.recovery_point <= start_offset:
-            # The segment with the log start is missing, so neither it nor any later segment was ever synced.
-            self.report.reason = f"no segment contains the log start offset {start_offset}"
-            logger.warning("%s: %s; resetting the log to that offset", self.directory, self.report.reason)
-            self._remove_segments(0)
-        if self.segments:
-            self._find_end()
-            if lacks_start:
-                self._replace_missing_start(start_offset)
-        if self.segments and self.segments[-1].next_offset < start_offset:
-            logger.warning(
-                "%s ends at %d, below its start %d; resetting the log to its start offset",
-                self.directory,
-                self.segments[-1].next_offset,
-                start_offset,
-            )
-            self._remove_segments(0)
-        self._ensure_segment(start_offset)
+        self._open_segments()
         end_offset = self.segments[-1].next_offset
         self.report.end_offset = end_offset
         epochs = self._load_epochs(end_offset)
@@ -237,6 +229,28 @@ class _Loader:
             self.segments, epochs, self.snapshots, self.evidence, self.decision, self.report, names_dirty
         )
 
+    def _open_segments(self) -> None:
+        """Find the end of the listed segments, and make them begin at the log start. At least one segment remains."""
+        start_offset, lacks_start = self.start_offset, self.decision.lacks_first_segment
+        if lacks_start and self.report.recovery_point <= start_offset:
+            # The segment with the log start is missing, so neither it nor any later segment was ever synced.
+            self.report.reason = f"no segment contains the log start offset {start_offset}"
+            logger.warning("%s: %s; resetting the log to that offset", self.directory, self.report.reason)
+            self._remove_segments(0)
+        if self.segments:
+            self._find_end()
+            if lacks_start:
+                self._replace_missing_start(start_offset)
+        if self.segments and self.segments[-1].next_offset < start_offset:
+            logger.warning(
+                "%s ends at %d, below its start %d; resetting the log to its start offset",
+                self.directory,
+                self.segments[-1].next_offset,
+                start_offset,
+            )
+            self._remove_segments(0)
+        self._ensure_segment(start_offset)
+
     def _segment(self, base_offset: int) -> Segment:
         return Segment(
             self.files, self.directory, base_offset, self.config, self.now_ms, changes=self.changes
@@ -267,6 +281,7 @@ class _Loader:
     # -- files -----------------------------------------------------------------------------------------------
 
     def _list_files(self, start_offset: int) -> None:
+        """List the segments and the snapshots, and remove the files that belong to no segment of the log."""
         bases: list[int] = []
         indexes: list[tuple[int, str]] = []
         for name in self.disk.listdir(self.directory):
@@ -285,16 +300,16 @@ class _Loader:
         while len(bases) > 1 and bases[1] <= start_offset:
             self._segment(bases.pop(0)).remove()
             self.names_changed = True
-        known = set(bases)
+        segment_bases = set(bases)
         for offset, name in indexes:
-            if offset not in known:
+            if offset not in segment_bases:
                 self._remove(f"{self.directory}/{name}")
             elif name.endswith(TXN_INDEX_SUFFIX):
                 self.transaction_indexes.add(offset)
         # After a crash, the active segment of a longer log is not expected to have an index yet.
-        expected = bases if self.report.clean or len(bases) == 1 else bases[:-1]
+        must_have_index = bases if self.report.clean or len(bases) == 1 else bases[:-1]
         indexed = {offset for offset, name in indexes if name.endswith(INDEX_SUFFIX)}
-        self.first_unindexed = min(set(expected) - indexed, default=LONG_MAX)
+        self.first_unindexed = min(set(must_have_index) - indexed, default=LONG_MAX)
         for base in bases:
             segment = self._segment(base)
             segment.size = segment.file.size()
@@ -330,32 +345,47 @@ class _Loader:
         complete below that snapshot and in segments that needed no validation, unless `abort-counts` contradicts them.
         Later entries are discarded.
         """
-        covered = max(self.snapshots[-1] if self.snapshots else 0, self.checked_from)
+        newest_snapshot = self.snapshots[-1] if self.snapshots else 0
+        complete_below = max(newest_snapshot, self.checked_from)
         for number, segment in enumerate(self.segments):
-            if segment.base_offset in self.transaction_indexes and not segment.load_transactions():
+            if segment.base_offset not in self.transaction_indexes:
+                continue
+            is_valid = segment.load_transactions()
+            if not is_valid:
                 self._rebuild_transactions(number)
         has_lost_entries = self._find_lost_entries()
         for segment in self.segments:
-            if segment.transactions is not None and segment.next_offset > covered:
-                segment.transactions.truncate_to(covered)
-        bases = [segment.base_offset for segment in self.segments]
-        earlier = self._replay_unproven_aborts()
-        unproven, replayed = earlier.take_aborted(), producers.take_aborted()
+            if segment.transactions is not None and segment.next_offset > complete_below:
+                segment.transactions.truncate_to(complete_below)
+        earlier_state = self._replay_unproven_aborts()
+        unproven, replayed = earlier_state.take_aborted(), producers.take_aborted()
         if has_lost_entries:
             # A damaged batch may be the marker of a lost entry, so consumers must wait for its repair.
-            producers.add_earlier_gaps(earlier.replay_gaps)
+            producers.add_earlier_gaps(earlier_state.replay_gaps)
             producers.end_deleted_gaps(self.start_offset)
-        by_marker = {transaction.last_offset: transaction for transaction in unproven + replayed}
-        aborted = [by_marker[offset] for offset in sorted(by_marker)]
-        for number, found in groupby(
-            aborted, lambda transaction: bisect_right(bases, transaction.last_offset) - 1
-        ):
-            self.segments[number].index_for_transactions().merge(list(found))
-        first_unproven = unproven[0].last_offset if unproven else LONG_MAX
+        self._index_aborted(unproven + replayed)
+        self._sync_transactions(first_unproven=unproven[0].last_offset if unproven else LONG_MAX)
+
+    def _index_aborted(self, transactions: list[AbortedTransaction]) -> None:
+        """Add each transaction to the index of the segment that contains its marker, unless it is there already."""
+        bases = [segment.base_offset for segment in self.segments]
+
+        def segment_number(transaction: AbortedTransaction) -> int:
+            return bisect_right(bases, transaction.last_offset) - 1
+
+        by_marker = {transaction.last_offset: transaction for transaction in transactions}
+        in_order = [by_marker[offset] for offset in sorted(by_marker)]
+        for number, in_segment in groupby(in_order, segment_number):
+            self.segments[number].index_for_transactions().merge(list(in_segment))
+
+    def _sync_transactions(self, first_unproven: int) -> None:
+        """Write and sync the changed indexes of sealed segments, and all indexes from the marker `first_unproven` on."""
         for segment in self.segments:
             index = segment.transactions
+            if index is None:
+                continue
             is_sealed = segment is not self.segments[-1]
-            if index is not None and (segment.next_offset > first_unproven or (is_sealed and index.is_dirty)):
+            if segment.next_offset > first_unproven or (is_sealed and index.is_dirty):
                 file = index.flush()
                 if file is not None:
                     file.datasync()
@@ -390,9 +420,17 @@ class _Loader:
         if is_synced and self.first_unindexed >= self.snapshots[-1]:
             return producers
         first_offset = self.segments[0].base_offset
-        earlier = [offset for offset in self.snapshots[:-1] if first_offset <= offset <= self.first_unindexed]
+        earlier_snapshots = [
+            offset for offset in self.snapshots[:-1] if first_offset <= offset <= self.first_unindexed
+        ]
         load_producers(
-            producers, self.segments, earlier, first_offset, self.snapshots[-1], self.now_ms, lambda _: None
+            producers,
+            self.segments,
+            earlier_snapshots,
+            first_offset,
+            self.snapshots[-1],
+            self.now_ms,
+            lambda _: None,
         )
         return producers
 
@@ -410,64 +448,71 @@ class _Loader:
             self.now_ms,
             lambda _: None,
         )
-        found = [
+        aborted = [
             transaction
             for transaction in producers.take_aborted()
             if transaction.last_offset >= segment.base_offset
         ]
         index = segment.index_for_transactions()
-        index.add(found)
+        index.add(aborted)
         index.flush()
 
     # -- the end of the log ----------------------------------------------------------------------------------
 
     def _find_end(self) -> None:
+        """Find the log end, and validate the batches unless the shutdown was clean and the files confirm that."""
+        recovery_point = self.report.recovery_point
+        if not self.report.clean:
+            self._recover(recovery_point)
+            return
         active = self.segments[-1]
-        if self.report.clean:
-            try:
-                active.find_end()
-                # No checksum was read, but a clean shutdown records the log end as the recovery point.
-                if 0 < self.report.recovery_point != max(active.next_offset, self.start_offset):
-                    raise CorruptBatch(active.path, active.size, f"it ends at offset {active.next_offset}")
-            except CorruptBatch as error:
-                logger.warning("%s: corrupt despite a clean shutdown (%s), recovering", self.directory, error)
-                self.report.clean = False
-                self._recover(active.base_offset)
-        else:
-            self._recover(self.report.recovery_point)
+        try:
+            active.find_end()
+            # No checksum was read, but a clean shutdown records the log end as the recovery point.
+            end_offset = max(active.next_offset, self.start_offset)
+            if recovery_point > 0 and recovery_point != end_offset:
+                raise CorruptBatch(active.path, active.size, f"it ends at offset {active.next_offset}")
+        except CorruptBatch as error:
+            logger.warning("%s: corrupt despite a clean shutdown (%s), recovering", self.directory, error)
+            self.report.clean = False
+            self._recover(active.base_offset)
 
     def _recover(self, recovery_point: int) -> None:
-        first = 0
+        """Validate the segments from `recovery_point` on, and remove all that follow a torn batch or a gap."""
+        first_index = 0
         for index, segment in enumerate(self.segments):
             # Also validate a segment that ends exactly at the recovery point. Its last batch may be followed by the remains
             # of a failed append, if the crash undid their removal.
             if segment.base_offset < recovery_point:
-                first = index
-        self.checked_from = self.segments[first].base_offset
-        index = first
+                first_index = index
+        self.checked_from = self.segments[first_index].base_offset
+        index = first_index
         while index < len(self.segments):
             segment = self.segments[index]
-            if index > first and not self._continues(self.segments[index - 1], segment, recovery_point):
+            if index > first_index and not self._continues(self.segments[index - 1], segment, recovery_point):
                 self._remove_segments(index)
                 break
             is_last = index + 1 == len(self.segments)
-            intact = self._recover_segment(segment, None if is_last else self.segments[index + 1].base_offset)
+            sealed_end = None if is_last else self.segments[index + 1].base_offset
+            is_whole = self._recover_segment(segment, sealed_end)
             self.report.segments_checked += 1
             index += 1
-            if not intact:
+            if not is_whole:
                 self._remove_segments(index)
-        for segment, following in pairwise(self.segments[first:]):
-            segment.next_offset = (
-                following.base_offset
-            )  # so that a verification finds the records of a missing file
+        for segment, next_segment in pairwise(self.segments[first_index:]):
+            # The segment extends to the next one, so that a verification finds the records of a missing file.
+            segment.next_offset = next_segment.base_offset
             self.dirty.extend(ClosedFile(self.disk, file.path) for file in segment.seal())
         self.dirty.append(ClosedFile(self.disk, self.segments[-1].path))
 
     def _continues(self, before: Segment, segment: Segment, recovery_point: int) -> bool:
+        """Return whether `segment` validly follows the segment before it. If not, record and log the reason."""
         end, base = before.next_offset, segment.base_offset
         if end == base:
             return True
-        if end < base and (base <= recovery_point or base - before.base_offset > MAX_RELATIVE_OFFSET):
+        # A crash cannot cause a gap below the recovery point, and a roll leaves one if relative offsets would overflow.
+        is_gap_explained = base <= recovery_point or base - before.base_offset > MAX_RELATIVE_OFFSET
+        if end < base and is_gap_explained:
             return True
         self.report.reason = f"{segment.path} does not continue the segment before it, which ends at {end}"
         logger.warning("%s; the log ends there", self.report.reason)
@@ -479,8 +524,8 @@ class _Loader:
         `sealed_end` is the base offset of the next segment, if there is one.
         """
         file = segment.hold()
-        found = segment.size
-        end = proven = 0
+        file_bytes = segment.size
+        kept_bytes = synced_bytes = 0
         next_offset = segment.base_offset
         segment.start_indexing()
         for item in self._scan(segment, sealed_end):
@@ -489,25 +534,25 @@ class _Loader:
                     "%s at byte %d: %s; keeping it for a repair", segment.path, item.start, item.reason
                 )
                 segment.damage += (item,)
-                end, next_offset = item.end, item.end_offset
+                kept_bytes, next_offset = item.end, item.end_offset
             else:
                 position, header = item
                 self._note_epoch(header)
                 segment.index_batch(position, header.last_offset, header.max_timestamp, header.size)
-                end, next_offset = position + header.size, header.next_offset
+                kept_bytes, next_offset = position + header.size, header.next_offset
             if next_offset <= self.report.recovery_point:
-                proven = end
+                synced_bytes = kept_bytes
         segment.next_offset = next_offset
-        segment.size = end
+        segment.size = kept_bytes
         segment.first_timestamp = None
-        if end < found:
-            logger.warning("%s; truncating %d bytes from there", self.report.reason, found - end)
-            self.report.truncated_bytes += found - end
-            file.truncate(end)
-        if proven < end:
-            self.unproven.append((segment.path, proven, end))
+        if kept_bytes < file_bytes:
+            logger.warning("%s; truncating %d bytes from there", self.report.reason, file_bytes - kept_bytes)
+            self.report.truncated_bytes += file_bytes - kept_bytes
+            file.truncate(kept_bytes)
+        if synced_bytes < kept_bytes:
+            self.unproven.append((segment.path, synced_bytes, kept_bytes))
         segment.release()  # recovery may open thousands of segments
-        return end == found
+        return kept_bytes == file_bytes
 
     def _scan(
         self, segment: Segment, sealed_end: int | None
@@ -529,11 +574,13 @@ class _Loader:
                 yield item
             else:
                 return
-            if (header := flipped_batch(file, item.start, size, item.first_offset)) is not None:
+            # `item` is a damaged range. The scan continues after it, unless a crash may have caused it.
+            header = flipped_batch(file, item.start, size, item.first_offset)
+            if header is not None:
                 item = item._replace(end=item.start + header.size, end_offset=header.next_offset)
                 self.flipped_headers.append(header)
                 self._note_epoch(header)
-            elif item.end_offset > recovery_point or (item.end == size and not _is_whole_batch(file, item)):
+            elif _may_be_torn(file, size, item, recovery_point):
                 self.report.reason = f"{segment.path} at byte {item.start}: {item.reason}"
                 return
             yield item
@@ -541,31 +588,33 @@ class _Loader:
 
     def _allows_gap(self, next_offset: int, header: BatchHeader) -> bool:
         """Return False if a flipped bit explains why a batch begins above `next_offset`, and nothing else does."""
-        if (
-            header.base_offset ^ next_offset
-        ).bit_count() > 1 or header.next_offset <= self.report.recovery_point:
+        differing_bits = (header.base_offset ^ next_offset).bit_count()
+        if differing_bits > 1 or header.next_offset <= self.report.recovery_point:
             return True
         history = self.evidence.compaction
+        if history.state is FileState.DAMAGED:
+            return True  # the whole log counts as compacted
         compacted_below = history.value.offsets.compacted_below if history.value is not None else 0
-        return history.state is FileState.DAMAGED or header.base_offset <= max(
-            compacted_below, self.start_offset
-        )
+        return header.base_offset <= max(compacted_below, self.start_offset)
 
     def _note_epoch(self, header: BatchHeader) -> None:
+        """Add a validated batch to `epoch_changes` if it begins an epoch."""
         changes, epoch = self.epoch_changes, header.leader_epoch
-        if changes and changes[-1] == self.newest_batch and epoch < changes[-1][0]:
+        previous_epoch, _ = self.newest_batch
+        if changes and changes[-1] == self.newest_batch and epoch < previous_epoch:
             changes.pop()  # epochs never decrease, so the previous batch had a damaged one
         if not changes or epoch > changes[-1][0]:
             changes.append((epoch, header.base_offset))
         self.newest_batch = (epoch, header.base_offset)
 
     def _load_epochs(self, end_offset: int) -> LeaderEpochs:
+        """Return the leader epochs from their file and the validated batches, or from all batches if the file is lost."""
         stored = self.evidence.epochs
         epochs = LeaderEpochs(stored.value or ())
         if stored.value is not None:
             # The file has the epochs of all synced records, and the epoch in a batch has no checksum.
             known_end = self.report.recovery_point if epochs else 0
-            changes = [change for change in self.epoch_changes if change[1] >= known_end]
+            changes = [(epoch, offset) for epoch, offset in self.epoch_changes if offset >= known_end]
         else:
             # The first sync of a log creates this file, so it may legitimately be missing before then.
             if stored.exists or self.report.recovery_point > self.segments[0].base_offset:
@@ -578,8 +627,8 @@ class _Loader:
             changes = self._scan_epochs()
             # The epochs of offloaded records stay, as far as they precede those on the volume.
             epochs.truncate_from_end(self.segments[0].base_offset)
-            for epoch, offset in changes[:1]:
-                epochs.assign(epoch, offset)
+            if changes:
+                epochs.assign(*changes[0])
             _add_epochs(epochs, changes)
         epochs.truncate_from_start(self.decision.epochs_start)
         return epochs
@@ -622,6 +671,13 @@ def _add_epochs(epochs: LeaderEpochs, changes: list[tuple[int, int]]) -> None:
             epochs.assign(epoch, offset)
 
 
+def _may_be_torn(file: File, size: int, damaged: DamagedRange, recovery_point: int) -> bool:
+    """Return whether a damaged range was never synced, or is the end of a file that was cut short."""
+    if damaged.end_offset > recovery_point:
+        return True
+    return damaged.end == size and not _is_whole_batch(file, damaged)
+
+
 def _is_whole_batch(file: File, damaged: DamagedRange) -> bool:
     """Return whether a damaged range is as long as its first header says, so that the file has not lost its end."""
     data = file.pread(HEADER_SIZE, damaged.start)
@@ -655,11 +711,9 @@ def complete_swaps(files: FileCache, directory: str) -> bool:
     swaps = [name for name in names if name.endswith(SWAP_SUFFIX)]
     if not swaps:
         return False
-    plain = [
-        (offset, name) for name in names for offset, kind in [split_name(name)] if kind in SEGMENT_SUFFIXES
-    ]
     swapped_bases: list[int] = []
     obsolete: list[str] = []
+    # The end offset of the last accepted replacement. A `.swap` file that begins below it is discarded.
     end = -1
     for name in swaps:
         base, kind = split_name(name)
@@ -668,14 +722,14 @@ def complete_swaps(files: FileCache, directory: str) -> bool:
         if _is_undecided(base, names):
             logger.info("%s/%s belongs to an unfinished swap; keeping the original segments", directory, name)
             continue
-        found_end = _replaced_end(files, f"{directory}/{name}", base, names)
-        if found_end is None:
+        replaced_end = _replaced_end(files, f"{directory}/{name}", base, names)
+        if replaced_end is None:
             logger.warning("%s/%s may be corrupt; keeping the original segments", directory, name)
             continue
-        end = found_end
+        end = replaced_end
         logger.info("%s/%s replaces the segments that start in [%d, %d)", directory, name, base, end)
         swapped_bases.append(base)
-        obsolete += [entry for offset, entry in plain if base <= offset < end]
+        obsolete += _segment_files_in(names, base, end)
     kept = {f"{file_name(base, kind)}{SWAP_SUFFIX}" for base in swapped_bases for kind in SEGMENT_SUFFIXES}
     obsolete += [name for name in swaps if name not in kept]
     for name in obsolete:
@@ -683,13 +737,26 @@ def complete_swaps(files: FileCache, directory: str) -> bool:
         disk.remove(f"{directory}/{name}")
     # Sync the removals before the renames, because only the `.swap` suffix shows that the old segments are obsolete.
     disk.sync_dir(directory)
-    for name in sorted(kept.intersection(swaps), key=lambda name: name.endswith(LOG_SUFFIX + SWAP_SUFFIX)):
+    log_files_last = sorted(
+        kept.intersection(swaps), key=lambda name: name.endswith(LOG_SUFFIX + SWAP_SUFFIX)
+    )
+    for name in log_files_last:
         source = f"{directory}/{name}"
         target = source.removesuffix(SWAP_SUFFIX)
         files.forget(source)
         files.forget(target)
         disk.rename(source, target)
     return bool(swapped_bases)
+
+
+def _segment_files_in(names: list[str], start_offset: int, end_offset: int) -> list[str]:
+    """Return the names of the log files and indexes of the segments that start in `[start_offset, end_offset)`."""
+    selected = []
+    for name in names:
+        offset, kind = split_name(name)
+        if kind in SEGMENT_SUFFIXES and start_offset <= offset < end_offset:
+            selected.append(name)
+    return selected
 
 
 def _is_undecided(base_offset: int, names: list[str]) -> bool:
@@ -725,15 +792,18 @@ def _replaced_end(files: FileCache, path: str, base_offset: int, names: list[str
     if last is None:
         return None if has_first else previous_end
     bases = {offset for offset, kind in kinds if kind in (LOG_SUFFIX, LOG_SUFFIX + SWAP_SUFFIX)}
-    length = last.next_offset - last.base_offset
-    starts = {last.base_offset, *(last.base_offset & ~(1 << bit) for bit in range(63))}
-    ends = {start + length for start in starts if start >= previous_end} & bases
-    if last.next_offset in ends and (len(ends) == 1 or is_retiring):
+    offset_count = last.next_offset - last.base_offset
+    # The last batch begins where its header says, or lower if one bit of that offset has flipped from 0 to 1.
+    possible_starts = {last.base_offset}
+    possible_starts.update(last.base_offset & ~(1 << bit) for bit in range(63))
+    possible_ends = {start + offset_count for start in possible_starts if start >= previous_end}
+    confirmed_ends = possible_ends & bases
+    if last.next_offset in confirmed_ends and (len(confirmed_ends) == 1 or is_retiring):
         return last.next_offset
     # The originals are removed only after all of them have durably been renamed to `.deleted`.
     if has_first and not is_retiring:
         return None
-    return min(ends, default=previous_end + length)
+    return min(confirmed_ends, default=previous_end + offset_count)
 
 
 def _last_batch(files: FileCache, path: str, base_offset: int) -> tuple[int, BatchHeader | None]:

@@ -30,7 +30,7 @@ import logging
 from contextlib import suppress
 from functools import partial
 from itertools import takewhile
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.config import LONG_MAX
@@ -56,7 +56,7 @@ def apply_retention(log: Log, now_ms: int, high_watermark: int, delay_ms: int = 
     Records count as `delay_ms` younger. Does nothing during a cleaning; the cleaner calls it afterwards. Raises
     KafkaError(KAFKA_STORAGE_ERROR).
     """
-    if log.failed or log.staged or log.cleaning is not None or log.is_moving_start:
+    if _is_busy(log):
         return 0
     if log.tier is None and log.config.delete and log.config.retention_ms >= 0:
         readable = takewhile(_has_readable_time, log.segments)
@@ -64,10 +64,13 @@ def apply_retention(log: Log, now_ms: int, high_watermark: int, delay_ms: int = 
     count = _checked_segments(log, obsolete_segments(log, now_ms - delay_ms, high_watermark))
     if count == 0:
         return 0
-    if count == len(log.segments) and not log.roll(now_ms):
-        count -= 1
-        if count == 0:
-            return 0
+    if count == len(log.segments):
+        # The active segment is obsolete too, but it can be deleted only after a roll.
+        has_rolled = log.roll(now_ms)
+        if not has_rolled:
+            count -= 1
+    if count == 0:
+        return 0
     return _remove_first(log, count)
 
 
@@ -76,9 +79,11 @@ async def load_timestamps(log: Log, now_ms: int) -> None:
 
     def load() -> None:
         retention_ms = log.config.retention_ms if log.tier is None else log.config.local_retention[0]
-        for segment in log.segments if retention_ms >= 0 and not log.config.only_compact else ():
-            if segment.max_timestamp >= now_ms - retention_ms:
-                break
+        if retention_ms >= 0 and not log.config.only_compact:
+            for segment in log.segments:
+                # Reading `max_timestamp` loads it. Retention stops at the first segment that has not expired.
+                if segment.max_timestamp >= now_ms - retention_ms:
+                    break
         if log.active.size:
             log.active.load_first_timestamp()
 
@@ -91,27 +96,29 @@ def obsolete_segments(log: Log, now_ms: int, high_watermark: int) -> int:
     """Return how many of the oldest segments are due for deletion."""
     config, tier = log.config, log.tier
     expires, retention_ms, retention_bytes = config.delete, config.retention_ms, config.retention_bytes
-    limit = high_watermark
+    limit_offset = high_watermark
     if tier is not None:
         expires = not config.only_compact
         retention_ms, retention_bytes = config.local_retention
-        limit = min(limit, tier.deletable_end)
-    excess = log.size_bytes - retention_bytes if expires and retention_bytes >= 0 else -1
+        limit_offset = min(limit_offset, tier.deletable_end)
+    # The bytes above the size limit. It is negative if the log is within the limit or has none.
+    excess_bytes = log.size_bytes - retention_bytes if expires and retention_bytes >= 0 else -1
     by_time = expires and retention_ms >= 0
     count = 0
     segments = log.segments
     for index, segment in enumerate(segments):
         is_last = index + 1 == len(segments)
-        end = log.end_offset if is_last else segments[index + 1].base_offset
-        if end > limit or (is_last and segment.size == 0):
+        end_offset = log.end_offset if is_last else segments[index + 1].base_offset
+        if end_offset > limit_offset or (is_last and segment.size == 0):
             break
-        below_start = not is_last and end <= log.start_offset
-        over_size_limit = excess >= 0 and excess - segment.size >= 0
-        if not (
-            below_start or over_size_limit or (by_time and _has_expired(log, index, now_ms - retention_ms))
-        ):
+        below_start = not is_last and end_offset <= log.start_offset
+        over_size_limit = excess_bytes >= segment.size
+        is_obsolete = below_start or over_size_limit
+        if not is_obsolete and by_time:
+            is_obsolete = _has_expired(log, index, now_ms - retention_ms)
+        if not is_obsolete:
             break
-        excess -= segment.size
+        excess_bytes -= segment.size
         count += 1
     return count
 
@@ -121,15 +128,19 @@ def _checked_segments(log: Log, count: int) -> int:
     tier = log.tier
     if tier is None or count == 0:
         return count
-    end = log.segments[count].base_offset if count < len(log.segments) else log.end_offset
-    checked, removed_below = tier.guard.checked_through, log.compaction.offsets.removed_below
-    if tier.log_start < end < removed_below:
-        # See `_without_splitting_removals`.
-        end = max(end, min(log.segments[log.segment_of(removed_below - 1)].next_offset, tier.tiered_through))
-    if end <= max(checked, tier.log_start):
+    end_offset = log.segments[count].base_offset if count < len(log.segments) else log.end_offset
+    checked_through, removed_below = tier.guard.checked_through, log.compaction.offsets.removed_below
+    if tier.log_start < end_offset < removed_below:
+        # The segments below `removed_below` leave together (`_without_splitting_removals`), so all need the check.
+        last_segment = log.segments[log.segment_of(removed_below - 1)]
+        end_offset = max(end_offset, min(last_segment.next_offset, tier.tiered_through))
+    if end_offset <= max(checked_through, tier.log_start):
         return count
-    tier.wanted_check = end
-    return min(count, log.segment_of(max(checked if checked >= removed_below else 0, tier.log_start)))
+    tier.wanted_check = end_offset
+    deletable_below = tier.log_start  # records below the log start need no check
+    if checked_through >= removed_below:
+        deletable_below = max(deletable_below, checked_through)
+    return min(count, log.segment_of(deletable_below))
 
 
 def _has_readable_time(segment: Segment) -> bool:
@@ -161,6 +172,7 @@ def _local_copy_time_ms(segment: Segment) -> int:
 
 
 def _has_expired(log: Log, index: int, cutoff_ms: int) -> bool:
+    """Return whether the segment at `index` is known to be older than `cutoff_ms`."""
     segment = log.segments[index]
     if log.tier is None and not _has_readable_time(segment):
         return False
@@ -175,6 +187,7 @@ def _ages_from(log: Log, index: int) -> int:
     timestamp = _local_copy_time_ms(log.segments[index])
     if log.tier is None or index + 1 == len(log.segments):
         return timestamp
+    # The segment was sealed when the next one was created, and a future timestamp does not keep it longer.
     return min(timestamp, log.segments[index + 1].created_ms)
 
 
@@ -186,8 +199,10 @@ def _without_splitting_removals(log: Log, count: int) -> int:
     tier, removed_below = log.tier, log.compaction.offsets.removed_below
     if tier is None or not tier.log_start < log.segments[count].base_offset < removed_below:
         return count
-    last = log.segment_of(removed_below - 1)
-    return last + 1 if _is_released(log, last, tier.deletable_end) else log.segment_of(tier.log_start)
+    last_index = log.segment_of(removed_below - 1)
+    if _is_released(log, last_index, tier.deletable_end):
+        return last_index + 1
+    return log.segment_of(tier.log_start)
 
 
 def _remove_first(log: Log, count: int) -> int:
@@ -224,7 +239,9 @@ def _remove_below_start(log: Log) -> None:
 
 def _delete(log: Log, retire: Callable[[], list[str]]) -> None:
     # Freeing a large file takes long, and the log's later steps should not wait for it.
-    log.in_background(partial(_remove_all, {path: log.disk.gradual_removal(path) for path in retire()}))
+    retired_paths = retire()
+    removals = {path: log.disk.gradual_removal(path) for path in retired_paths}
+    log.in_background(partial(_remove_all, removals))
 
 
 def _warn_kept(path: str, error: OSError) -> None:
@@ -272,13 +289,15 @@ class LocalRetention:
         now_ms = self._clock.now_ms()
         logs = tuple(self._logs)
         self._log_count = len(logs)
-        for log in [log for log in logs if may_delete_released(log, now_ms)]:
+        due_logs = [log for log in logs if may_delete_released(log, now_ms)]
+        for log in due_logs:
             await load_timestamps(log, now_ms)
             # Another task may have closed or swept the log during the pause.
             if not may_delete_released(log, now_ms):
                 continue
             started_s = self._clock.monotonic()
-            if await self._apply_to(log):
+            freed_bytes = await self._apply_to(log)
+            if freed_bytes:
                 await self._pause(started_s)
 
     async def _pause(self, started_s: float) -> None:
@@ -293,23 +312,29 @@ class LocalRetention:
             except KafkaError as error:
                 logger.error("cannot free disk space in %s: %s", log.directory, error)
         chosen = plan_room(self._logs, wanted_bytes, self._high_watermark_of)
-        for log, count in chosen.items():
+        for log, planned_count in chosen.items():
             started_s = self._clock.monotonic()
             # Another task may have closed the log or deleted segments during the pause.
-            count = min(count, plan_room([log], wanted_bytes, self._high_watermark_of).get(log, 0))
-            if count:
-                try:
-                    freed += await _freed(log, log.segments[0], delete_oldest(log, count))
-                except KafkaError as error:
-                    logger.error("cannot free disk space in %s: %s", log.directory, error)
-                await self._pause(started_s)
+            current_plan = plan_room([log], wanted_bytes, self._high_watermark_of)
+            count = min(planned_count, current_plan.get(log, 0))
+            if count == 0:
+                continue
+            try:
+                oldest = log.segments[0]
+                size = delete_oldest(log, count)
+                freed += await _wait_for_deletion(log, oldest, size)
+            except KafkaError as error:
+                logger.error("cannot free disk space in %s: %s", log.directory, error)
+            await self._pause(started_s)
         self.freed_bytes += freed
         return freed
 
     async def _apply_to(self, log: Log) -> int:
+        """Apply local retention to one log, wait for the deletion, and return the bytes freed."""
         now_ms, oldest = self._clock.now_ms(), log.segments[0]
         try:
-            freed = await _freed(log, oldest, delete_released(log, now_ms, self._high_watermark_of(log)))
+            size = delete_released(log, now_ms, self._high_watermark_of(log))
+            freed = await _wait_for_deletion(log, oldest, size)
         except KafkaError as error:
             logger.error("local retention failed for %s: %s", log.directory, error)
             assert log.tier is not None, "local retention applies only to tiered logs"
@@ -320,7 +345,7 @@ class LocalRetention:
         return freed
 
 
-async def _freed(log: Log, oldest: Segment, size: int) -> int:
+async def _wait_for_deletion(log: Log, oldest: Segment, size: int) -> int:
     """Wait for a deletion of `size` bytes that begins with `oldest`, and return `size`. Raises KafkaError if it fails."""
     if size:
         await log.changes.wait()
@@ -362,6 +387,16 @@ def _next_expiry_ms(log: Log, released_end: int) -> int:
     return _ages_from(log, 0) + retention_ms + 1
 
 
+class _OldestSegment(NamedTuple):
+    """A log in the heap of `plan_room`, which is ordered by the age of each log's oldest segment not yet chosen."""
+
+    time_ms: int
+    log_number: int
+    """Breaks ties, because logs cannot be compared."""
+    log: Log
+    released_end: int
+
+
 def plan_room(
     logs: Iterable[Log], wanted_bytes: int, high_watermark_of: Callable[[Log], int]
 ) -> dict[Log, int]:
@@ -369,21 +404,31 @@ def plan_room(
 
     Returns the number of segments to delete from the start of each log, for `delete_oldest`.
     """
-    oldest: list[tuple[int, int, Log, int]] = []
+    heap: list[_OldestSegment] = []
     for number, log in enumerate(logs):
-        if log.tier is not None and not (log.failed or log.staged or log.cleaning or log.is_moving_start):
-            end = min(log.tier.deletable_end, high_watermark_of(log))
-            if _is_released(log, 0, end):
-                heapq.heappush(oldest, (_local_copy_time_ms(log.segments[0]), number, log, end))
+        if log.tier is None or _is_busy(log):
+            continue
+        released_end = min(log.tier.deletable_end, high_watermark_of(log))
+        if _is_released(log, 0, released_end):
+            heapq.heappush(
+                heap, _OldestSegment(_local_copy_time_ms(log.segments[0]), number, log, released_end)
+            )
+
     chosen: dict[Log, int] = {}
-    while oldest and wanted_bytes > 0:
-        _, number, log, end = heapq.heappop(oldest)
+    while heap and wanted_bytes > 0:
+        oldest = heapq.heappop(heap)
+        log = oldest.log
         index = chosen.get(log, 0)
         wanted_bytes -= log.segments[index].size
         chosen[log] = index + 1
-        if _is_released(log, index + 1, end):
-            heapq.heappush(oldest, (_local_copy_time_ms(log.segments[index + 1]), number, log, end))
+        if _is_released(log, index + 1, oldest.released_end):
+            heapq.heappush(heap, oldest._replace(time_ms=_local_copy_time_ms(log.segments[index + 1])))
     return chosen
+
+
+def _is_busy(log: Log) -> bool:
+    """Return whether a log is offline or in the middle of a change, so that no deletion may start."""
+    return bool(log.failed or log.staged) or log.cleaning is not None or log.is_moving_start
 
 
 def _is_released(log: Log, index: int, end: int) -> bool:
@@ -396,14 +441,15 @@ def offload_through(log: Log, segment: Segment, high_watermark: int) -> bool:
 
     Returns whether the deletion has started. Raises KafkaError(KAFKA_STORAGE_ERROR).
     """
-    if log.tier is None or log.failed or log.staged or log.cleaning or log.is_moving_start:
+    if log.tier is None or _is_busy(log):
         return False
     count = log.segment_of(segment.base_offset) + 1
-    if (
-        not _is_released(log, count - 1, min(log.tier.deletable_end, high_watermark))
-        or _checked_segments(log, count) < count
-        or _without_splitting_removals(log, count) < count
-    ):
+    if not _is_released(log, count - 1, min(log.tier.deletable_end, high_watermark)):
+        return False
+    checked_count = _checked_segments(log, count)
+    if checked_count < count:
+        return False  # the check of the other objects has now been requested
+    if _without_splitting_removals(log, count) < count:
         return False
     _remove_first(log, count)
     return True

@@ -71,11 +71,9 @@ def iter_verified(file: ReadableFile, position: int, end: int) -> Iterator[tuple
     while position < end:
         start = position - chunk_start
         if start + HEADER_SIZE > len(chunk):
-            chunk, chunk_start, start = (
-                _refill(file, position, min(_VERIFY_CHUNK, end - position)),
-                position,
-                0,
-            )
+            chunk = _refill(file, position, min(_VERIFY_CHUNK, end - position))
+            chunk_start = position
+            start = 0
             if len(chunk) < HEADER_SIZE:
                 raise CorruptBatch(
                     file.path, position, f"{end - position} bytes are too short for a batch header"
@@ -85,7 +83,9 @@ def iter_verified(file: ReadableFile, position: int, end: int) -> Iterator[tuple
         size = LOG_OVERHEAD + header.length
         if start + size > len(chunk):
             wanted = max(size, min(_VERIFY_CHUNK, end - position))
-            chunk, chunk_start, start = _refill(file, position, wanted), position, 0
+            chunk = _refill(file, position, wanted)
+            chunk_start = position
+            start = 0
             if len(chunk) < size:
                 raise CorruptBatch(file.path, position, f"the file ends within a batch of {size} bytes")
         if not crc_ok(chunk[start : start + size]):

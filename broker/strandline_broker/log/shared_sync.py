@@ -1,4 +1,8 @@
-"""Syncs many logs at once, with two syncs of the file system."""
+"""Syncs many logs at once, with two syncs of the file system instead of several syncs for each log.
+
+Each small file is first written under a temporary name. The first sync of the file system makes those files and all records
+durable. The files are then renamed, and the second sync makes the renames durable.
+"""
 
 from __future__ import annotations
 
@@ -36,14 +40,17 @@ def sync_together(disk: Disk, works: Sequence[SyncWork]) -> None:
 
     for work in works:
         work.log.changes.run(work.after_step)
-        work.error = work.log.changes.error or attempt(partial(work.for_small_files, write))
+        work.error = work.log.changes.error
+        if work.error is None:
+            work.error = attempt(partial(work.for_small_files, write))
     error = attempt(disk.sync_all)
     if error is None:
         for work in works:
             # `sync_all` does not tell which file failed, and before Linux 5.8 it reports no write errors at all.
-            work.error = (
-                work.error or attempt(work.sync_records) or attempt(partial(work.for_small_files, rename))
-            )
+            if work.error is None:
+                work.error = attempt(work.sync_records)
+            if work.error is None:
+                work.error = attempt(partial(work.for_small_files, rename))
         if any(work.small_files for work in works):
             error = attempt(disk.sync_all)
     if error is not None:

@@ -58,6 +58,7 @@ async def check_small_files(log: Log, topic_id: UUID, executor: Executor) -> Non
 
 
 async def _check_file(log: Log, file: SmallFile[Any], topic_id: UUID, executor: Executor) -> None:
+    """Read one file and repair it. The read is repeated if the log may have written the file meanwhile."""
     for _ in range(_ATTEMPTS):
         await log.wait_for_changes()
         finished_steps = log.changes.added - log.changes.pending
@@ -66,7 +67,8 @@ async def _check_file(log: Log, file: SmallFile[Any], topic_id: UUID, executor: 
             executor, file.read, log.disk, log.directory
         )
         expected = _expected(log, topic_id)[file]
-        if not log.failed and log.changes.added == finished_steps and expected.value == before.value:
+        is_unchanged = log.changes.added == finished_steps and expected.value == before.value
+        if is_unchanged and not log.failed:
             _repair(log, file, reading, expected)
             return
 
@@ -84,6 +86,8 @@ def _repair(log: Log, file: SmallFile[Any], reading: Reading[Any], expected: _Ex
 
 
 def _expected(log: Log, topic_id: UUID) -> dict[SmallFile[Any], _Expected]:
+    """Return what each small file should contain now, and how to write it again."""
+
     def warn(error: OSError) -> None:
         logger.warning("%s: cannot write a file again: %s", log.directory, error)
 

@@ -91,9 +91,11 @@ class SegmentSwap:
     def _withdraw(self) -> None:
         """Remove the pending replacements, so that a crash at any step leaves all of them or none."""
         log = self.log
-        (oldest, *later), self._pending = self._pending, []
+        oldest, *later = self._pending
+        self._pending = []
         log.dirty_directories.add(log.directory)
         if later:
+            # Recovery undoes every swap that follows a `.cleaned` segment, so this rename withdraws all of them.
             oldest.change_suffix(CLEANED_SUFFIX)
             self._sync_names()
             for segment in later:
@@ -119,7 +121,10 @@ class SegmentSwap:
             changes.run(through)
             if changes.error is not None:
                 raise CleaningAborted from changes.error
-            return [job() for job in jobs][-1]
+            result: object = None
+            for job in jobs:
+                result = job()
+            return result
 
         return work
 
@@ -175,9 +180,11 @@ class SegmentSwap:
         for replacement, source in zip(new, old[-len(new) :], strict=True):
             replacement.created_ms = source.created_ms
             replacement.load_transactions()
-        oldest, *later = self._pending = new
+        oldest, *later = new
+        self._pending = new
         try:
             if later:
+                # The rename of the oldest segment decides for all, so the others must be durable before it.
                 self._sync_names()
                 for segment in later:
                     segment.change_suffix(SWAP_SUFFIX)

@@ -111,27 +111,36 @@ class TransactionIndex(IndexFile[AbortedTransaction]):
     def load(self, base_offset: int) -> bool:
         """Load the size of the index file. Return False if it is not a valid index for a segment at `base_offset`."""
         self._tail = []
-        self._stored, torn = divmod(self._files.open(self.path).size(), _ENTRY.size)
-        try:
-            ends = (self._read(0, 1) + self._read(self._stored - 1, self._stored)) if self._stored else []
-        except DiskError:
+        self._stored, partial_entry_bytes = divmod(self._files.open(self.path).size(), _ENTRY.size)
+        first_and_last: list[AbortedTransaction] = []
+        if self._stored:
+            try:
+                first_and_last = self._read(0, 1) + self._read(self._stored - 1, self._stored)
+            except DiskError:
+                return False
+        if partial_entry_bytes:
             return False
-        return not torn and all(0 <= entry.first_offset < entry.last_offset >= base_offset for entry in ends)
+        for entry in first_and_last:
+            is_ordered = 0 <= entry.first_offset < entry.last_offset
+            if not is_ordered or entry.last_offset < base_offset:
+                return False
+        return True
 
     def _read(self, start: int, end: int) -> list[AbortedTransaction]:
         """Return the entries `[start, end)`. Raises DiskError."""
-        stored = min(end, self._stored)
-        found: list[AbortedTransaction] = []
-        if start < stored:
-            size = (stored - start) * _ENTRY.size
+        file_end = min(end, self._stored)
+        from_file: list[AbortedTransaction] = []
+        if start < file_end:
+            size = (file_end - start) * _ENTRY.size
             data = self._read_file(size, start * _ENTRY.size)
             if len(data) != size:
                 raise DamagedIndex(errno.EIO, "the index file was removed or truncated", self.path)
             try:
-                found = decode_aborted(data)
+                from_file = decode_aborted(data)
             except DecodeError as error:
                 raise DamagedIndex(errno.EIO, str(error), self.path) from error
-        return found + self._tail[max(start - self._stored, 0) : max(end - self._stored, 0)]
+        from_buffer = self._tail[max(start - self._stored, 0) : max(end - self._stored, 0)]
+        return from_file + from_buffer
 
     def _read_file(self, size: int, position: int) -> bytes:
         """Read up to `size` bytes. A removed file has none. Raises DiskError."""
@@ -147,8 +156,12 @@ class TransactionIndex(IndexFile[AbortedTransaction]):
     def unchecked_entries(self) -> list[AbortedTransaction]:
         """Return all entries for a verification. A lost or invalid entry matches no marker. Raises DiskError."""
         data = self._read_file(self._stored * _ENTRY.size, 0) if self._stored else b""
-        rows = _ENTRY.iter_unpack(data.ljust(self._stored * _ENTRY.size, b"\xff"))
-        return [AbortedTransaction(row[1] if row[0] == 0 else -1, *row[2:]) for row in rows] + self._tail
+        # Lost bytes are replaced with 0xff, which decodes to -1 in every field.
+        padded = data.ljust(self._stored * _ENTRY.size, b"\xff")
+        entries = []
+        for version, producer_id, *offsets in _ENTRY.iter_unpack(padded):
+            entries.append(AbortedTransaction(producer_id if version == 0 else -1, *offsets))
+        return entries + self._tail
 
     def replace_first(self, count: int, transactions: Sequence[AbortedTransaction]) -> None:
         """Replace the first `count` entries. Raises DiskError."""
@@ -174,16 +187,16 @@ class TransactionIndex(IndexFile[AbortedTransaction]):
 
         Raises DiskError.
         """
-        found: list[AbortedTransaction] = []
+        transactions: list[AbortedTransaction] = []
         number, count = self._first_from(start), len(self)
         while number < count:
             for entry in self._read(number, number + _BLOCK_ENTRIES):
                 if entry.first_offset < end:
-                    found.append(entry)
+                    transactions.append(entry)
                 if entry.last_stable_offset >= end:
-                    return found, True
+                    return transactions, True
             number += _BLOCK_ENTRIES
-        return found, False
+        return transactions, False
 
     def add(self, transactions: Iterable[AbortedTransaction]) -> None:
         """Append transactions whose markers follow all indexed ones."""
@@ -196,12 +209,15 @@ class TransactionIndex(IndexFile[AbortedTransaction]):
         """Add the transactions that are not yet indexed, keeping the order. Raises DiskError."""
         known = {entry.last_offset: entry for entry in self._read(0, len(self))}
         missing = [entry for entry in transactions if entry.last_offset not in known]
-        if missing and known and missing[0].last_offset < max(known):
-            missing = sorted([*known.values(), *missing], key=lambda entry: entry.last_offset)
+        if not missing:
+            return
+        to_append = missing
+        if known and missing[0].last_offset < max(known):
+            # A missing entry belongs before an indexed one, so the whole index is written again.
+            to_append = sorted([*known.values(), *missing], key=lambda entry: entry.last_offset)
             self.truncate_to(0)
-        if missing:
-            self._has_changed = True
-            self._tail += missing
+        self._has_changed = True
+        self._tail += to_append
 
     def flush(self) -> ClosedFile | None:
         """See `IndexFile.flush`."""
@@ -210,7 +226,9 @@ class TransactionIndex(IndexFile[AbortedTransaction]):
 
     def truncate_to(self, offset: int) -> None:
         """Drop the entries of markers at or above an offset. Raises DiskError."""
-        if self._cut(self._first_from(offset) if offset else 0):
+        kept_count = self._first_from(offset) if offset else 0
+        changes_file = self._cut(kept_count)
+        if changes_file:
             self._has_changed = True  # without a sync, a power loss could bring the entries back
 
     def to_bytes(self) -> bytes:
@@ -231,6 +249,7 @@ class Transactions:
         self._unsettled: OrderedDict[int, None] = OrderedDict()
         """First offsets of the open and the ended transactions, oldest first."""
         self._changes: list[tuple[int, int, int]] = []
+        """(producer id, first offset, marker offset) of each `begin` and `end` since `keep`. A `begin` has marker -1."""
         self.aborted: list[AbortedTransaction] = []
         """Newly aborted transactions that the log has not yet collected for its indexes."""
 
@@ -260,8 +279,10 @@ class Transactions:
         self._ended[marker_offset] = first_offset
         self._changes.append((producer_id, first_offset, marker_offset))
         if not committed:
-            stable = next(iter(self._open), marker_offset + 1)
-            self.aborted.append(AbortedTransaction(producer_id, first_offset, marker_offset, stable))
+            last_stable_offset = next(iter(self._open), marker_offset + 1)
+            self.aborted.append(
+                AbortedTransaction(producer_id, first_offset, marker_offset, last_stable_offset)
+            )
 
     def forget(self, first_offset: int) -> None:
         """Drop an open transaction without a marker. `undo` does not bring it back."""

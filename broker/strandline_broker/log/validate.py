@@ -51,6 +51,8 @@ from strandline_broker.wire.compression import Compression, compress, decompress
 from strandline_broker.wire.scanner import Scanner
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
     from strandline_broker.log.config import LogConfig
     from strandline_broker.log.producers import Verification
     from strandline_broker.wire.batch import BatchHeader
@@ -65,6 +67,7 @@ _LENGTH = struct.Struct(">i")
 _MAX_RECORD_ERRORS = 10_000
 """Maximum invalid records that a response lists. This covers every record in a batch of typical size."""
 _MAX_UNREAD_ERRORS = 8
+"""An error that is found in the header lists the batch's records only if there are at most this many."""
 
 _MAX_INLINE_CONVERSION_BYTES = 128 << 10
 _MAX_INLINE_GZIP_BYTES = 256 << 10
@@ -72,6 +75,7 @@ _MAX_INLINE_GZIP_BYTES = 256 << 10
 _MAX_SIZE_FIELD_BYTES = 5
 
 Header = tuple[int, int, int, int, int, int, int, int, int, int, int, int, int]
+"""The fields of `BatchHeader` as a plain tuple, which is cheaper to create for every batch."""
 
 
 def invalid_record(message: str) -> KafkaError:
@@ -162,6 +166,7 @@ def _framing_error(data: memoryview, length: int, magic: int) -> KafkaError:
 
 
 def _check_producer(producer_id: int, sequence: int, attributes: int) -> None:
+    """Check a batch that has a reserved producer id or no sequence. Only a transactional batch may omit its sequence."""
     if producer_id >= MIRRORED_PRODUCER_BIT:
         raise invalid_record(
             f"producer id {producer_id} is reserved for mirrors; get one with InitProducerId"
@@ -179,7 +184,8 @@ def check_batch_limits(header: BatchHeader, config: LogConfig) -> None:
         raise _too_large(ErrorCode.RECORD_LIST_TOO_LARGE, size, "segment.bytes", config.segment_bytes)
     if header.record_count > config.max_batch_records:
         _reject_record_count(header.record_count, config)
-    if (codec := header.attributes & COMPRESSION_MASK) > _LAST_CODEC:
+    codec = header.attributes & COMPRESSION_MASK
+    if codec > _LAST_CODEC:
         raise KafkaError(ErrorCode.UNSUPPORTED_COMPRESSION_TYPE, f"compression type {codec}")
 
 
@@ -217,11 +223,10 @@ def validate_records(batch: memoryview, config: LogConfig, now_ms: int) -> memor
     try:
         return _check_and_correct(batch, header, config, now_ms, pause) or batch
     except TooLargeError as error:
-        record_limit = config.max_decompressed_message_bytes
-        if (
-            header.compression
-            and header.record_count * (record_limit + _MAX_SIZE_FIELD_BYTES) < config.max_decompressed_bytes
-        ):
+        # If records of the maximum size would fit into the batch's limit, one record must exceed that size.
+        max_record_bytes = config.max_decompressed_message_bytes + _MAX_SIZE_FIELD_BYTES
+        valid_records_fit = header.record_count * max_record_bytes < config.max_decompressed_bytes
+        if header.compression and valid_records_fit:
             raise _record_too_large(config) from error
         text = f"{error}: lower the producer's batch size"
         raise LimitReached("unpacked_batch", ErrorCode.MESSAGE_TOO_LARGE, text) from error
@@ -256,16 +261,18 @@ def _check_and_correct(
         raise invalid_record(f"the producer's library wrote malformed records: {error}") from error
     if codec and scanner.max_record_bytes > config.max_decompressed_message_bytes:
         raise _record_too_large(config)
-    newest = scanner.max_timestamp
-    may_be_invalid = config.restricts_records or newest - now_ms > config.message_timestamp_after_max_ms
+    newest_timestamp = scanner.max_timestamp
+    may_be_invalid = (
+        config.restricts_records or newest_timestamp - now_ms > config.message_timestamp_after_max_ms
+    )
     if may_be_invalid and _has_invalid_record(scanner, config, now_ms):
         raise _record_errors(
             Scanner(records, start, len(records), count, base_timestamp), config, now_ms, pause
         )
     corrected = None if target_codec is None else _convert(batch, records, target_codec, config)
-    if newest != max_timestamp or attributes & LOG_APPEND_TIME_FLAG:
+    if newest_timestamp != max_timestamp or attributes & LOG_APPEND_TIME_FLAG:
         corrected = corrected or batch
-        set_max_timestamp_and_crc(corrected, newest, log_append_time=False)
+        set_max_timestamp_and_crc(corrected, newest_timestamp, log_append_time=False)
     return corrected
 
 
@@ -288,9 +295,8 @@ def _check_claimed_append_time(timestamp: int, count: int, config: LogConfig, no
         problem = "a producer may not set the timestamp type to LogAppendTime"
     if problem:
         # The header's count is not validated yet, so it must not produce a large response.
-        record_errors = tuple(
-            (index, problem) for index in range(count if count <= _MAX_UNREAD_ERRORS else 0)
-        )
+        listed_count = count if count <= _MAX_UNREAD_ERRORS else 0
+        record_errors = tuple((index, problem) for index in range(listed_count))
         raise KafkaError(ErrorCode.INVALID_TIMESTAMP, problem, record_errors)
 
 
@@ -318,14 +324,18 @@ def _record_errors(scanner: Scanner, config: LogConfig, now_ms: int, pause: Paus
         raise TooLargeError("this loop is never compiled, so it needs the thread for fewer records")
     problems: list[tuple[int, str]] = []
     code = ErrorCode.INVALID_RECORD
-    indexes = range(scanner.remaining)
-    for index in sharing_gil(indexes) if pause else indexes:
+    indexes: Iterable[int] = range(scanner.remaining)
+    if pause is not None:
+        indexes = sharing_gil(indexes)
+    for index in indexes:
         scanner.advance()
         if scanner.key_size < 0 and config.compact:
             problems.append((index, "a compacted topic does not accept records without a key"))
-        elif problem := _timestamp_problem(scanner.timestamp, config, now_ms):
-            problems.append((index, problem))
-            code = ErrorCode.INVALID_TIMESTAMP
+        else:
+            problem = _timestamp_problem(scanner.timestamp, config, now_ms)
+            if problem is not None:
+                problems.append((index, problem))
+                code = ErrorCode.INVALID_TIMESTAMP
         if len(problems) >= _MAX_RECORD_ERRORS:
             break
     index, text = problems[0]

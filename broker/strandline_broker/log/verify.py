@@ -34,7 +34,9 @@ SLICE_BYTES: Final = 4 << 20
 MAX_RANGES: Final = 64
 """Damaged ranges that are recorded for one segment. The last one extends over all further damage."""
 _MAX_MARKERS: Final = 100_000
+"""Limits the size of `SeenTransactions.markers`."""
 _NO_ENTRY: Final = (-1, -1)
+"""Follows the last entry of an index. It matches no batch."""
 
 
 @dataclass(slots=True)
@@ -58,11 +60,11 @@ async def verify_segment(
     """
     start_offset, end_offset = segment.base_offset, segment.next_offset
     files = {segment: file} if file is not None else None
-    if await verify_range(log, start_offset, end_offset, executor, files):
-        return segment in log.segments
-    # A wrong transaction index is rebuilt only in a pass from the first segment.
-    may_rebuild = not segment.damage and log.segment_of(start_offset) > 0
-    return may_rebuild and await verify_range(log, 0, end_offset, executor, files) and segment in log.segments
+    is_intact = await verify_range(log, start_offset, end_offset, executor, files)
+    if not is_intact and not segment.damage and log.segment_of(start_offset) > 0:
+        # The batches are not damaged, so the transaction index may be wrong. Its rebuild needs a pass from the start.
+        is_intact = await verify_range(log, 0, end_offset, executor, files)
+    return is_intact and segment in log.segments
 
 
 async def verify_range(
@@ -78,15 +80,17 @@ async def verify_range(
         markers = [entry.last_offset for entry in aborted]
     except KafkaError:
         markers = [log.end_offset]  # an index cannot be decoded
-    first = log.segment_of(start_offset)
-    seen = SeenTransactions(is_complete=first == 0)
+    first_index = log.segment_of(start_offset)
+    seen = SeenTransactions(is_complete=first_index == 0)
     last_needed = max([end_offset - 1, *markers])
-    for segment in log.segments[first:]:
+    for segment in log.segments[first_index:]:
         # The abort entry of a transaction is in the segment of its marker.
-        has_open = min(seen.first_offsets.values(), default=end_offset) < end_offset
-        if segment.base_offset > last_needed and not has_open:
+        has_open_transaction = min(seen.first_offsets.values(), default=end_offset) < end_offset
+        if segment.base_offset > last_needed and not has_open_transaction:
             break
-        if not await check_segment(log, segment, executor, seen, file=files.get(segment) if files else None):
+        file = files.get(segment) if files else None
+        is_intact = await check_segment(log, segment, executor, seen, file=file)
+        if not is_intact:
             return False
     return True
 
@@ -134,16 +138,25 @@ async def check_segment(
     if not is_unchanged():
         return False
     check.finish()
-    was_damaged, segment.damage = bool(segment.damage), tuple(check.damage)
+    return _apply_check(log, segment, check, seen)
+
+
+def _apply_check(log: Log, segment: Segment, check: SegmentCheck, seen: SeenTransactions) -> bool:
+    """Record the damage that a finished check has found, or repair the indexes. Return whether the segment is intact."""
+    was_damaged = bool(segment.damage)
+    segment.damage = tuple(check.damage)
     if check.damage:
         # The transactions in the damaged batches are unknown.
         seen.first_offsets.clear()
         seen.markers.clear()
-        seen.is_complete = seen.is_complete and check.damage[-1].end_offset <= log.start_offset
-    if check.damage or was_damaged:
+        # Damage below the log start affects only deleted records, so the segment still counts as intact.
+        damage_end = check.damage[-1].end_offset
+        if damage_end > log.start_offset:
+            seen.is_complete = False
         log.watcher.damage_changed(log)
-    if check.damage:
-        return check.damage[-1].end_offset <= log.start_offset
+        return damage_end <= log.start_offset
+    if was_damaged:
+        log.watcher.damage_changed(log)
     if check.last_gap_end > max(log.compaction.offsets.compacted_below, log.start_offset):
         # Followers reject a gap until the leader's history explains it.
         log.changes.add(partial(log.compaction.cover_untracked_cleaning, check.last_gap_end), background=True)
@@ -188,6 +201,8 @@ class SegmentCheck:
             segment.next_offset, lambda _, header: header.base_offset <= gaps_below, _epoch_finder(log)
         )
         self._batches = sharing_gil(scan_segment(self._file, 0, self.size, segment.base_offset, expected))
+        # Both indexes are read in step with the batches. `_offset_entry` is (relative offset, position) and `_time_entry`
+        # is (timestamp, relative offset) of the next entry that has not met its batch yet.
         self._offsets = OffsetIndex.entry_format.iter_unpack(segment.offset_index.to_bytes())
         self._times = TimeIndex.entry_format.iter_unpack(segment.time_index.to_bytes())
         self._offset_entry, self._time_entry = next(self._offsets, _NO_ENTRY), next(self._times, _NO_ENTRY)
@@ -199,20 +214,22 @@ class SegmentCheck:
         # The results. The entries are those of rebuilt indexes, with offsets relative to the base offset.
         self.damage: list[DamagedRange] = []
         self.last_gap_end = 0
+        """The base offset of the last batch that follows a gap, or 0 if there is no gap."""
         self.has_valid_indexes = True
         self.offset_entries: list[IndexEntry] = []
         self.time_entries: list[IndexEntry] = []
         self.largest: IndexEntry = (NO_TIMESTAMP, 0)
+        """The largest timestamp so far, and the relative last offset of the first batch that has it."""
         self.aborted: list[AbortedTransaction] = []
 
     def read_slice(self) -> None:
         """Verify the next `SLICE_BYTES`. Blocks. Raises OSError."""
         limit, base_offset = self.position + SLICE_BYTES, self._base_offset
-        for found in self._batches:
-            if isinstance(found, DamagedRange):
-                self._note_damage(found)
+        for item in self._batches:
+            if isinstance(item, DamagedRange):
+                self._note_damage(item)
                 continue
-            position, header = found
+            position, header = item
             if header.base_offset > self._next_offset:
                 self.last_gap_end = header.base_offset
             relative = header.base_offset + header.last_offset_delta - base_offset
@@ -249,13 +266,15 @@ class SegmentCheck:
         if self._is_sealed:
             self.has_valid_indexes &= self._indexed_timestamp == self.largest[0]
 
-    def _note_damage(self, found: DamagedRange) -> None:
-        self._next_offset = found.end_offset
+    def _note_damage(self, damaged: DamagedRange) -> None:
+        self._next_offset = damaged.end_offset
         if len(self.damage) == MAX_RANGES:
-            found = self.damage.pop()._replace(end=found.end, end_offset=found.end_offset)
-        self.damage.append(found)
+            # There is no room for another range, so extend the last one over it.
+            damaged = self.damage.pop()._replace(end=damaged.end, end_offset=damaged.end_offset)
+        self.damage.append(damaged)
 
     def _note_transactional(self, position: int, header: BatchHeader) -> None:
+        """Track a transactional batch. For an abort marker, add the entry that the index should have to `aborted`."""
         seen, producer_id, offset = self._seen, header.producer_id, header.base_offset
         if not header.is_control:
             if header.record_count:
@@ -266,7 +285,8 @@ class SegmentCheck:
         if len(seen.markers) >= _MAX_MARKERS:
             seen.markers.clear()  # only makes the check of first offsets less strict
         seen.markers[producer_id] = offset
-        if _is_commit(self._file.pread(header.size, position)):
+        batch = self._file.pread(header.size, position)
+        if _is_commit(batch):
             return
         stable_offset = next(iter(seen.first_offsets.values()), offset + 1)
         entry = self._aborted_by_marker.get(offset)
@@ -278,7 +298,10 @@ class SegmentCheck:
             and entry.last_stable_offset <= max(stable_offset, self._log_start)
         ):
             self.aborted.append(entry)
-        elif first_offset < offset and (entry is not None or offset >= self._log_start):
+            return
+        # The entry is wrong or missing. A marker without records needs none, and a deleted marker gets no new one.
+        has_records = first_offset < offset
+        if has_records and (entry is not None or offset >= self._log_start):
             self.aborted.append(AbortedTransaction(producer_id, first_offset, offset, stable_offset))
 
 
@@ -288,19 +311,23 @@ def _is_commit(batch: bytes) -> bool:
         marker = read_end_txn_marker(record) if record is not None else None
     except DecodeError:
         return False
-    return marker is not None and marker[0]
+    if marker is None:
+        return False
+    committed, _ = marker
+    return committed
 
 
 def _epoch_finder(log: Log) -> Callable[[int], int]:
     """Return `epoch_of` for a copy of the log's epochs. The result is cached, because batches come in order."""
     epochs = LeaderEpochs(log.epochs.entries)
-    low = high = epoch = -1
+    # The offsets `[cached_from, cached_end)` are known to belong to `epoch`.
+    cached_from = cached_end = epoch = -1
 
     def epoch_of(offset: int) -> int:
-        nonlocal low, high, epoch
-        if not low <= offset < high:
-            low, epoch = offset, epochs.epoch_of(offset)
-            high = epochs.end_offset(epoch, 1 << 63)[1]
+        nonlocal cached_from, cached_end, epoch
+        if not cached_from <= offset < cached_end:
+            cached_from, epoch = offset, epochs.epoch_of(offset)
+            _, cached_end = epochs.end_offset(epoch, log_end_offset=1 << 63)
         return epoch
 
     return epoch_of
