@@ -94,10 +94,10 @@ class LogConfig:
         object.__setattr__(self, "restricts_records", limits_age or limits_size or self.compact)
         max_batch_records = max(BATCH_RECORDS_MIN, self.max_message_bytes // _BYTES_PER_RECORD)
         object.__setattr__(self, "max_batch_records", max_batch_records)
-        max_lag_ms = (
-            self.max_compaction_lag_ms if self.compact and self.max_compaction_lag_ms > 0 else LONG_MAX
-        )
-        object.__setattr__(self, "roll_ms", min(self.segment_ms, max_lag_ms))
+        roll_ms = self.segment_ms
+        if self.compact and self.max_compaction_lag_ms > 0:
+            roll_ms = min(roll_ms, self.max_compaction_lag_ms)
+        object.__setattr__(self, "roll_ms", roll_ms)
         object.__setattr__(self, "is_following", bool(self.mirror_source) and not self.mirror_promoted)
 
     @property

@@ -141,7 +141,10 @@ def _is_confirmed(file: ReadableFile, position: int, end: int, header: BatchHead
     next_header = _header_at(file, position + header.size, end)
     if next_header is None:
         return header.next_offset == end_offset
-    return next_header.magic == MAGIC and header.next_offset <= next_header.base_offset < end_offset
+    if next_header.magic != MAGIC:
+        return False
+    overlaps = next_header.base_offset < header.next_offset
+    return not overlaps and next_header.base_offset < end_offset
 
 
 def _overlaps_next(

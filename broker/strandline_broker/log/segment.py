@@ -579,9 +579,9 @@ class Segment:
         if age_ms <= self.config.roll_ms - self._jitter_ms:
             return False
         is_backfill = 0 <= max_timestamp < self.created_ms and not self.config.compact
-        return not is_backfill or filled_bytes >= min(
-            MIN_BACKFILL_SEGMENT_BYTES, self.config.segment_bytes // 4
-        )
+        if is_backfill:
+            return filled_bytes >= min(MIN_BACKFILL_SEGMENT_BYTES, self.config.segment_bytes // 4)
+        return True
 
     # -- writing ---------------------------------------------------------------------------------------------
 
