@@ -15,6 +15,8 @@ Every broker also lists the stamps every `POLL_INTERVAL_S`. A cluster that finds
 stops the removals of the new owner (`removals`).
 
 While the store is unavailable, the view's stamp stands in for the store's, so that uploads continue (invariant 3).
+
+This module sends the requests and collects the facts. `gate_state` decides what the facts permit.
 """
 
 from __future__ import annotations
@@ -27,6 +29,13 @@ from typing import TYPE_CHECKING, Final
 from strandline_broker.problems import Kind
 from strandline_broker.tiering import takeover
 from strandline_broker.tiering.gate import GateShut, Ownership
+from strandline_broker.tiering.gate_state import (
+    GateFacts,
+    GateState,
+    decide_gate,
+    has_started_behind,
+    must_compare_logs,
+)
 from strandline_broker.tiering.removals import RemovalWait, await_waited_peer, contest_of, incident_of
 from strandline_cluster.backoff import Backoff
 from strandline_cluster.bucket_conflict import BucketConflict, bucket_patch, conflict_of
@@ -148,6 +157,8 @@ class BucketStamps(Ownership):
         self._newer_at_start = BucketStamp()
         # Whether the leaders may still be in the epochs from before a takeover.
         self._has_old_epochs = False
+        # Whether producers stay rejected after a takeover, until the leaders have compared their logs with the bucket.
+        self._is_comparing_logs = False
         # The bucket's error at the last attempt of an accepted takeover, or an empty string.
         self._takeover_error = ""
         # Work for `run`. `_outranked` has the arguments of `note_outranked`, at most one entry for each partition.
@@ -181,15 +192,26 @@ class BucketStamps(Ownership):
     @property
     def is_shut(self) -> bool:
         """See `Ownership`."""
-        state = self._view.state
-        return (
-            isinstance(self._failure, GateShut) or bool(conflict_of(state).incident) or _is_recreated(state)
-        )
+        return self._decide_gate().is_shut
 
     @property
     def may_delete_records(self) -> bool:
         """See `Ownership`."""
-        return not (self.is_shut or self._view.is_frozen or recovery_of(self._view.state).is_held)
+        return self._decide_gate().may_delete_records
+
+    def _decide_gate(self) -> GateState:
+        state = self._view.state
+        conflict = conflict_of(state)
+        facts = GateFacts(
+            has_incident=bool(conflict.incident),
+            started_behind=conflict.rejects_writes,
+            is_recreated=_is_recreated(state),
+            is_check_inconclusive=isinstance(self._failure, GateShut),
+            is_frozen_or_held=self._view.is_frozen or recovery_of(state).is_held,
+            lacks_startup_stamp=state is not None and self._newer_at_start > state.bucket_stamp,
+            is_comparing_logs=self._is_comparing_logs,
+        )
+        return decide_gate(facts)
 
     @property
     def may_remove_objects(self) -> bool:
@@ -294,12 +316,11 @@ class BucketStamps(Ownership):
         """Record or end an incident, and raise GateShut unless the broker may write. Also raises StoreError."""
         conflict = conflict_of(state)
         if newest > state.bucket_stamp or conflict.pending_epoch:
+            recorded = conflict.rejects_writes if conflict.incident else None
+            started_behind = has_started_behind(recorded=recorded, has_been_open=self._has_been_open)
             if not conflict.incident:
-                conflict = conflict._replace(
-                    incident=f"bucket-{self._rng.getrandbits(32):08x}", rejects_writes=True
-                )
-            # A broker that has owned the bucket since its start proves that the volumes are not from a backup.
-            conflict = conflict._replace(rejects_writes=conflict.rejects_writes and not self._has_been_open)
+                conflict = conflict._replace(incident=f"bucket-{self._rng.getrandbits(32):08x}")
+            conflict = conflict._replace(rejects_writes=started_behind)
             state = await self._update(state, conflict)
             if not (conflict.rejects_writes or conflict.pending_epoch):
                 await self._write_contest(state)
@@ -594,33 +615,44 @@ class BucketStamps(Ownership):
 
     def _publish(self) -> None:
         """Report the incident, and reject producers for as long as the logs may lack records of the bucket."""
-        state, problems = self._view.state, self._tiering.problems
+        state = self._view.state
         conflict = conflict_of(state)
         self._report_contests()
         if conflict.incident:
             self._own_contest = contest_of(conflict.incident)
-            self.rejects_writes, self._newer_at_start = conflict.rejects_writes, BucketStamp()
-            next_step = _CHOICE.format(annotation=f"{ANNOTATION_ACCEPT}={conflict.incident}")
-            if self._takeover_error:
-                next_step = f"Check the access to the bucket. The takeover failed, and is retried: {self._takeover_error}"
-            problems.report(
-                Kind.BUCKET_IS_NEWER, _BEHIND if self.rejects_writes else _DISPLACED, next_step=next_step
+            self._newer_at_start = BucketStamp()  # the incident now determines whether producers are rejected
+            self._is_comparing_logs = False
+        elif self.rejects_writes:
+            # This is evaluated only while producers are rejected, because `is_loading` visits every archiver.
+            self._is_comparing_logs = must_compare_logs(
+                was_rejecting=self.rejects_writes,
+                has_taken_over=conflict.takeover_epoch > 0,
+                is_recreated=_is_recreated(state),
+                has_uncompared_logs=self._has_old_epochs or self._tiering.is_loading,
             )
-        else:
-            # A record that is appended before its log is compared with the manifest would make the two diverge.
-            follows_takeover = (
-                self.rejects_writes and conflict.takeover_epoch > 0 and not _is_recreated(state)
-            )
-            is_comparing = follows_takeover and (self._has_old_epochs or self._tiering.is_loading)
-            self.rejects_writes = is_comparing or (
-                state is not None and self._newer_at_start > state.bucket_stamp
-            )
+        self.rejects_writes = self._decide_gate().rejects_writes
+        self._report_incident(conflict)
+        self._report_rejection(conflict)
+        self._reject_producers(_BEHIND if self.rejects_writes else "")
+
+    def _report_incident(self, conflict: BucketConflict) -> None:
+        problems = self._tiering.problems
+        if not conflict.incident:
             problems.clear(Kind.BUCKET_IS_NEWER)
-        if conflict.rejects_writes:
-            cause, next_step = (
-                "producers are rejected because the bucket is newer",
-                "See the problem BucketIsNewer.",
+            return
+        next_step = _CHOICE.format(annotation=f"{ANNOTATION_ACCEPT}={conflict.incident}")
+        if self._takeover_error:
+            next_step = (
+                f"Check the access to the bucket. The takeover failed, and is retried: {self._takeover_error}"
             )
+        cause = _BEHIND if self.rejects_writes else _DISPLACED
+        problems.report(Kind.BUCKET_IS_NEWER, cause, next_step=next_step)
+
+    def _report_rejection(self, conflict: BucketConflict) -> None:
+        problems = self._tiering.problems
+        if conflict.rejects_writes:
+            cause = "producers are rejected because the bucket is newer"
+            next_step = "See the problem BucketIsNewer."
             problems.report(Kind.PARTITION_UNAVAILABLE, cause, key="bucket", next_step=next_step)
         elif self.rejects_writes:
             cause = "producers are rejected until the logs are compared with the bucket"
@@ -628,7 +660,6 @@ class BucketStamps(Ownership):
             problems.report(Kind.PARTITION_UNAVAILABLE, cause, key="bucket", next_step=next_step)
         else:
             problems.clear(Kind.PARTITION_UNAVAILABLE, key="bucket")
-        self._reject_producers(_BEHIND if self.rejects_writes else "")
 
 
 class _OlderStore(StoreError):  # noqa: N818 - names what was found

@@ -1,7 +1,8 @@
 """Models a cluster and a copy of its store and volume, which share one bucket (design 11.7).
 
 Each cluster has one compacted partition. The production protocol compares its log with the manifest. An upload is one
-atomic step, because `tiering_world` checks its parts. The stamp's rules are restated from `tiering.stamps`.
+atomic step, because `tiering_world` checks its parts. The gate's decisions are the production `gate_state`.
+The order of a check's requests is restated from `tiering.stamps`.
 
 - A cluster keeps the records that it has acknowledged. The bucket keeps the confirmed ones until a takeover is accepted.
 - A copy that starts behind the bucket, or with new UIDs, writes nothing to it before an acceptance.
@@ -19,6 +20,7 @@ from uuid import UUID
 from tests.model.rollback.base import Mutant, TupleWorld, with_item
 from tests.model.tiering_state import history
 
+from strandline_broker.tiering.gate_state import GateFacts, GateState, decide_gate, has_started_behind
 from strandline_tiered.formats.keys import ManifestName
 from strandline_tiered.formats.manifest import Manifest
 from strandline_tiered.protocol.machine import ArchiverPhase, Context, LocalLog, begin, step
@@ -156,8 +158,19 @@ class World(TupleWorld):
             return now._replace(violation="the copy writes to the bucket without an acceptance")
         return now
 
+    def _gate(self, now: State, number: int) -> GateState:
+        cluster = now.clusters[number]
+        has_new_uids = number == COPY and self.bounds.has_new_uids and self.mutant != "ignores-new-uids"
+        facts = GateFacts(
+            has_incident=cluster.is_bucket_newer,
+            started_behind=cluster.rejects_writes,
+            is_recreated=has_new_uids and not cluster.is_accepted,
+        )
+        return decide_gate(facts)
+
     def _shut(self, now: State, number: int) -> State:
-        rejects = not now.clusters[number].has_been_open or self.mutant == "stops-the-original"
+        started_behind = has_started_behind(recorded=None, has_been_open=now.clusters[number].has_been_open)
+        rejects = started_behind or self.mutant == "stops-the-original"
         rejects = rejects and self.mutant != "old-copy-accepts-writes"
         return _cluster(
             now, number, is_open=False, is_bucket_newer=True, rejects_writes=rejects, next_step="list"
@@ -165,8 +178,7 @@ class World(TupleWorld):
 
     def _stamps(self, now: State, number: int) -> Moves:
         cluster, is_swapped = now.clusters[number], self.mutant == "reads-the-store-first"
-        is_held = number == COPY and self.bounds.has_new_uids and self.mutant != "ignores-new-uids"
-        if cluster.is_bucket_newer or (is_held and not cluster.is_accepted):
+        if self._gate(now, number).is_shut:
             if now.left.acceptances:
                 yield (
                     "takes the bucket over, after the other cluster has stopped",
@@ -222,7 +234,8 @@ class World(TupleWorld):
 
     def _leader(self, now: State, number: int) -> Moves:
         cluster = now.clusters[number]
-        is_serving = (cluster.has_been_open or cluster.is_bucket_newer) and not cluster.rejects_writes
+        has_checked = cluster.has_been_open or cluster.is_bucket_newer
+        is_serving = has_checked and not self._gate(now, number).rejects_writes
         if (
             now.left.records
             and is_serving
