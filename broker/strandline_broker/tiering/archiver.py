@@ -4,6 +4,9 @@
 and the clock. The archiver delivers events one at a time on the event loop, and runs the resulting effects as tasks: at
 most `max_uploads` uploads, and one task for each other kind of effect. It delays each `Failed` event with a jittered
 backoff, so that an unavailable bucket is not retried in a tight loop. Other events are not delayed.
+
+A leader whose log may lack records, such as after an unclean election, has `Recovery.LOG` and serves no request. The
+archiver then runs the *adoption*: it makes the log agree with the bucket's manifest, if necessary by replacing the log.
 """
 
 from __future__ import annotations
@@ -15,7 +18,7 @@ import zlib
 from collections import Counter
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from strandline_broker.errors import KafkaError
 from strandline_broker.log.config import LONG_MAX
@@ -102,7 +105,7 @@ logger = logging.getLogger(__name__)
 FIRST_RETRY_S = 0.2
 LONGEST_RETRY_S = 30.0
 REPORT_AFTER_S = 10.0
-"""How long an upload or a recovery must keep failing before the status reports it."""
+"""How long an upload or an adoption must keep failing before the status reports it."""
 NEW_REPLICA_WAIT_S = 15.0
 """Maximum time that a new replica waits for the upload of the active segment."""
 START_VALID_S = 30.0
@@ -120,13 +123,31 @@ _SKIP_DAMAGE = (
 )
 _DROPPABLE_EVENTS = (LogChanged, RaiseLogStart, PageNeeded, ScrubDue, RewriteDue, RepairDue)
 """Events that may be dropped during a log reset, because they are generated again later."""
+_REPORT_AT_ONCE = float("-inf")
+"""As the start time of a problem, this skips the delay of `REPORT_AFTER_S`."""
+
+
+class _LogSummary(NamedTuple):
+    """The facts whose change the protocol must hear about."""
+
+    active_base_offset: int
+    stable_offset: int
+    """The last stable offset, up to the end of the sealed segments."""
+    copies: bool
+    is_compacted: bool
+    is_adopting: bool
+    has_deletable_objects: bool
+
+
+def _new_backoff(rng: random.Random) -> Backoff:
+    return Backoff(rng, first_s=FIRST_RETRY_S, cap_s=LONGEST_RETRY_S)
 
 
 class _Retries:
-    """The backoff of one kind of effect. A success ends the wait of the others, so no upload stays behind a later one."""
+    """The backoff of one kind of effect. A success ends the wait of all failed effects of that kind."""
 
     def __init__(self, rng: random.Random) -> None:
-        self._backoff = Backoff(rng, first_s=FIRST_RETRY_S, cap_s=LONGEST_RETRY_S)
+        self._backoff = _new_backoff(rng)
         self._succeeded = asyncio.Event()
 
     async def wait(self) -> None:
@@ -187,30 +208,36 @@ class Archiver:
         self._wants_epoch = wants_epoch
         self._distrusts_epochs = distrusts_epochs
         self._ownership = ownership
+        # Whether `_serve_offloaded` was started.
         self._serves_offloaded = False
         # The `abandoned_below` with which the replacement of a diverging manifest was last tried.
         self._replaced_below: int | None = None
         self._protects_compacted = protects_compacted
+        # When `is_failing` last became true, and whether the status reports that.
         self._failing_since = 0.0
-        self._is_reported = False
+        self._is_failure_reported = False
         self._may_lose_records = may_lose_records
+        # The inputs of the last measurement that found no worthwhile rewrite.
         self._rewrite_inputs: tuple[int, ...] = ()
         # A dict preserves the creation order, so tasks are cancelled deterministically.
         self._tasks: dict[asyncio.Task[None], None] = {}
+        # The kinds of effects whose last attempt has failed.
         self._backoffs: dict[type[Effect], _Retries] = {}
         self._effects_started: Counter[type[Effect]] = Counter()
         # Events queued while the local log is being reset, because the protocol must not see the old log. Otherwise None.
         self._queued_events: list[Event] | None = None
-        self._log_summary: tuple[int, ...] = ()
+        self._log_summary: _LogSummary | None = None
         self._closed = False
-        self._is_preparing = False
+        # Whether `_repair_log` was started. It runs at most once.
         self._is_repairing = False
+        # Whether `_prepare_start` is running, and until when its last result is reused.
+        self._is_preparing = False
         self._start_valid_until = float("-inf")
         self.state: ArchiverState
         self.pins = Pins(deletable=None)
         """Which condemned objects may be deleted. `set_pins` changes it."""
         self.problem = ""
-        """Why recovery after an unclean election has not finished."""
+        """Why the adoption has not finished, or an empty string."""
         self.failures = 0
         """Number of failed effects, for metrics."""
         self.problems = problems if problems is not None else Problems(clock.now_ms)
@@ -274,7 +301,7 @@ class Archiver:
         # This broker may have led the previous epoch too.
         self.problems.clear(Kind.UPLOADS_FAILING, self._id)
         self.problems.clear(Kind.OBJECT_DAMAGED, self._id)
-        self._set_recovery_problem("")
+        self._set_adoption_problem("")
         self._start_effects(effects)
 
     async def close(self) -> None:
@@ -295,14 +322,7 @@ class Archiver:
         # A sealed segment waits for the last stable offset, which can pass it long after the high watermark.
         stable = min(self.partition.last_stable_offset, base)
         may_delete = bool(self.state.condemned) and self._may_delete
-        summary = (
-            base,
-            stable,
-            self.copies,
-            log.config.compact,
-            self.partition.recovery is Recovery.LOG,
-            may_delete,
-        )
+        summary = _LogSummary(base, stable, self.copies, log.config.compact, self._is_adopting, may_delete)
         if summary != self._log_summary and not log.failed:
             self._log_summary = summary
             self.handle(LogChanged())
@@ -310,6 +330,11 @@ class Archiver:
             self._poll_without_manifest()
         self._scrub.poll()
         self.repair.poll()
+
+    @property
+    def _is_adopting(self) -> bool:
+        """Whether the leader serves no request until its log agrees with the bucket."""
+        return self.partition.recovery is Recovery.LOG
 
     @property
     def _may_delete(self) -> bool:
@@ -330,18 +355,21 @@ class Archiver:
         """Start a rewrite of a compacted log if it saves enough space. Raises KafkaError."""
         state, log, now_ms = self.state, self.partition.log, self.clock.now_ms()
         draft = state.draft
-        if draft is None or not draft.compacted or not self.copies or state.rewrite or state.is_spilling:
+        if draft is None or not draft.compacted or not self.copies:
             return
-        if self.partition.recovery is Recovery.LOG or state.is_dirty or state.writing is not None:
+        is_busy = state.rewrite or state.is_spilling or state.is_dirty or state.writing is not None
+        if is_busy or self._is_adopting:
             return
         # Measuring reads the log, so it is repeated only after a cleaning or an upload.
-        inputs = (log.size_bytes - log.active.size, draft.size, is_refresh_due(log, draft, now_ms))
-        if inputs != self._rewrite_inputs:
-            start = rewrite_start(log, draft, now_ms)
-            if start is None:
-                self._rewrite_inputs = inputs
-            else:
-                self.handle(RewriteDue(start))
+        sealed_bytes = log.size_bytes - log.active.size
+        inputs = (sealed_bytes, draft.size, is_refresh_due(log, draft, now_ms))
+        if inputs == self._rewrite_inputs:
+            return
+        start = rewrite_start(log, draft, now_ms)
+        if start is None:
+            self._rewrite_inputs = inputs
+        else:
+            self.handle(RewriteDue(start))
 
     @property
     def waits_for_active_segment(self) -> bool:
@@ -353,28 +381,27 @@ class Archiver:
         if draft is None:
             return False
         base = log.active.base_offset
-        if (
-            self.state.rewrite is not None
-            and base < draft.end_offset
-            and self.partition.recovery is not Recovery.LOG
-        ):
+        is_partly_uploaded = base < draft.end_offset
+        if self.state.rewrite is not None and is_partly_uploaded and not self._is_adopting:
             return True
-        return draft.upload_from < base < log.compaction.superseded_below
+        has_sealed_backlog = draft.upload_from < base
+        return has_sealed_backlog and base < log.compaction.superseded_below
 
     def _removal_limit(self) -> int:
         """Return the offset from which the cleaner must keep tombstones, because their removal would force a rewrite."""
         state = self.state
-        is_failing = self.is_failing and self.clock.monotonic() > self._failing_since + KEEP_TOMBSTONES_S
-        if not self.copies or is_failing or state.phase in (ArchiverPhase.STUCK, ArchiverPhase.SUPERSEDED):
-            return LONG_MAX
+        keeps_failing = self.is_failing and self.clock.monotonic() > self._failing_since + KEEP_TOMBSTONES_S
+        if not self.copies or keeps_failing or state.phase in (ArchiverPhase.STUCK, ArchiverPhase.SUPERSEDED):
+            return LONG_MAX  # no upload is expected soon, so the cleaner does not wait
         if state.draft is None:
+            return 0  # the manifest is not loaded yet, so any record may still need its upload
+        next_append = state.append.end_offset if state.append else state.draft.upload_from
+        next_rewrite = state.rewrite.end_offset if state.rewrite else LONG_MAX
+        next_offset = min(next_append, next_rewrite)
+        if next_offset < self.partition.log.compaction.offsets.removed_below:
+            # Any removal changes the removal count, which abandons a replacement that is still below `removed_below`.
             return 0
-        next_offset = min(
-            (state.append.end_offset if state.append else state.draft.upload_from),
-            (state.rewrite.end_offset if state.rewrite else LONG_MAX),
-        )
-        # Any removal changes the removal count, which abandons a replacement that is still below `removed_below`.
-        return next_offset if next_offset >= self.partition.log.compaction.offsets.removed_below else 0
+        return next_offset
 
     def _raise_log_start(self) -> None:
         self.handle(RaiseLogStart(self.tier.wanted_log_start))
@@ -382,8 +409,7 @@ class Archiver:
     def handle(self, event: Event) -> None:
         """Deliver an event to the protocol and execute the resulting effects.
 
-        While the local log is being reset, events are queued, or dropped if they will be generated again. A partition that
-        is recovering its log starts serving once the protocol allows appends, after a repair if the log needs one.
+        While the local log is being reset, events are queued, or dropped if they will be generated again.
         """
         if self.has_ended:
             return
@@ -391,36 +417,47 @@ class Archiver:
             if not isinstance(event, _DROPPABLE_EVENTS):
                 self._queued_events.append(event)
             return
-        former = self.state.phase
-        was_ready = former is ArchiverPhase.READY
-        before = self.state.published
-        self.state, effects = step(self.state, event, self._context())
-        if self.state.phase is ArchiverPhase.READY and (not was_ready or self.state.published is not before):
+        former = self.state
+        self.state, effects = step(former, event, self._context())
+        has_new_manifest = (
+            former.phase is not ArchiverPhase.READY or self.state.published is not former.published
+        )
+        if self.state.phase is ArchiverPhase.READY and has_new_manifest:
             assert self.state.published is not None
             self._publish_to_readers(self.state.published)
         self._start_effects(effects)
         self._request_epoch(event)
         if self._is_replacing_log:
-            return
-        # Repeat a log start request that the protocol ignored while it was still loading.
-        began = self.state.phase is not former and self.state.phase in (
-            ArchiverPhase.READY,
-            ArchiverPhase.STUCK,
-        )
-        if began and self.state.rebuild_from is not None:
+            return  # one of the effects has started a reset, which ends with another event
+        phase = self.state.phase
+        if phase is not former.phase and phase in (ArchiverPhase.READY, ArchiverPhase.STUCK):
+            self._on_loaded()
+        if self._is_adopting and may_append(self.state) and not self._is_repairing:
+            self._finish_adoption()
+
+    def _on_loaded(self) -> None:
+        """Start the work that had to wait until the protocol was ready or stuck."""
+        if self.state.rebuild_from is not None:
             self.spawn(self._rebuild_manifest(self.state.rebuild_from))
-        if began and self.state.phase is ArchiverPhase.STUCK and self.state.recovering:
-            self._set_recovery_problem(self.state.problem, since=float("-inf"))
-        if began and self.tier.wanted_log_start:
+        if self.state.phase is ArchiverPhase.STUCK and self.state.recovering:
+            self._set_adoption_problem(self.state.problem, since=_REPORT_AT_ONCE)
+        # Repeat a log start request that the protocol ignored while it was still loading.
+        if self.tier.wanted_log_start:
             self._raise_log_start()
-        if self.partition.recovery is Recovery.LOG and may_append(self.state) and not self._is_repairing:
-            parts = self.state.published.parts if self.state.published is not None else ()
-            log, end = self.partition.log, parts[-1].end_offset if parts else 0
-            if log.first_unstable_offset < end or log.end_offset < log.compaction.offsets.compacted_below:
-                self._is_repairing = True
-                self.spawn(self._repair_log(end))
-            else:
-                self._serve()
+
+    def _finish_adoption(self) -> None:
+        """Start serving, after a repair if the log needs one. Call this once the protocol allows appends."""
+        log, manifest = self.partition.log, self.state.published
+        uploaded_end = 0
+        if manifest is not None and manifest.parts:
+            uploaded_end = manifest.parts[-1].end_offset
+        lacks_markers = log.first_unstable_offset < uploaded_end
+        lacks_superseding_records = log.end_offset < log.compaction.offsets.compacted_below
+        if lacks_markers or lacks_superseding_records:
+            self._is_repairing = True
+            self.spawn(self._repair_log(uploaded_end))
+        else:
+            self._serve()
 
     async def _repair_log(self, end: int) -> None:
         """Repair a log that lost its tail in the election, and then start serving.
@@ -448,7 +485,7 @@ class Archiver:
         aborted if that object's index lists it, and committed otherwise.
         """
         partition, since = self.partition, self.clock.monotonic()
-        backoff = Backoff(self._rng, first_s=FIRST_RETRY_S, cap_s=LONGEST_RETRY_S)
+        backoff = _new_backoff(self._rng)
         while True:
             try:
                 listed = await remote.aborted_transactions(end - 1)
@@ -466,20 +503,20 @@ class Archiver:
                 uncoordinated.end_transactions(partition, end, aborted, self.clock.now_ms())
                 break
             except (RemoteError, KafkaError) as error:
-                self._set_recovery_problem(
+                self._set_adoption_problem(
                     f"cannot determine the outcome of open transactions yet: {error}", since=since
                 )
                 logger.warning("%r: %s", partition, self.problem)
             await asyncio.sleep(backoff.next_s())
-        self._set_recovery_problem("")
+        self._set_adoption_problem("")
 
     def _serve(self) -> None:
-        """Finish recovery, because the log now agrees with the bucket."""
+        """End the adoption, because the log now agrees with the bucket."""
         partition = self.partition
         logger.info(
             "%r: recovered; the log ends at %d and matches the bucket", partition, partition.log.end_offset
         )
-        self._set_recovery_problem("")
+        self._set_adoption_problem("")
         partition.recovered()
 
     def _request_epoch(self, event: Event) -> None:
@@ -492,8 +529,9 @@ class Archiver:
         former = self.tier.renewal
         if self.state.phase is ArchiverPhase.SUPERSEDED and isinstance(event, Listed):
             epochs = [name.leader_epoch for name in event.names if isinstance(name, ClaimName | ManifestName)]
-            self.spawn(self._outrank(max(epochs)))
-            logger.warning("%r: the bucket was written in epoch %d", self.partition, max(epochs))
+            highest_epoch = max(epochs)
+            self.spawn(self._outrank(highest_epoch))
+            logger.warning("%r: the bucket was written in epoch %d", self.partition, highest_epoch)
         elif self.state.mismatch is Mismatch.BEHIND and self._may_write:
             self.tier.renewal = Renewal(self.leader_epoch, recovering=True)
             self.partition.await_recovery()
@@ -522,13 +560,16 @@ class Archiver:
         self.repair.manifest_changed(manifest)
 
     def _context(self) -> Context:
+        """Describe the local log and the limits for one step of the protocol."""
         partition, log = self.partition, self.partition.log
         draft = self.state.draft
         segments = log.segments
         first = log.segment_of(draft.upload_from) if draft is not None else 0
+        # The protocol gets only the next few segments, so that a step stays cheap during a backlog.
+        stop = min(first + self._max_uploads + 1, len(segments) - 1)
         sealed = tuple(
             SealedSegment(segments[number].base_offset, segments[number + 1].base_offset)
-            for number in range(first, min(first + self._max_uploads + 1, len(segments) - 1))
+            for number in range(first, stop)
             if segments[number].size
         )
         local = LocalLog(
@@ -541,7 +582,7 @@ class Archiver:
             sealed=sealed,
             is_compacted=log.config.compact,
             compaction=compaction_of(log),
-            stable_sealed_end=0 if partition.recovery is Recovery.LOG else stable_sealed_end(partition),
+            stable_sealed_end=0 if self._is_adopting else stable_sealed_end(partition),
         )
         max_uploads = self._max_uploads if self.copies else 0
         return Context(
@@ -600,6 +641,7 @@ class Archiver:
         self.tier.authorize(release.tiered_through, segment_key, is_copy=confirmed.compacted)
 
     async def _run_bucket_effect(self, effect: Any) -> None:
+        # A listing is compared with the manifest from before the request, whose objects all precede the listing.
         manifest = self.state.published
         event = await self.bucket.execute(effect)
         failure: Exception | None = self.bucket.last_failure
@@ -610,8 +652,8 @@ class Archiver:
                 event, failure = Failed(effect), error
         if isinstance(event, Listed) and isinstance(effect, ListAll) and manifest is not None:
             event = await self._scrub.examine(manifest, event)
-            own = (name for name in event.names if not self._precedes_takeover(name.leader_epoch))
-            event = replace(event, names=tuple(own))
+            own_names = tuple(name for name in event.names if not self._precedes_takeover(name.leader_epoch))
+            event = replace(event, names=own_names)
         if isinstance(event, Stored):
             self.repair.note_stored(event.effect)
         if isinstance(event, NotFound | Damaged) and isinstance(effect, ReadPage):
@@ -622,7 +664,8 @@ class Archiver:
         await self._report_result(effect, event, failure)
 
     async def _run_repair(self, effect: Repair) -> None:
-        await self._report_result(effect, *await self.repair.execute(effect))
+        event, failure = await self.repair.execute(effect)
+        await self._report_result(effect, event, failure)
 
     async def _upload(self, effect: Upload | UploadRange) -> None:
         event: Event
@@ -638,37 +681,44 @@ class Archiver:
         await self._report_result(effect, event, failure)
 
     async def _report_result(self, effect: Effect, event: Event, failure: Exception | None) -> None:
-        backoff = self._backoffs.get(type(effect))
+        """Deliver the result of an effect. A failure is delivered only after a backoff, because the protocol retries it."""
+        kind = type(effect)
         if isinstance(event, Failed):
-            self.failures += 1
-            if not self.is_failing:
-                self._failing_since = self.clock.monotonic()
-            if backoff is None:
-                backoff = self._backoffs[type(effect)] = _Retries(self._rng)
-                logger.warning("%r: %s failed: %s", self.partition, type(effect).__name__, failure)
-            if type(effect) not in _UPKEEP and not self._is_reported:
-                self._report_failure(failure)
-            await backoff.wait()
-        elif backoff is not None:
-            self._backoffs.pop(type(effect)).end()
-        started = self._effects_started[type(effect)]
-        self.handle(event)
-        if isinstance(event, Failed) and self._effects_started[type(effect)] == started:
-            # The protocol does not retry this effect, so no success would ever clear `is_failing`.
-            self._backoffs.pop(type(effect), None)
-        if self._is_reported and not self.is_failing:
-            self._is_reported = False
+            await self._back_off(kind, failure)
+            started_before = self._effects_started[kind]
+            self.handle(event)
+            if self._effects_started[kind] == started_before:
+                # The protocol does not retry this effect, so no success would ever clear `is_failing`.
+                self._backoffs.pop(kind, None)
+        else:
+            if kind in self._backoffs:
+                self._backoffs.pop(kind).end()
+            self.handle(event)
+        if self._is_failure_reported and not self.is_failing:
+            self._is_failure_reported = False
             self.problems.clear(Kind.UPLOADS_FAILING, self._id)
+
+    async def _back_off(self, kind: type[Effect], failure: Exception | None) -> None:
+        """Count and report a failed effect, and wait until it may be retried."""
+        self.failures += 1
+        if not self.is_failing:
+            self._failing_since = self.clock.monotonic()
+        if kind not in self._backoffs:
+            self._backoffs[kind] = _Retries(self._rng)
+            logger.warning("%r: %s failed: %s", self.partition, kind.__name__, failure)
+        if kind not in _UPKEEP and not self._is_failure_reported:
+            self._report_failure(failure)
+        await self._backoffs[kind].wait()
 
     def _report_failure(self, failure: Exception | None) -> None:
         """Report failing uploads once, because the message of each attempt names another key."""
         if self.clock.monotonic() >= self._failing_since + REPORT_AFTER_S:
-            self._is_reported = True
+            self._is_failure_reported = True
             self.problems.report(
                 Kind.UPLOADS_FAILING, f"records do not reach the bucket: {failure}", self._id
             )
 
-    def _set_recovery_problem(self, problem: str, *, since: float = 0.0, next_step: str = "") -> None:
+    def _set_adoption_problem(self, problem: str, *, since: float = 0.0, next_step: str = "") -> None:
         """Record why the partition cannot serve yet. The status reports a problem that began long enough ago."""
         self.problem = problem
         if not problem:
@@ -683,9 +733,9 @@ class Archiver:
     def _ensure_start_offset(self) -> bool:
         """Return whether the start offset for new replicas is ready. If it is missing or stale, start computing it."""
         start = self.tier.start
-        if self.clock.monotonic() < self._start_valid_until and (
-            start is None or start.offset >= self.partition.log.start_offset
-        ):
+        is_recent = self.clock.monotonic() < self._start_valid_until
+        is_in_local_log = start is None or start.offset >= self.partition.log.start_offset
+        if is_recent and is_in_local_log:
             return True
         if not self._is_preparing:
             self._is_preparing = True
@@ -741,8 +791,10 @@ class Archiver:
         """
         log = self.partition.log
         offset = max(min(self.tier.tiered_through, self.tier.held_from), log.start_offset)
-        epochs = tuple(entry for entry in log.epochs.entries if entry[1] < offset)
-        segments, snapshots = log.segments[: log.segment_of(offset) + 1], list(log.snapshots)
+        epochs = tuple((epoch, start) for epoch, start in log.epochs.entries if start < offset)
+        # The thread gets copies, because the log's lists change on the event loop.
+        segments = log.segments[: log.segment_of(offset) + 1]
+        snapshots = list(log.snapshots)
         producers = await self._loop.run_in_executor(
             self.uploader.executor, producers_at, log, segments, snapshots, offset
         )
@@ -752,7 +804,7 @@ class Archiver:
 
     async def _rebuild_manifest(self, log_start: int) -> None:
         """Replace an unusable manifest with one that lists the segment objects, if they continue the local log."""
-        backoff = Backoff(self._rng, first_s=FIRST_RETRY_S, cap_s=LONGEST_RETRY_S)
+        backoff = _new_backoff(self._rng)
         store, new_id, problem = self.uploader.store, self.uploader.new_id, self.state.problem
         while self.state.rebuild_from == log_start:
             records = range(log_start, self.partition.log.end_offset)
@@ -776,19 +828,19 @@ class Archiver:
     def divergence(self) -> str:
         """The incident by which an administrator can have a diverging manifest replaced, or an empty string."""
         name = self.state.loading
-        if (
-            self.state.mismatch is not Mismatch.DIVERGED
-            or name is None
-            or self._precedes_takeover(name.leader_epoch)
-        ):
+        if self.state.mismatch is not Mismatch.DIVERGED or name is None:
             return ""
+        if self._precedes_takeover(name.leader_epoch):
+            return ""  # a takeover has already permitted the replacement
         return f"log-{zlib.crc32(self.keys.key(name).encode()):08x}"
 
     def _precedes_takeover(self, epoch: int) -> bool:
         """Whether the other cluster of an accepted takeover may have written in this epoch. Scrubs keep its objects."""
-        return epoch < self._ownership.takeover_epoch <= self.leader_epoch
+        takeover_epoch = self._ownership.takeover_epoch
+        return epoch < takeover_epoch and takeover_epoch <= self.leader_epoch
 
     def _poll_without_manifest(self) -> None:
+        """Serve the offloaded records while no manifest can be adopted, and replace a manifest once that is accepted."""
         state = self.state
         if not self._serves_offloaded and (state.mismatch is not None or self._ownership.is_shut):
             self._serves_offloaded = True
@@ -799,7 +851,8 @@ class Archiver:
             self.spawn(self._replace_manifest())
 
     async def _replace_manifest(self) -> None:
-        if (manifest := await self._load_offloaded()) is not None:
+        manifest = await self._load_offloaded()
+        if manifest is not None:
             logger.warning(
                 "%r: the local log replaces %s from offset %d",
                 self.partition,
@@ -810,7 +863,7 @@ class Archiver:
 
     async def _outrank(self, epoch: int) -> None:
         """Request a leader epoch above `epoch`, once it is certain that no other cluster owns the bucket."""
-        backoff = Backoff(self._rng, first_s=FIRST_RETRY_S, cap_s=LONGEST_RETRY_S)
+        backoff = _new_backoff(self._rng)
         while True:
             try:
                 await self._ownership.admit_write(recheck=True)
@@ -825,14 +878,16 @@ class Archiver:
         """Compare the last common batch, if there is a sign that the manifest has another history than the log."""
         if await self._is_deletion_by_clone(manifest):
             return True
+        if self.state.recovering:
+            return False  # during an adoption, the protocol decides by the leader epochs alone
         log = self.partition.log
         is_shorter = log.end_offset < manifest.upload_from
-        if not (self.state.recovering or is_shorter) and has_reused_offsets(log, manifest):
+        if not is_shorter and has_reused_offsets(log, manifest):
             return True
         is_suspect = (
             is_shorter or self._distrusts_epochs or self._precedes_takeover(manifest.name.leader_epoch)
         )
-        if self.state.recovering or not is_suspect:
+        if not is_suspect:
             return False
         if is_shorter and self._may_write:
             await self._ownership.admit_write(recheck=True)  # the further records may be a clone's
@@ -863,7 +918,7 @@ class Archiver:
             self.tier.remote = self.reader.log_of(self.keys, manifest)
 
     async def _load_offloaded(self) -> Manifest | None:
-        backoff = Backoff(self._rng, first_s=FIRST_RETRY_S, cap_s=LONGEST_RETRY_S)
+        backoff = _new_backoff(self._rng)
         while True:
             log_start = max(self.partition.log_start_offset, self.state.abandoned_below)
             try:
@@ -879,7 +934,7 @@ class Archiver:
 
         A compacted log is downloaded in full. Any other log restarts empty at the manifest's end.
         """
-        backoff = Backoff(self._rng, first_s=FIRST_RETRY_S, cap_s=LONGEST_RETRY_S)
+        backoff = _new_backoff(self._rng)
         replace_log: Callable[[], Awaitable[None]] = partial(self._restart_log, effect)
         since = self.clock.monotonic()
         is_download = self.partition.log.config.compact and effect.log_start < effect.start_offset
@@ -902,14 +957,17 @@ class Archiver:
             except (RemoteError, KafkaError) as error:
                 next_step = ""
                 if isinstance(error, RemoteCorrupt):
-                    since, next_step = float("-inf"), _SKIP_DAMAGE if is_download else ""
-                self._set_recovery_problem(
+                    since = _REPORT_AT_ONCE
+                    if is_download:
+                        next_step = _SKIP_DAMAGE
+                self._set_adoption_problem(
                     f"cannot replace the local log yet: {error}", since=since, next_step=next_step
                 )
                 logger.warning("%r: %s", self.partition, self.problem)
             await asyncio.sleep(backoff.next_s())
-        self._set_recovery_problem("")
-        queued, self._queued_events = self._queued_events or [], None
+        self._set_adoption_problem("")
+        queued = self._queued_events or []
+        self._queued_events = None
         for event in queued:
             self.handle(event)
         self.handle(LogChanged())
@@ -920,7 +978,7 @@ class Archiver:
         what = f"records {records.start} to {records.stop - 1}, which the download has skipped: {problem}"
         logger.error("%r: lost %s", self.partition, what)
         self.problems.record_loss(self._id, Tier.BUCKET, what)
-        self._scrub.suspect(records.start)  # the copy is rewritten once the partition has recovered
+        self._scrub.suspect(records.start)  # the copy is rewritten once the adoption has ended
 
     async def _restart_log(self, effect: ResetLocalLog) -> None:
         """Restart the log empty at the manifest's end. Raises RemoteError, KafkaError, LeadershipEndedError."""

@@ -76,9 +76,11 @@ if TYPE_CHECKING:
     from strandline_broker.seams.disk import Disk
     from strandline_broker.seams.threads import Threads
     from strandline_broker.tasks import Tasks
+    from strandline_broker.tiering.bucket_log import BucketLog
     from strandline_broker.tiering.offset_snapshots import OffsetsSlot
     from strandline_cluster.store import ClusterStore
     from strandline_cluster.view import ClusterView
+    from strandline_tiered.formats.manifest import Manifest
     from strandline_tiered.formats.offsets_snapshot import OffsetsSnapshot
     from strandline_tiered.stores.counting_store import RequestCounts
     from strandline_tiered.stores.object_store import ObjectStore
@@ -133,23 +135,27 @@ class TierProblem(NamedTuple):
 
 
 class TierStats(NamedTuple):
-    """The tiering status of one partition on its leader. Unknown values are -1.
-
-    `compacted_bytes` is the size of a compacted log that is complete on the volume, and None for any other log.
-    `should_copy` is false if the topic has switched its uploads off.
-    """
+    """The tiering status of one partition on its leader. The defaults of -1 mean that a value is unknown."""
 
     phase: str
-    remote_bytes: int
-    object_bytes: int
-    remote_log_start: int
-    remote_end: int
-    unprotected_bytes: int
-    unprotected_age_ms: int
-    problem: str
+    """The value of the `ArchiverPhase`."""
+    remote_bytes: int = -1
+    """The size of the records that the manifest references."""
+    object_bytes: int = -1
+    """The size of the objects that hold those records."""
+    remote_log_start: int = -1
+    remote_end: int = -1
+    unprotected_bytes: int = -1
+    """The size of the local data that is not in the bucket yet."""
+    unprotected_age_ms: int = -1
+    """The age of the oldest record that is not in the bucket yet."""
+    problem: str = ""
+    """Why the archiver is stuck or the leader cannot serve yet."""
     problems: tuple[TierProblem, ...] = ()
     compacted_bytes: int | None = None
+    """The size of a compacted log that is complete on the volume, and None for any other log."""
     should_copy: bool = True
+    """False if the topic has switched its uploads off."""
 
 
 def unprotected_bytes(log: Log, end_offset: int) -> int:
@@ -167,6 +173,26 @@ def _first_unprotected(archiver: Archiver) -> int:
     log, manifest = archiver.partition.log, archiver.state.published
     uploaded_end = manifest.end_offset if manifest is not None else log.append_times.uploaded_end
     return max(uploaded_end, log.start_offset)
+
+
+def _cutoff_ms(log: Log, now_ms: int) -> int:
+    """Return the time before which records have expired, or NO_TIMESTAMP if they never expire."""
+    retention_ms = log.config.retention_ms
+    return now_ms - retention_ms if retention_ms >= 0 else NO_TIMESTAMP
+
+
+def _stuck_stats(archiver: Archiver, partition: Partition, problem: str) -> TierStats:
+    """Return the status of a stuck archiver, with the range of the records that consumers cannot read."""
+    log_start = partition.log_start_offset
+    serves_offloaded = archiver.tier.remote is not None
+    readable_from = log_start if serves_offloaded else max(partition.log.start_offset, log_start)
+    if archiver.divergence:
+        problem += (
+            f". To upload all diverging logs in place of the bucket's records, annotate the Cluster with "
+            f"{ANNOTATION_ACCEPT}={archiver.divergence}"
+        )
+    stuck = TierProblem(partition.index, "Stuck", log_start, readable_from, problem)
+    return TierStats(archiver.state.phase.value, problem=problem, problems=(stuck,))
 
 
 def _allows_unclean_elections(view: ClusterView, topic_id: UUID) -> bool:
@@ -247,9 +273,12 @@ class Tiering:
         self._last_written_epoch: dict[TopicIdPartition, int] = {}
         self._purged_ids = purged_ids
         self._may_lose_records = may_lose_records
+        # The purged topics whose epochs and cached objects were already dropped.
         self._forgotten_ids = frozenset[UUID]()
+        # When each partition's next scrub is due, and the earliest time at which its archiver may be restarted again.
         self._scrub_at: dict[TopicIdPartition, float] = {}
         self._restart_at: dict[TopicIdPartition, float] = {}
+        # The tasks that close former archivers, as an ordered set.
         self._closing: dict[asyncio.Task[None], None] = {}
         self._next_expiry_at = clock.monotonic() + config.log_retention_check_interval_ms / 1000
         self._restored_at_ms, self._is_temporary = restored_at_ms, is_temporary
@@ -307,14 +336,15 @@ class Tiering:
         problems: Problems,
     ) -> Tiering | None:
         """Create the broker's `Tiering`, or return None if no bucket is passed in or configured."""
+        store: ObjectStore
         if bucket is not None:
             counting = CountingStore(bucket)
-            store: ObjectStore = counting
-            counts = counting.counts
-        elif (opened := bucket_of(config)) is not None:
-            store, counts = opened
+            store, counts = counting, counting.counts
         else:
-            return None
+            opened = bucket_of(config)
+            if opened is None:
+                return None
+            store, counts = opened
         return cls(
             config,
             store,
@@ -370,17 +400,20 @@ class Tiering:
             for key, partition in replicas.led(keys)
             if partition.tier is not None and partition.is_leader
         }
+        # The partitions whose last archiver found another writer's objects in the bucket.
         contested: set[TopicIdPartition] = set()
-        for key in list(self._archivers) if keys is None else keys:
+        affected = list(self._archivers) if keys is None else keys
+        for key in affected:
             archiver, partition = self._archivers.get(key), led.get(key)
-            if archiver is not None and (partition is None or not archiver.belongs_to(partition)):
-                del self._archivers[key]
-                self._scrub_at.pop(key, None)
-                self._restart_at.pop(key, None)
-                self.failures += archiver.failures
-                self._close(archiver)
-                if archiver.state.phase is ArchiverPhase.SUPERSEDED or archiver.state.mismatch is not None:
-                    contested.add(key)
+            if archiver is None:
+                continue
+            if partition is not None and archiver.belongs_to(partition):
+                continue  # the leadership is unchanged
+            self._scrub_at.pop(key, None)
+            self._restart_at.pop(key, None)
+            self._retire(key, archiver)
+            if archiver.state.phase is ArchiverPhase.SUPERSEDED or archiver.state.mismatch is not None:
+                contested.add(key)
         for key, partition in led.items():
             if key not in self._archivers:
                 self._begin(key, partition, distrusts_epochs=key in contested)
@@ -389,10 +422,14 @@ class Tiering:
     def _update_searches(self, replicas: ReplicaManager, keys: Collection[TopicIdPartition] | None) -> None:
         """Keep a search for earlier uploads for each recovering leader that has no tier."""
         led = {key: partition for key, partition in replicas.led(keys) if partition.is_leader}
-        for key in list(self._searches) if keys is None else keys:
+        affected = list(self._searches) if keys is None else keys
+        for key in affected:
             search, partition = self._searches.get(key), led.get(key)
-            if search is not None and (partition is None or not search.belongs_to(partition)):
-                self._searches.pop(key).task.cancel()
+            if search is None:
+                continue
+            if partition is None or not search.belongs_to(partition):
+                del self._searches[key]
+                search.task.cancel()
         for key, partition in led.items():
             if partition.recovery is Recovery.LOG and partition.tier is None and key not in self._searches:
                 bucket_keys = PartitionKeys(self.cluster_id, partition.topic, *key)
@@ -401,15 +438,19 @@ class Tiering:
                 self._searches[key] = UploadSearch(partition, bucket, self._listings, on_found)
 
     def _begin(self, key: TopicIdPartition, partition: Partition, *, distrusts_epochs: bool = False) -> None:
+        """Start an archiver. It may write only if the epoch was assigned to this incarnation and is still unused."""
         leadership = partition.leadership
         assert leadership is not None, "this broker leads the partition"
+        topic_id, index = key
         epoch = partition.leader_epoch
+        last_written_epoch = self._last_written_epoch.get(key, -1)
         # The last epoch of a purged topic may be forgotten already, so its archiver must not write.
-        is_own = leadership.state.leader_incarnation == self.incarnation and key[0] not in self._purged_ids()
-        is_new = is_own and self._last_written_epoch.get(key, -1) < epoch
-        if key[0] not in self._purged_ids():
-            self._last_written_epoch[key] = max(epoch, self._last_written_epoch.get(key, -1))
-        keys = PartitionKeys(self.cluster_id, partition.topic, key[0], key[1])
+        is_purged = topic_id in self._purged_ids()
+        is_own = leadership.state.leader_incarnation == self.incarnation and not is_purged
+        is_new = is_own and last_written_epoch < epoch
+        if not is_purged:
+            self._last_written_epoch[key] = max(epoch, last_written_epoch)
+        keys = PartitionKeys(self.cluster_id, partition.topic, topic_id, index)
         # A resumed leader only repeats its claim, and must be able to serve while the cluster store is unavailable.
         store = self.store if is_new or self.store.ownership.is_shut else self.store.unchecked
         archiver = self._archivers[key] = Archiver(
@@ -429,12 +470,18 @@ class Tiering:
             ownership=self.store.ownership,
             protects_compacted=lambda: self._protects_compacted,
             problems=self.problems,
-            may_lose_records=lambda: self._may_lose_records(key[0]),
+            may_lose_records=lambda: self._may_lose_records(topic_id),
         )
         interval_s = self._config.tiering_scrub_interval_ms / 1000
+        # The first scrub comes at a random time, so that the partitions of a broker are not all scrubbed together.
         self._scrub_at[key] = self._clock.monotonic() + interval_s * self._rng.uniform(0.1, 1.0)
         archiver.begin()
         self.on_archiver(archiver)
+
+    def _retire(self, key: TopicIdPartition, archiver: Archiver) -> None:
+        del self._archivers[key]
+        self.failures += archiver.failures
+        self._close(archiver)
 
     def _close(self, archiver: Archiver) -> None:
         task = self._loop.create_task(archiver.close())
@@ -462,7 +509,8 @@ class Tiering:
         while self.capabilities is None or not self.capabilities.usable:
             if self.capabilities is not None:
                 await asyncio.sleep(PROBE_INTERVAL_S)
-            former, self.capabilities = self.capabilities, await probe(self.store.unchecked, rng=self._rng)
+            former = self.capabilities
+            self.capabilities = await probe(self.store.unchecked, rng=self._rng)
             if self.capabilities != former:
                 level = logging.INFO if self.capabilities.usable else logging.ERROR
                 logger.log(
@@ -479,7 +527,9 @@ class Tiering:
             self._schedule_expiry()
             async for keys in in_groups(self._archivers):
                 for key in keys:
-                    if (archiver := self._archivers.get(key)) is not None:
+                    # The archiver may have been closed while another group was polled.
+                    archiver = self._archivers.get(key)
+                    if archiver is not None:
                         self._poll_or_restart(key, archiver)
 
     def _schedule_expiry(self) -> None:
@@ -515,15 +565,15 @@ class Tiering:
             self.reader.segments.forget_topics(purged - self._forgotten_ids)
             self._forgotten_ids = purged
             self._last_written_epoch = {
-                key: epoch for key, epoch in self._last_written_epoch.items() if key[0] not in purged
+                (topic_id, index): epoch
+                for (topic_id, index), epoch in self._last_written_epoch.items()
+                if topic_id not in purged
             }
 
     def _restart(self, key: TopicIdPartition, archiver: Archiver) -> None:
         """Replace a failed archiver. As after a broker restart, writing resumes only in a new epoch."""
         self._restart_at[key] = self._clock.monotonic() + RESTART_AFTER_S
-        del self._archivers[key]
-        self.failures += archiver.failures
-        self._close(archiver)
+        self._retire(key, archiver)
         if archiver.partition.leadership is not None:
             self._begin(key, archiver.partition)
 
@@ -570,50 +620,67 @@ class Tiering:
 
     def _apply_retention(self, archiver: Archiver) -> None:
         """Request the log start that the total retention requires. Raises KafkaError."""
-        manifest, partition = archiver.state.draft, archiver.partition
-        if (
-            archiver.state.phase is not ArchiverPhase.READY
-            or manifest is None
-            or not archiver.state.may_write
-            or partition.recovery is Recovery.LOG
-            or not self.store.ownership.may_delete_records
-        ):
+        state, partition = archiver.state, archiver.partition
+        manifest, remote = state.draft, archiver.remote
+        if state.phase is not ArchiverPhase.READY or manifest is None or not state.may_write:
             return
-        log, tier, remote = partition.log, partition.tier, archiver.remote
-        config = log.config
+        if partition.recovery is Recovery.LOG or not self.store.ownership.may_delete_records:
+            return
+        config, tier = partition.log.config, partition.tier
         if not config.delete or tier is None or remote is None or self._keeps_restored_records(archiver):
             return
         now_ms = self._retention_time_ms(config.retention_ms)
-        cutoff_ms = now_ms - config.retention_ms if config.retention_ms >= 0 else NO_TIMESTAMP
         # After `compact` is removed, the bucket still holds removed records until its last rewrite.
         is_copy = (config.compact or manifest.compacted) and tier.is_fully_local
-        if not is_copy:
-            policy = Policy(retention_ms=config.retention_ms, retention_bytes=config.retention_bytes)
-            pending_bytes = bytes_from(log, manifest.end_offset)
-            if remote.times.needs_reading(remote.manifest, cutoff_ms):
-                archiver.spawn(remote.times.read(remote, cutoff_ms, self.uploader.read_slots))
-            plan = remote_retention(manifest, pending_bytes, now_ms, policy, remote.times.newest_ms)
-            # The protocol would cut a request down to a new leader's high watermark, and its repetition would be ignored.
-            if (log_start := min(plan.log_start, partition.high_watermark)) > manifest.log_start:
-                tier.request_log_start(log_start)
-            if plan.needs_page is not None:
-                archiver.handle(PageNeeded())
-            if log_start < manifest.end_offset or (archiver.should_copy and not self._expires_unuploaded):
-                return
-        # The local log decides, because the bucket has only a copy of it, or has no records that are still needed.
+        if is_copy:
+            # The local log decides, because the bucket has only a copy of it.
+            self._expire_local_records(archiver, manifest, now_ms, may_seal=False)
+            return
+        log_start = self._expire_uploaded_records(archiver, manifest, remote, now_ms)
+        if log_start < manifest.end_offset:
+            return  # some uploaded records stay, so all later records stay too
+        if self._expires_unuploaded or not archiver.should_copy:
+            self._expire_local_records(archiver, manifest, now_ms, may_seal=True)
+
+    def _expire_uploaded_records(
+        self, archiver: Archiver, manifest: Manifest, remote: BucketLog, now_ms: int
+    ) -> int:
+        """Apply retention to the objects of the manifest, and return the resulting log start. Raises KafkaError."""
+        partition = archiver.partition
+        config = partition.log.config
+        cutoff_ms = _cutoff_ms(partition.log, now_ms)
+        policy = Policy(retention_ms=config.retention_ms, retention_bytes=config.retention_bytes)
+        pending_bytes = bytes_from(partition.log, manifest.end_offset)
+        if remote.times.needs_reading(remote.manifest, cutoff_ms):
+            archiver.spawn(remote.times.read(remote, cutoff_ms, self.uploader.read_slots))
+        plan = remote_retention(manifest, pending_bytes, now_ms, policy, remote.times.newest_ms)
+        # The protocol would cut a request down to a new leader's high watermark, and its repetition would be ignored.
+        log_start = min(plan.log_start, partition.high_watermark)
+        if log_start > manifest.log_start:
+            archiver.tier.request_log_start(log_start)
+        if plan.needs_page is not None:
+            archiver.handle(PageNeeded())
+        return log_start
+
+    def _expire_local_records(
+        self, archiver: Archiver, manifest: Manifest, now_ms: int, *, may_seal: bool
+    ) -> None:
+        """Apply retention to the segments of the local log. Raises KafkaError."""
+        log = archiver.partition.log
         try:
-            read_hidden_times(log, log.segments, cutoff_ms, self._clock.now_ms())
-            log_start = expired_below(log, partition.high_watermark, now_ms)
+            read_hidden_times(log, log.segments, _cutoff_ms(log, now_ms), self._clock.now_ms())
+            log_start = expired_below(log, archiver.partition.high_watermark, now_ms)
         except OSError as error:
             raise KafkaError(
                 ErrorCode.KAFKA_STORAGE_ERROR, f"retention cannot read a time index: {error}"
             ) from error
-        if log_start > manifest.log_start:
-            tier.request_log_start(log_start)
-            if not is_copy and log_start > log.active.base_offset:
-                # A later record would keep the expired ones on the volume. A segment below the log start is not uploaded.
-                tier.request_seal(log_start - 1)
-                self._seal_if_due(archiver)
+        if log_start <= manifest.log_start:
+            return
+        archiver.tier.request_log_start(log_start)
+        if may_seal and log_start > log.active.base_offset:
+            # A later record would keep the expired ones on the volume. A segment below the log start is not uploaded.
+            archiver.tier.request_seal(log_start - 1)
+            self._seal_if_due(archiver)
 
     def _keeps_restored_records(self, archiver: Archiver) -> bool:
         """Return whether a restore to an earlier time has turned retention off or paused it (design 7.9)."""
@@ -621,6 +688,7 @@ class Tiering:
             return True
         if not self._is_retention_paused():
             return False
+        # The pause yields to a full volume, unless offloading can free the space without deleting records.
         can_offload = archiver.should_copy and not archiver.partition.log.config.compact
         is_volume_full = self._clock.monotonic() < self._full_until
         return can_offload or not is_volume_full
@@ -632,7 +700,8 @@ class Tiering:
         """
         now_ms = self._clock.now_ms()
         now_ms -= self._suspension().retention_delay_ms(now_ms, retention_ms)
-        return 0 if now_ms < self._restored_at_ms() + min(retention_ms, RETENTION_PAUSE_MS) else now_ms
+        paused_until_ms = self._restored_at_ms() + min(retention_ms, RETENTION_PAUSE_MS)
+        return 0 if now_ms < paused_until_ms else now_ms
 
     # -- group offsets -------------------------------------------------------------------------------------------------
 
@@ -662,43 +731,32 @@ class Tiering:
         manifest = state.published
         problem = state.problem or archiver.problem
         if state.phase is ArchiverPhase.STUCK:
-            start = max(log.start_offset, partition.log_start_offset)
-            if archiver.tier.remote is not None:
-                start = partition.log_start_offset  # the offloaded records are readable
-            if archiver.divergence:
-                problem += (
-                    f". To upload all diverging logs in place of the bucket's records, annotate the Cluster with "
-                    f"{ANNOTATION_ACCEPT}={archiver.divergence}"
-                )
-            stuck = TierProblem(partition.index, "Stuck", partition.log_start_offset, start, problem)
-            return TierStats(state.phase.value, -1, -1, -1, -1, -1, -1, problem, (stuck,))
+            return _stuck_stats(archiver, partition, problem)
         age_ms = self._age_ms(log, _first_unprotected(archiver))
         if manifest is None:
             return TierStats(
-                state.phase.value, -1, -1, -1, -1, -1, age_ms, problem, should_copy=archiver.should_copy
+                state.phase.value,
+                unprotected_age_ms=age_ms,
+                problem=problem,
+                should_copy=archiver.should_copy,
             )
-        pending_bytes = unprotected_bytes(log, manifest.end_offset)
+        losses = tuple(
+            TierProblem(partition.index, "Lost", loss.start_offset, loss.end_offset, loss.cause)
+            for loss in archiver.losses[:MAX_PROBLEMS]
+        )
+        is_complete_on_volume = log.start_offset <= partition.log_start_offset
         return TierStats(
-            state.phase.value,
-            manifest.size,
-            manifest.object_bytes,
-            manifest.log_start,
-            manifest.end_offset,
-            pending_bytes,
-            age_ms,
-            problem,
-            tuple(
-                TierProblem(
-                    partition.index,
-                    "Lost",
-                    loss.start_offset,
-                    loss.end_offset,
-                    loss.cause,
-                )
-                for loss in archiver.losses[:MAX_PROBLEMS]
-            ),
-            log.size_bytes if log.config.compact and log.start_offset <= partition.log_start_offset else None,
-            archiver.should_copy,
+            phase=state.phase.value,
+            remote_bytes=manifest.size,
+            object_bytes=manifest.object_bytes,
+            remote_log_start=manifest.log_start,
+            remote_end=manifest.end_offset,
+            unprotected_bytes=unprotected_bytes(log, manifest.end_offset),
+            unprotected_age_ms=age_ms,
+            problem=problem,
+            problems=losses,
+            compacted_bytes=log.size_bytes if log.config.compact and is_complete_on_volume else None,
+            should_copy=archiver.should_copy,
         )
 
 
@@ -818,7 +876,8 @@ class BucketKeeper:
     async def _held_objects(self) -> Inventory:
         """Return the newest objects that this broker has stored or loaded in its current roles."""
         cluster_id = self._tiering.cluster_id
-        keys, tombstones = set(self.snapshots.stored_keys()), set()
+        keys = set(self.snapshots.stored_keys())
+        tombstones: set[str] = set()
         async for archivers in in_groups(self._tiering):
             for archiver in archivers:
                 manifest = archiver.state.published
@@ -827,16 +886,19 @@ class BucketKeeper:
                     keys.add(archiver.keys.key(manifest.name))
         async for topics in in_groups(self.topics.stored_manifests()):
             for topic in topics:
-                # A restore can do without the definitions of the internal topics.
-                if topic.topic not in INTERNAL_TOPICS:
-                    key = TopicKeys(cluster_id, topic.topic, topic.topic_id).key(topic.name)
-                    keys.add(key)
-                    if topic.deleted_at_ms is not None:
-                        tombstones.add(key)
-        if (record := self.record.last_change) is not None:
-            keys.add(record.key(cluster_id))
-            if point := points_of(self._view.state).name:
-                keys.add(PointName(*point).key(cluster_id))
+                if topic.topic in INTERNAL_TOPICS:
+                    continue  # a restore can do without the definitions of the internal topics
+                key = TopicKeys(cluster_id, topic.topic, topic.topic_id).key(topic.name)
+                keys.add(key)
+                if topic.deleted_at_ms is not None:
+                    tombstones.add(key)
+        record_name = self.record.last_change
+        if record_name is not None:
+            keys.add(record_name.key(cluster_id))
+            # The writer of the cluster record also writes the restore points.
+            point_name = points_of(self._view.state).name
+            if point_name:
+                keys.add(PointName(*point_name).key(cluster_id))
         return Inventory(frozenset(keys), frozenset(tombstones), self._location)
 
     async def before_stop(self) -> None:
@@ -850,14 +912,16 @@ class BucketKeeper:
 
 async def _check_listings(archivers: Iterable[Archiver]) -> list[Archiver]:
     """Search the partitions that have uploads for missing objects, and return the archivers that need another search."""
-    waiting, incomplete = iter(archivers), []
+    waiting = iter(archivers)  # shared by the workers, so each archiver is checked once
+    incomplete: list[Archiver] = []
 
     async def work() -> None:
         for archiver in waiting:
             manifest = archiver.state.published
             if archiver.has_ended or manifest is None or not manifest.name.sequence:
                 continue
-            if not await BucketScrub(archiver, archiver.repair).check_listing():
+            is_complete = await BucketScrub(archiver, archiver.repair).check_listing()
+            if not is_complete:
                 incomplete.append(archiver)
 
     await run_workers(LISTINGS_AT_ONCE, work)

@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 
 from strandline_broker.membership.lease_keeper import LeaseLost, micro_time
@@ -74,10 +74,13 @@ class BucketFindings:
         self._responses = 0
         # Until the first response, measure from startup.
         self._responded_at, self._responded_at_ms = now, now_ms
+        # The start of the current outage in RFC 3339, or an empty string, and the reason and message of its first ping.
         self._unavailable_since = ""
         self._failure = ("", "")
+        # While uploads are late: when the oldest waiting record was written, in RFC 3339. Otherwise an empty string.
         self._unprotected_since = ""
         self.stuck = 0
+        """The number of partitions whose archiver is stuck."""
 
     def record_responses(self, count: int, now: float, now_ms: int) -> None:
         """Record the total number of responses. An increase ends an outage."""
@@ -129,6 +132,16 @@ class BucketFindings:
         )
 
 
+@dataclass(slots=True)
+class _FailingOperation:
+    """The history of one kind of request whose last attempt has failed. The times are monotonic seconds."""
+
+    failed_requests: int
+    first_failed_at: float
+    last_failed_at: float
+    """When a poll last saw `failed_requests` change."""
+
+
 class BucketWatch:
     """Probes the bucket at startup, and then monitors it and publishes the findings in the Lease."""
 
@@ -149,8 +162,7 @@ class BucketWatch:
         self._lease_keeper = lease_keeper
         self._clock = clock
         self.findings = BucketFindings(max_unuploaded_age_ms, clock.monotonic(), clock.now_ms())
-        # For each failing operation: its count of failures, when it began to fail, and when that count last grew.
-        self._failing: dict[str, tuple[int, float, float]] = {}
+        self._failing: dict[str, _FailingOperation] = {}
 
     @property
     def is_usable(self) -> bool | None:
@@ -209,27 +221,46 @@ class BucketWatch:
 
     def _check_operations(self, *, is_reachable: bool) -> str:
         """Report the operations that keep failing while others succeed, and return their names."""
-        tiering, now = self._tiering, self._clock.monotonic()
+        problems, now = self._tiering.problems, self._clock.monotonic()
         reported = []
-        for operation in sorted({*self._failing, *tiering.counts.failing}):
-            failing, former = tiering.counts.failing.get(operation), self._failing.pop(operation, None)
-            count, since, seen_at = former or (0, now, now)
-            if failing is not None and failing.requests != count:
-                count, seen_at = failing.requests, now
-            if failing is not None and now < seen_at + FAILING_UNTIL_S:
-                self._failing[operation] = count, since, seen_at
-                is_rejected = isinstance(failing.error, Rejected)
-                is_lasting = seen_at >= since + FAILING_AFTER_S and self.findings.responded_at > since
-                if is_reachable and (is_rejected or is_lasting):
-                    what = "denies" if is_rejected else "keeps failing"
-                    cause = f"the bucket {what} {operation} requests: {failing.error}"
-                    tiering.problems.report(Kind.BUCKET_OPERATION_FAILING, cause, key=operation)
-                    reported.append(operation)
-                    continue
+        for operation in sorted({*self._failing, *self._tiering.counts.failing}):
+            self._track_operation(operation, now)
+            cause = self._cause_to_report(operation) if is_reachable else ""
+            if cause:
+                problems.report(Kind.BUCKET_OPERATION_FAILING, cause, key=operation)
+                reported.append(operation)
             else:
-                tiering.counts.failing.pop(operation, None)
-            tiering.problems.clear(Kind.BUCKET_OPERATION_FAILING, key=operation)
+                problems.clear(Kind.BUCKET_OPERATION_FAILING, key=operation)
         return ",".join(reported)
+
+    def _track_operation(self, operation: str, now: float) -> None:
+        """Update an operation's history, and forget the operation if it has succeeded or is no longer retried."""
+        counted = self._tiering.counts.failing
+        failing = counted.get(operation)
+        if failing is None:
+            self._failing.pop(operation, None)
+            return
+        history = self._failing.setdefault(operation, _FailingOperation(0, now, now))
+        if failing.requests != history.failed_requests:
+            history.failed_requests = failing.requests
+            history.last_failed_at = now
+        if now >= history.last_failed_at + FAILING_UNTIL_S:
+            del self._failing[operation]
+            del counted[operation]
+
+    def _cause_to_report(self, operation: str) -> str:
+        """Describe an operation that is rejected or has failed for long enough. Return an empty string otherwise."""
+        history = self._failing.get(operation)
+        if history is None:
+            return ""
+        error = self._tiering.counts.failing[operation].error
+        if isinstance(error, Rejected):
+            return f"the bucket denies {operation} requests: {error}"
+        is_lasting = history.last_failed_at >= history.first_failed_at + FAILING_AFTER_S
+        has_responded_since = self.findings.responded_at > history.first_failed_at
+        if is_lasting and has_responded_since:
+            return f"the bucket keeps failing {operation} requests: {error}"
+        return ""
 
     async def _check_partitions(self) -> None:
         oldest_ms = stuck = 0
@@ -238,7 +269,8 @@ class BucketWatch:
                 stats = self._tiering.stats(archiver.partition)
                 if stats is None:
                     continue
-                stuck += stats.phase == ArchiverPhase.STUCK.value
+                if stats.phase == ArchiverPhase.STUCK.value:
+                    stuck += 1
                 if archiver.should_copy:
                     oldest_ms = max(oldest_ms, stats.unprotected_age_ms)
         self.findings.stuck = stuck

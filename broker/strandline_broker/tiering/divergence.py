@@ -27,9 +27,9 @@ if TYPE_CHECKING:
     from strandline_tiered.stores.object_store import ObjectStore
 
 _MAX_MANIFESTS = 8
-"""How many of the newest manifests are tried. Each takeover of the bucket leaves about one."""
+"""The number of newest manifests that are tried. Each takeover of the bucket leaves about one."""
 _MAX_EPOCHS = 64
-"""Of how many epochs the last manifest is tried too. A clone that may remove nothing leaves all of its manifests."""
+"""The last manifest of each epoch is tried too, for this many epochs. A clone that may remove nothing leaves many."""
 
 
 async def last_common_batch_differs(log: Log, remote: RemoteLog) -> bool:
@@ -59,17 +59,19 @@ def has_reused_offsets(log: Log, manifest: Manifest) -> bool:
 
 
 def _differ(local: BatchHeader, stored: BatchHeader, offset: int) -> bool:
+    """Whether the batches that two copies return for `offset` prove that the copies have different records."""
     if max(local.base_offset, stored.base_offset) > offset:
         return False  # a cleaner has removed the batch from one copy
     if (local.base_offset, local.last_offset) != (stored.base_offset, stored.last_offset):
+        # The range of an empty batch proves nothing, because such a batch only stands in for removed records.
         return bool(local.record_count and stored.record_count)
     # A cleaner also changes the checksum, when it removes records or sets the delete horizon.
-    is_complete = local.record_count == stored.record_count == local.last_offset_delta + 1
-    return (
-        is_complete
-        and not (local.has_delete_horizon or stored.has_delete_horizon)
-        and local.crc != stored.crc
-    )
+    full_count = local.last_offset_delta + 1
+    if local.record_count != full_count or stored.record_count != full_count:
+        return False
+    if local.has_delete_horizon or stored.has_delete_horizon:
+        return False
+    return local.crc != stored.crc
 
 
 async def load_offloaded(
@@ -81,31 +83,45 @@ async def load_offloaded(
     records, an older one is preferred whose objects still exist, because a clone may have written the newer one. Raises
     ObjectStoreError.
     """
-    start = log.start_offset
-    if start <= log_start:
+    local_start = log.start_offset
+    if local_start <= log_start:
         return empty_manifest(keys.topic_id, keys.partition, log_start)
     listed = [keys.parse(info.key) async for info in store.list(f"{keys.prefix}{MANIFESTS}")]
+    manifest_names = sorted(name for name in listed if isinstance(name, ManifestName))
     best: Manifest | None = None
-    for name in _candidates(sorted(name for name in listed if isinstance(name, ManifestName))):
+    for name in _candidates(manifest_names):
+        # A manifest that has vanished or is damaged is skipped.
         with contextlib.suppress(NoSuchObject, FormatError):
-            manifest = await _cut(store, keys, decode_manifest(await store.get(keys.key(name))), start)
-            last = manifest.end_offset - 1
-            agrees = epoch_at(manifest.epochs, last) == epoch_at(history_of(log.epochs.entries), last)
-            if not (start <= manifest.end_offset <= log.end_offset and (agrees or not manifest.parts)):
+            stored = decode_manifest(await store.get(keys.key(name)))
+            manifest = await _cut(store, keys, stored, local_start)
+            if not _is_continued_by(manifest, log, local_start):
                 continue
-            if best is None or (
-                manifest.log_start < best.log_start and await _has_object(store, keys, manifest, log_start)
-            ):
+            if best is None:
                 best = manifest
+            elif manifest.log_start < best.log_start:
+                still_exists = await _has_object(store, keys, manifest, log_start)
+                if still_exists:
+                    best = manifest
             if best.log_start <= log_start:
-                break
+                break  # this manifest omits no records
     return best
+
+
+def _is_continued_by(manifest: Manifest, log: Log, local_start: int) -> bool:
+    """Whether the manifest ends within the local log, and in the leader epoch that the log has at that offset."""
+    if not local_start <= manifest.end_offset <= log.end_offset:
+        return False
+    if not manifest.parts:
+        return True
+    last_offset = manifest.end_offset - 1
+    return epoch_at(manifest.epochs, last_offset) == epoch_at(history_of(log.epochs.entries), last_offset)
 
 
 def _candidates(names: list[ManifestName]) -> list[ManifestName]:
     """Return the manifests to try, newest first. `names` is sorted."""
     last_by_epoch = {name.leader_epoch: name for name in names}
-    return sorted({*names[-_MAX_MANIFESTS:], *list(last_by_epoch.values())[-_MAX_EPOCHS:]}, reverse=True)
+    last_of_recent_epochs = list(last_by_epoch.values())[-_MAX_EPOCHS:]
+    return sorted({*names[-_MAX_MANIFESTS:], *last_of_recent_epochs}, reverse=True)
 
 
 async def _has_object(store: ObjectStore, keys: PartitionKeys, manifest: Manifest, offset: int) -> bool:
@@ -126,8 +142,10 @@ async def _cut(store: ObjectStore, keys: PartitionKeys, manifest: Manifest, offs
     parts = [part for part in manifest.parts if part.start_offset < offset]
     if not parts or manifest.log_start >= offset:
         return empty
-    if isinstance(page := parts[-1], PageRef):
-        entries = load_page(page, await store.get(page.key(keys)))
+    last_part = parts[-1]
+    if isinstance(last_part, PageRef):
+        # The page may extend past `offset`, so its entries take its place.
+        entries = load_page(last_part, await store.get(last_part.key(keys)))
         parts[-1:] = [entry for entry in entries if entry.start_offset < offset]
     end = parts[-1].end_offset
     epochs = extended((), manifest.epochs, end)

@@ -44,7 +44,7 @@ class LeadershipEndedError(Exception):
 
 
 class LogDownload:
-    """Replaces the log of a recovering leader with all records of its manifest."""
+    """Replaces a new leader's log with all records of its manifest, when the leader adopts the bucket's log."""
 
     def __init__(
         self,
@@ -65,6 +65,7 @@ class LogDownload:
         self._reset = reset
         self._now_ms = now_ms
         self._has_begun = False
+        # The start of the last range that was reported as skipped, so that a retry does not report the range again.
         self._skipped_at = -1
 
     async def run(self) -> None:
@@ -119,11 +120,13 @@ class LogDownload:
             self._check_leadership()
             return self._skip(range(offset, end), str(error))
         self._check_leadership()
-        intact = 0
-        while intact < len(batches) and crc_ok(batches[intact : intact + read_header(batches, intact).size]):
-            intact += read_header(batches, intact).size
-        if intact:
-            return batches[:intact]
+        intact_bytes = _intact_bytes(batches)
+        if intact_bytes:
+            return batches[:intact_bytes]
+        return await self._skip_first_batch(batches, offset)
+
+    async def _skip_first_batch(self, batches: memoryview, offset: int) -> memoryview:
+        """Return the replacement of a batch that fails its checksum. Raises RemoteCorrupt if it may not be skipped."""
         header = read_header(batches, 0)
         problem = f"the batch at offset {header.base_offset} in the bucket fails its checksum"
         if not self._may_skip():
@@ -133,7 +136,9 @@ class LogDownload:
         self._check_leadership()
         if header.size < len(batches):
             end = min(end, read_header(batches, header.size).base_offset)
-        return self._skip(range(offset, max(min(end, header.next_offset), offset + 1)), problem)
+        end = min(end, header.next_offset)
+        # Skip at least one offset, so that the download advances.
+        return self._skip(range(offset, max(end, offset + 1)), problem)
 
     def _skip(self, records: range, problem: str) -> memoryview:
         """Report records as lost, and return the empty batch that takes their place."""
@@ -148,13 +153,36 @@ class LogDownload:
             raise LeadershipEndedError
 
 
+def _intact_bytes(batches: memoryview) -> int:
+    """Return the size of the batches before the first one that fails its checksum."""
+    position = 0
+    while position < len(batches):
+        end = position + read_header(batches, position).size
+        if not crc_ok(batches[position:end]):
+            break
+        position = end
+    return position
+
+
 def _empty_batch(offsets: range, leader_epoch: int) -> bytes:
     """Return a batch that covers these offsets without a record, a producer or a timestamp."""
 
     def pack(crc: int) -> bytes:
-        length, last_delta = HEADER_SIZE - LOG_OVERHEAD, len(offsets) - 1
         return HEADER.pack(
-            offsets.start, length, leader_epoch, MAGIC, crc, 0, last_delta, -1, -1, -1, -1, -1, 0
+            offsets.start,
+            HEADER_SIZE - LOG_OVERHEAD,  # length
+            leader_epoch,
+            MAGIC,
+            crc,
+            0,  # attributes
+            len(offsets) - 1,  # last offset delta
+            -1,  # base timestamp
+            -1,  # max timestamp
+            -1,  # producer id
+            -1,  # producer epoch
+            -1,  # base sequence
+            0,  # record count
         )
 
-    return pack(crc32c(pack(0)[ATTRIBUTES_OFFSET:]))
+    checksummed = pack(crc=0)[ATTRIBUTES_OFFSET:]
+    return pack(crc32c(checksummed))

@@ -72,7 +72,7 @@ UNDISPUTED = Ownership()
 
 
 class BucketGate:
-    """See `ObjectStore`. `unchecked` is the store behind the gate."""
+    """An `ObjectStore` whose writes need the consent of `ownership`. `unchecked` is the store behind the gate."""
 
     def __init__(self, bucket: ObjectStore) -> None:
         self.unchecked = bucket
@@ -102,14 +102,15 @@ class BucketGate:
         if self.ownership.may_remove_objects:
             await self.unchecked.delete(keys)
         else:
-            self._deferred.update(dict.fromkeys(keys[: MAX_DEFERRED - len(self._deferred)]))
+            room = MAX_DEFERRED - len(self._deferred)
+            self._deferred.update(dict.fromkeys(keys[:room]))
 
     async def delete_deferred(self) -> None:
         """Send the deferred deletions, if objects may be removed by now. Raises ObjectStoreError."""
         while self._can_delete_deferred():
             await self.ownership.admit_write()
             if not self._can_delete_deferred():
-                return
+                return  # a contest or an incident has appeared during the check
             keys = list(islice(self._deferred, MAX_DELETE))
             await self.unchecked.delete(keys)
             for key in keys:

@@ -82,7 +82,7 @@ class RemovalWait:
     def note_listing(self, begun_at: float, contests: Iterable[str]) -> None:
         """Record a listing that showed no stamp of another cluster."""
         if begun_at < self._listed_at:
-            return
+            return  # a listing that began later has already been recorded
         self._listed_at, self.contests = begun_at, tuple(contests)
         if not self.is_over and begun_at >= self._due_at:
             self.is_over = True
@@ -94,11 +94,11 @@ async def await_waited_peer(view: ClusterView, wait: RemovalWait) -> None:
 
     A clone's store has copies of the original's Leases. Only a Lease that changes proves that its broker runs here.
     """
-    copied = {_renewal(lease) for lease in view.leases.values()}
+    renewals_at_start = {_renewal(lease) for lease in view.leases.values()}
     while not wait.is_over:
-        leases = view.leases.values()
-        if any(lease.held and lease.has_waited and _renewal(lease) not in copied for lease in leases):
-            return
+        for lease in view.leases.values():
+            if lease.held and lease.has_waited and _renewal(lease) not in renewals_at_start:
+                return
         await asyncio.sleep(_LEASE_POLL_INTERVAL_S)
 
 

@@ -24,7 +24,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from strandline_broker.problems import Kind
 from strandline_broker.tiering import takeover
@@ -118,6 +118,13 @@ _CONTEST_CHOICE: Final = (
 )
 
 
+class _Outranked(NamedTuple):
+    """A leader in `own_epoch` has found an object of `bucket_epoch` that sorts after the leader's newest object."""
+
+    own_epoch: int
+    bucket_epoch: int
+
+
 class BucketStamps(Ownership):
     """One broker's part in the stamp protocol. Its tasks handle incidents, and writers trigger the checks."""
 
@@ -144,11 +151,13 @@ class BucketStamps(Ownership):
         self._reject_producers = reject_producers
         self._clock = clock
         self._rng = rng
+        # Only one check runs at a time. The count shows a waiting writer whether a check has begun since its request.
         self._checking = asyncio.Lock()
         self._checks_begun = 0
-        # The outcome of the last check, and the time until which it stands.
+        # The error of the last check, or None if it passed, and the time until which that result is reused.
         self._failure: ObjectStoreError | None = None
         self._valid_until = _NEVER
+        # Whether any check of this process has passed.
         self._has_been_open = False
         # The store's stamp, which is None before the first check, and when this process saw the stamp being raised.
         self._stamp: BucketStamp | None = None
@@ -161,12 +170,13 @@ class BucketStamps(Ownership):
         self._is_comparing_logs = False
         # The bucket's error at the last attempt of an accepted takeover, or an empty string.
         self._takeover_error = ""
-        # Work for `run`. `_outranked` has the arguments of `note_outranked`, at most one entry for each partition.
+        # The stamps below the newest one in the last listing. `run` deletes them.
         self._obsolete: list[BucketStamp] = []
-        self._outranked: dict[tuple[UUID, int], tuple[int, int]] = {}
-        self._has_work = asyncio.Event()
+        # The partitions, by topic id and index, whose leader epoch `run` must raise.
+        self._outranked: dict[tuple[UUID, int], _Outranked] = {}
+        self._has_work = asyncio.Event()  # wakes `run`
         self._wait = RemovalWait(clock)
-        self._wants_listing = asyncio.Event()
+        self._wants_listing = asyncio.Event()  # wakes `_watch`
         # The contest of the last incident in the view. A write-back of the store may drop it from ClusterState.
         self._own_contest = ""
         self.rejects_writes = False
@@ -186,7 +196,7 @@ class BucketStamps(Ownership):
 
     def note_outranked(self, topic_id: UUID, partition: int, own_epoch: int, bucket_epoch: int) -> None:
         """See `Ownership`."""
-        self._outranked[topic_id, partition] = own_epoch, bucket_epoch
+        self._outranked[topic_id, partition] = _Outranked(own_epoch, bucket_epoch)
         self._has_work.set()
 
     @property
@@ -257,10 +267,16 @@ class BucketStamps(Ownership):
             logger.info("stopping without a new bucket stamp: %r", error)
 
     async def _check_if_due(self, *, recheck: bool) -> None:
-        begun = self._checks_begun
-        if recheck or self._clock.monotonic() >= self._valid_until:
+        """Run a check unless the last result is still valid, and raise the error of that result if it has one.
+
+        With `recheck`, only a check that begins after this call is valid.
+        """
+        checks_before_call = self._checks_begun
+        if recheck or self._has_result_expired:
             async with self._checking:
-                if (recheck and begun == self._checks_begun) or self._clock.monotonic() >= self._valid_until:
+                # Another writer may have run a check while this one waited for the lock.
+                needs_recheck = recheck and self._checks_begun == checks_before_call
+                if needs_recheck or self._has_result_expired:
                     await self._run_check()
         if self._failure is not None:
             raise self._failure.with_traceback(None)
@@ -272,15 +288,18 @@ class BucketStamps(Ownership):
             await self._check()
         except ObjectStoreError as error:
             self._failure = error
-            self._valid_until = self._clock.monotonic() + (
-                RETRY_INTERVAL_S if isinstance(error, GateShut) else _SHARE_S
-            )
+            reuse_s = RETRY_INTERVAL_S if isinstance(error, GateShut) else _SHARE_S
+            self._valid_until = self._clock.monotonic() + reuse_s
         else:
             self._failure, self._has_been_open = None, True
             if self._obsolete and not self._outranked:
                 self._has_work.set()
             since = self._clock.monotonic() if self._is_stamp_due else self._raised_at
             self._valid_until = since + STAMP_INTERVAL_S
+
+    @property
+    def _has_result_expired(self) -> bool:
+        return self._clock.monotonic() >= self._valid_until
 
     @property
     def _is_stamp_due(self) -> bool:
@@ -297,15 +316,17 @@ class BucketStamps(Ownership):
                 if newest == state.bucket_stamp and self._is_stamp_due and self._view.detects_rollbacks:
                     state = await self._update(state, conflict_of(state), self._stamp_above(newest))
             except Conflict:
-                continue
+                continue  # another broker has changed the stamp or the incident
             except (StoreError, TimeoutError) as error:
                 self._check_without_store(newest, error)
                 return
             if newest == state.bucket_stamp:
                 self._wait.begin()
                 return
+            # The store is ahead, because this check has raised the stamp or an earlier write of the stamp has failed.
             await self._save_view(state.bucket_stamp)
             await self._bucket.put(stamp_key(self._tiering.cluster_id, *state.bucket_stamp), ())
+            # List again, because another cluster may have written a higher stamp meanwhile.
             newest = max(await self._list_newest(), state.bucket_stamp)
             if newest == state.bucket_stamp and not self._is_stamp_due:
                 self._wait.begin()
@@ -322,21 +343,33 @@ class BucketStamps(Ownership):
                 conflict = conflict._replace(incident=f"bucket-{self._rng.getrandbits(32):08x}")
             conflict = conflict._replace(rejects_writes=started_behind)
             state = await self._update(state, conflict)
-            if not (conflict.rejects_writes or conflict.pending_epoch):
+            is_displaced = not conflict.rejects_writes and not conflict.pending_epoch
+            if is_displaced:
                 await self._write_contest(state)
             raise GateShut(_NEWER)
         if conflict.incident:
+            # The store has the bucket's stamp again, which ends the incident.
             await self._update(state, conflict._replace(incident="", rejects_writes=False))
         if _is_recreated(state):
             raise GateShut(_RECREATED)
         if self._has_old_epochs:
-            if not (await self._view.refresh(PARTITION_SET) and await self._save_view(state.bucket_stamp)):
-                raise GateShut("the leader epochs of the takeover are not applied yet")
-            self._has_old_epochs = False
+            await self._apply_new_epochs(state.bucket_stamp)
+
+    async def _apply_new_epochs(self, stamp: BucketStamp) -> None:
+        """Bring this broker's leaders into the epochs of a takeover. Raises GateShut if that fails."""
+        is_applied = False
+        is_fresh = await self._view.refresh(PARTITION_SET)
+        if is_fresh:
+            is_applied = await self._save_view(stamp)
+        if not is_applied:
+            raise GateShut("the leader epochs of the takeover are not applied yet")
+        self._has_old_epochs = False
 
     def _check_without_store(self, newest: BucketStamp, error: Exception) -> None:
+        """Raise GateShut unless the view alone shows that the cluster owns the bucket. `error` is the store's failure."""
         state = self._view.state
-        is_trusted = self._has_been_open or not (self._view.is_frozen or isinstance(error, _OlderStore))
+        suspects_rollback = self._view.is_frozen or isinstance(error, _OlderStore)
+        is_trusted = self._has_been_open or not suspects_rollback
         if state is None or newest > state.bucket_stamp or not is_trusted or self._has_old_epochs:
             raise GateShut(
                 f"the bucket may be newer than this cluster, and the cluster store cannot tell: {error!r}"
@@ -360,17 +393,21 @@ class BucketStamps(Ownership):
     # -- the two copies of the stamp --
 
     async def _list_newest(self) -> BucketStamp:
-        *self._obsolete, newest = await self._list_recent()
-        return newest
+        """Return the bucket's highest stamp, and note the lower ones for deletion."""
+        stamps = await self._list_recent()
+        self._obsolete = stamps[:-1]
+        return stamps[-1]
 
     async def _list_recent(self) -> list[BucketStamp]:
         """Return the bucket's last stamps in order, or only the lowest possible stamp if it has none."""
         state = self._view.state
         first = state.bucket_stamp.number - _RECENT_STAMPS if state is not None else 0
-        recent = (
-            await self._list_stamps(after=stamp_key(self._tiering.cluster_id, first, "")) if first > 0 else []
-        )
-        return recent or await self._list_stamps() or [BucketStamp()]
+        if first > 0:
+            recent = await self._list_stamps(after=stamp_key(self._tiering.cluster_id, first, ""))
+            if recent:
+                return recent
+        stamps = await self._list_stamps()
+        return stamps or [BucketStamp()]
 
     async def _list_stamps(self, after: str = "") -> list[BucketStamp]:
         """Return the stamps after a key in order, and note the contests."""
@@ -409,7 +446,7 @@ class BucketStamps(Ownership):
         if self._stamp is None:
             self._stamp = state.bucket_stamp
             if not state.bucket_stamp.number:
-                self._wait.skip()
+                self._wait.skip()  # a store without a stamp belongs to a new or just restored cluster
         self._note_stamp(state.bucket_stamp)
         return state
 
@@ -455,6 +492,7 @@ class BucketStamps(Ownership):
         return [contest for contest in self._wait.contests if not self._is_settled(contest)]
 
     def _is_settled(self, contest: str) -> bool:
+        """Whether a contest no longer stops removals, because it is this cluster's own or was dismissed."""
         is_own = contest in (self._own_contest, conflict_of(self._view.state).contest)
         return is_own or is_accepted(self._view.cluster, incident_of(contest))
 
@@ -498,19 +536,22 @@ class BucketStamps(Ownership):
 
     def _on_change(self, change: Change) -> None:
         if change.kind == CLUSTER and change.substantial:
+            # An administrator may have accepted an incident or dismissed a contest.
             self._has_work.set()
             if self._wait.contests:
                 self._wants_listing.set()
-        if not isinstance(new := change.new, ClusterState):
+        new = change.new
+        if not isinstance(new, ClusterState):
             return
         old = change.old if isinstance(change.old, ClusterState) else None
         self._note_stamp(new.bucket_stamp)
         if flush_of(old).id != flush_of(new).id:
             # Every flush writes the cluster record, so any backup from before the flush is then recognized as old.
             self._raised_at = self._valid_until = _NEVER
-        if (conflict_of(old), recovery_of(old)) != (conflict_of(new), new.recovery):
+        if conflict_of(old) != conflict_of(new) or recovery_of(old) != new.recovery:
             self._valid_until = _NEVER
-            self._has_old_epochs |= bool(conflict_of(old).incident)
+            if conflict_of(old).incident:
+                self._has_old_epochs = True  # another broker may have finished a takeover
             self._tiering.store.forget_deferred()
             self._has_work.set()
         self._publish()
@@ -545,34 +586,52 @@ class BucketStamps(Ownership):
                 logger.warning("cannot update the bucket stamp, retrying: %r", error)
             self._publish()
             if self.rejects_writes and not self.is_shut:
-                delay_s = RETRY_INTERVAL_S
+                delay_s = RETRY_INTERVAL_S  # no event announces that the leaders have compared their logs
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(delay_s):
                     await self._has_work.wait()
 
     async def _work(self) -> None:
-        conflict, cluster = conflict_of(self._view.state), self._view.cluster
-        incidents = [conflict.incident] if conflict.incident else []
-        if not incidents and not self._has_old_epochs:
-            incidents = self._tiering.divergences()
-        accepted = next((name for name in incidents if is_accepted(cluster, name)), "")
-        self._takeover_error = ""
-        if accepted or conflict.pending_epoch:
-            try:
-                await self._take_over(conflict, accepted)
-            except ObjectStoreError as error:
-                self._takeover_error = str(error)[:_MAX_ERROR_LENGTH]
-                raise
+        await self._take_over_if_accepted()
         if self.is_shut or self._outranked or self._has_old_epochs or not self._has_been_open:
             await self._check_if_due(recheck=self._has_been_open)
-        for (topic_id, index), (own_epoch, bucket_epoch) in list(self._outranked.items()):
+        await self._raise_outranked_epochs()
+        await self._delete_obsolete()
+
+    async def _take_over_if_accepted(self) -> None:
+        """Start a takeover that an administrator has accepted, or continue an unfinished one."""
+        conflict = conflict_of(self._view.state)
+        accepted = self._accepted_incident(conflict)
+        self._takeover_error = ""
+        if not accepted and not conflict.pending_epoch:
+            return
+        try:
+            await self._take_over(conflict, accepted)
+        except ObjectStoreError as error:
+            self._takeover_error = str(error)[:_MAX_ERROR_LENGTH]
+            raise
+
+    def _accepted_incident(self, conflict: BucketConflict) -> str:
+        """Return the accepted incident of the newer bucket or of a diverging log, or an empty string."""
+        if conflict.incident:
+            incidents = [conflict.incident]
+        elif self._has_old_epochs:
+            return ""  # the last takeover has not reached this broker's leaders yet
+        else:
+            incidents = self._tiering.divergences()
+        for incident in incidents:
+            if is_accepted(self._view.cluster, incident):
+                return incident
+        return ""
+
+    async def _raise_outranked_epochs(self) -> None:
+        for (topic_id, index), outranked in list(self._outranked.items()):
             topic = self._view.visible_or_hidden(topic_id)
             part = topic.partition_set(index) if topic is not None else None
             # The patch fails for a deposed leader, whose successor has written the higher epoch.
-            if part is not None and part.partition(index).leader_epoch == own_epoch:
-                await takeover.raise_epochs(self._store, part, [index], bucket_epoch + 1)
+            if part is not None and part.partition(index).leader_epoch == outranked.own_epoch:
+                await takeover.raise_epochs(self._store, part, [index], outranked.bucket_epoch + 1)
             del self._outranked[topic_id, index]
-        await self._delete_obsolete()
 
     async def _delete_obsolete(self) -> None:
         async with self._checking:  # the check that listed them may still shut the gate
@@ -586,8 +645,11 @@ class BucketStamps(Ownership):
 
     async def _take_over(self, conflict: BucketConflict, incident: str) -> None:
         """Raise all leader epochs and then the stamp above the bucket's. Any broker can continue another's takeover."""
-        cluster_id, state = self._tiering.cluster_id, await self._read_current_state()
-        if conflict_of(state) != conflict or _is_recreated(state) or not self._view.detects_rollbacks:
+        cluster_id = self._tiering.cluster_id
+        state = await self._read_current_state()
+        if conflict_of(state) != conflict:
+            return  # the view is outdated, and its update wakes `run` again
+        if _is_recreated(state) or not self._view.detects_rollbacks:
             return
         if not conflict.pending_epoch:
             epoch = await takeover.first_unused_epoch(self._bucket, cluster_id, self._view)

@@ -41,18 +41,15 @@ def running_successor(
         record = cluster.record
         if record is None or record.lineage is None or own.cluster_id not in record.lineage.supersedes:
             continue
-        runs = (
-            cluster.is_complete
-            and not cluster.is_deleted
-            and now_ms - record.written_at_ms < STOPPED_AFTER_MS
-        )
-        if runs and cluster.identity == (own.namespace, own.name):
+        is_recent = now_ms - record.written_at_ms < STOPPED_AFTER_MS
+        is_running = cluster.is_complete and not cluster.is_deleted and is_recent
+        if is_running and cluster.identity == (own.namespace, own.name):
             return record
     return None
 
 
 class SuccessorWatch:
-    """Call `poll` every `POLL_INTERVAL_S`."""
+    """Reports the problem `SUPERSEDED` while a successor runs. Call `poll` every `POLL_INTERVAL_S`."""
 
     def __init__(
         self, bucket: ObjectStore, recorder: ClusterRecorder, problems: Problems, clock: Clock
@@ -61,23 +58,24 @@ class SuccessorWatch:
         self._recorder = recorder
         self._problems = problems
         self._clock = clock
-        self._read_at = 0.0
+        self._next_read_at = 0.0
 
     async def poll(self) -> None:
         """Read the bucket's clusters if that is due, and report or clear the problem."""
         own = self._recorder.stored
         if self._recorder.epoch is None or own is None:
-            self._read_at = 0.0
+            # Another broker writes the cluster record, or this broker has not loaded the record yet.
+            self._next_read_at = 0.0
             self._problems.clear(Kind.SUPERSEDED)
             return
-        if self._clock.monotonic() < self._read_at:
+        if self._clock.monotonic() < self._next_read_at:
             return
         try:
             clusters = await read_clusters(self._bucket)
         except ObjectStoreError as error:
             logger.warning("cannot check the bucket for a cluster that supersedes this one: %s", error)
             return
-        self._read_at = self._clock.monotonic() + READ_INTERVAL_S
+        self._next_read_at = self._clock.monotonic() + READ_INTERVAL_S
         successor = running_successor(clusters, own, self._clock.now_ms())
         if successor is None:
             self._problems.clear(Kind.SUPERSEDED)

@@ -37,10 +37,14 @@ async def first_unused_epoch(bucket: ObjectStore, cluster_id: UUID, view: Cluste
 
 
 def _epoch_of(key: str) -> int:
-    if (parsed := parse_key(key)) is not None:
+    """Return the epoch in an object's key, or 0 if the key has none."""
+    parsed = parse_key(key)
+    if parsed is not None:
         return 0 if parsed.name == FINAL else parsed.name.leader_epoch
-    if (record := parse_record_key(key)) is not None:
-        return record[1].epoch
+    record = parse_record_key(key)
+    if record is not None:
+        _, record_name = record
+        return record_name.epoch
     point = parse_point_key(key)
     return point.epoch if point is not None else 0
 
@@ -49,9 +53,8 @@ async def raise_all_epochs(store: ClusterStore, cluster: str, epoch: int) -> Non
     """Bring every partition of a cluster to at least this leader epoch. Raises StoreError."""
     objects, _ = await store.list(PARTITION_SET, (LABEL_CLUSTER, cluster))
     for part in map(PartitionSet.from_object, objects):
-        await raise_epochs(
-            store, part, range(part.first_partition, part.first_partition + len(part.partitions)), epoch
-        )
+        indexes = range(part.first_partition, part.first_partition + len(part.partitions))
+        await raise_epochs(store, part, indexes, epoch)
 
 
 async def raise_epochs(store: ClusterStore, part: PartitionSet, indexes: Iterable[int], epoch: int) -> None:
