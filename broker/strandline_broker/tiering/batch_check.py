@@ -24,10 +24,13 @@ class BatchCheck:
 
     def __init__(self, entry: Entry) -> None:
         self._entry = entry
+        # The bytes of an incomplete batch at the end of the last chunk.
         self._rest = bytearray()
+        # The position of the next batch in the log, and the lowest offset and leader epoch that it may have.
         self._position = 0
         self._next_offset = entry.name.base_offset
         self._epoch = -1
+        # Whether a batch begins at the entry's start position, without skipping any of the entry's records.
         self._start_seen = False
         self._indexes: _IndexCheck | None = None
 
@@ -38,7 +41,8 @@ class BatchCheck:
     def feed(self, data: memoryview) -> None:
         """See `LogCheck.feed`."""
         if not self._rest:
-            self._rest += data[self._check_batches(data) :]
+            checked_bytes = self._check_batches(data)
+            self._rest += data[checked_bytes:]
             return
         # The buffer grows in place, so that a large batch is not copied again for each chunk.
         self._rest += data
@@ -68,7 +72,7 @@ class BatchCheck:
         if self._position + header.size > entry.log_bytes:
             raise FormatError(f"{where} extends past the end of the log")
         if at + header.size > len(view):
-            return header.size
+            return header.size  # the other checks change the state, so they wait for the complete batch
         if header.base_offset < self._next_offset or header.next_offset > entry.end_offset:
             raise FormatError(
                 f"{where} has offsets {header.base_offset} to {header.last_offset}, outside the expected range "
@@ -101,8 +105,11 @@ class _IndexCheck:
     """Matches the entries of both indexes with the batches, in order. A wrong entry stays unmatched until the end."""
 
     def __init__(self, offsets: Iterator[tuple[int, int]], times: Iterator[tuple[int, int]]) -> None:
+        """`offsets` yields (last offset, position), and `times` yields (max timestamp, last offset)."""
         self._offsets, self._times = offsets, times
-        self._offset_entry, self._time_entry = next(offsets, None), next(times, None)
+        # The first unmatched entry of each index, or None once all have matched.
+        self._offset_entry = next(offsets, None)
+        self._time_entry = next(times, None)
 
     def add(self, position: int, header: BatchHeader) -> None:
         if self._offset_entry == (header.last_offset, position):

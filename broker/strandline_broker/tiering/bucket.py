@@ -39,7 +39,8 @@ from strandline_broker.tiering.gate import BucketGate
 from strandline_broker.tiering.inventory_writer import InventoryWriter
 from strandline_broker.tiering.offset_snapshots import OffsetSnapshots
 from strandline_broker.tiering.scrub import BucketScrub
-from strandline_broker.tiering.topic_records import TopicRecorder, TopicSweeper
+from strandline_broker.tiering.topic_records import TopicRecorder
+from strandline_broker.tiering.topic_sweeper import TopicSweeper
 from strandline_broker.tiering.uploader import SegmentUploader
 from strandline_broker.wire.batch import NO_TIMESTAMP
 from strandline_cluster.config_losses import is_retention_paused

@@ -2,7 +2,7 @@
 
 A read finds the object in the manifest, an approximate position in the object's offset index, and the exact position by
 scanning batch headers. A read that continues an earlier one needs no index. `strandline_tiered.reading.remote_reader`
-fetches, verifies and caches chunks and tails. `BucketCache` caches manifest pages.
+fetches, verifies and caches chunks and tails. `page_cache.BucketCache` caches manifest pages.
 
 Each broker has one `BucketReader`, which creates a `BucketLog` for each partition that it leads. Store errors become
 RemoteUnavailable, and decoding or checksum errors become RemoteCorrupt.
@@ -14,7 +14,7 @@ import asyncio
 import contextlib
 from collections import OrderedDict
 from functools import partial
-from typing import TYPE_CHECKING, Generic, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 from strandline_broker.errors import DecodeError
 from strandline_broker.log.inspection import first_record, latest_record
@@ -31,7 +31,8 @@ from strandline_broker.replica.remote import (
     TailState,
 )
 from strandline_broker.tiering.object_times import ObjectTimes
-from strandline_broker.wire.batch import HEADER_SIZE, MAGIC, read_header
+from strandline_broker.tiering.page_cache import BucketCache
+from strandline_broker.wire.batch import HEADER_SIZE, MAGIC, NO_TIMESTAMP, read_header
 from strandline_tiered.formats.envelope import FormatError
 from strandline_tiered.formats.manifest import Entry, PageRef, find_in
 from strandline_tiered.formats.manifest_format import load_page
@@ -54,12 +55,13 @@ if TYPE_CHECKING:
     from strandline_tiered.stores.object_store import ObjectStore
 
 T = TypeVar("T")
-V = TypeVar("V")
 
 MIN_MEMORY_BYTES = 24 << 20
 """The minimum memory that a reader needs."""
 _PAGE_SHARE = 16
 """Manifest pages get one part in this many of the memory."""
+_DECODED_PAGE_FACTOR = 8
+"""A decoded page is charged to the cache at this multiple of its stored size."""
 _SCANNED_BYTES = 256 << 10
 """Number of bytes per read during a timestamp search."""
 _MIN_READ_BYTES = 8 << 10
@@ -72,9 +74,9 @@ class BucketReader:
     def __init__(self, store: ObjectStore, memory_bytes: int, disk: DiskCache | None = None) -> None:
         self._store = store
         self._disk = disk
-        pages = memory_bytes // _PAGE_SHARE
-        self.segments = RemoteReader(store, ReaderConfig(memory_bytes - pages), disk=disk)
-        self._pages: BucketCache[tuple[Entry, ...]] = BucketCache(pages)
+        page_bytes = memory_bytes // _PAGE_SHARE
+        self.segments = RemoteReader(store, ReaderConfig(memory_bytes - page_bytes), disk=disk)
+        self._pages: BucketCache[tuple[Entry, ...]] = BucketCache(page_bytes)
         # Maps the object and offset at which a recent read ended to the position of the next batch.
         self._read_ends: OrderedDict[tuple[SegmentRef, int], int] = OrderedDict()
 
@@ -112,7 +114,7 @@ class BucketReader:
 
         async def load() -> tuple[tuple[Entry, ...], int]:
             data = await self._store.get(key)
-            return load_page(page, data), 8 * len(data)
+            return load_page(page, data), _DECODED_PAGE_FACTOR * len(data)
 
         return await self._pages.get(key, load)
 
@@ -123,23 +125,26 @@ class BucketReader:
         """
         if isinstance(last, PageRef):
             try:
-                last = (await self.page(last.key(keys), last))[-1]
+                entries = await self.page(last.key(keys), last)
             except (NoSuchObject, FormatError) as error:
                 raise RemoteCorrupt(f"{last.name}: {error}") from error
             except ObjectStoreError as error:
                 raise RemoteUnavailable(f"{last.name}: {error}") from error
-        tail = await self.tail_state(last.key(keys), last.end_offset) if last is not None else None
-        return TailState(
-            [(start.epoch, start.start_offset) for start in epochs],
-            tail.producers if tail is not None else [],
-        )
+            last = entries[-1]
+        epoch_starts = [(start.epoch, start.start_offset) for start in epochs]
+        if last is None:
+            return TailState(epoch_starts, [])
+        tail = await self.tail_state(last.key(keys), last.end_offset)
+        return TailState(epoch_starts, tail.producers)
 
     async def tail_state(self, segment_key: str, offset: int) -> TailState:
         """See `TierBootstrap.tail_state`."""
         try:
             size = (await self._store.head(segment_key)).size
-            footer = parse_footer(await self._store.get(segment_key, max(size - FOOTER_BYTES, 0), size), size)
-            tail = parse_tail(await self._store.get(segment_key, footer.log_bytes, size), size)
+            footer_data = await self._store.get(segment_key, max(size - FOOTER_BYTES, 0), size)
+            footer = parse_footer(footer_data, size)
+            tail_data = await self._store.get(segment_key, footer.log_bytes, size)
+            tail = parse_tail(tail_data, size)
             if footer.info.end_offset != offset:
                 raise RemoteCorrupt(f"{segment_key} ends at {footer.info.end_offset}, not at {offset}")
             companions = tail.companions
@@ -218,8 +223,9 @@ class BucketLog:
                     raise
 
     async def _read(self, entry: Entry, offset: int, max_bytes: int) -> memoryview:
+        """Return complete batches of one object, starting with the batch that holds `offset`."""
         segment, reader = self._ref(entry), self._reader.segments
-        then = await self._following(entry)
+        next_segment = await self._next_segment(entry)
         position = self._reader.take_read_end(segment, offset)
         if position is None:
             position = entry.start_position
@@ -231,7 +237,7 @@ class BucketLog:
             cut = _cut(segment.key, position, data, offset, max_bytes)
             if cut.end > cut.start:
                 self._reader.note_read_end(segment, cut.next_offset, position + cut.end)
-                reader.advance(segment, position + cut.start, position + cut.end, then)
+                reader.advance(segment, position + cut.start, position + cut.end, next_segment)
                 return data[cut.start : cut.end]
             # The data holds no complete batch at or after `offset`, so read on. Each round either advances or reads
             # more bytes than the round before.
@@ -242,7 +248,7 @@ class BucketLog:
             await asyncio.sleep(0)  # a cached read does not yield
         raise RemoteCorrupt(f"{segment.key} has no batch that holds offset {offset}")
 
-    async def _following(self, entry: Entry) -> SegmentRef | None:
+    async def _next_segment(self, entry: Entry) -> SegmentRef | None:
         """Return the next object, for read-ahead, unless that needs another page of the manifest."""
         part = self.manifest.first_from(entry.end_offset)
         if isinstance(part, PageRef) and part.start_offset < entry.end_offset:
@@ -277,12 +283,12 @@ class BucketLog:
         return SegmentRef(entry.key(self._keys), entry.object_bytes, entry.log_bytes)
 
     async def _entry(self, offset: int) -> Entry:
-        found = self.manifest.find(offset)
-        if isinstance(found, PageRef):
-            found = find_in(await self._reader.page(found.key(self._keys), found), offset)
-        if found is None:
+        part = self.manifest.find(offset)
+        if isinstance(part, PageRef):
+            part = find_in(await self._reader.page(part.key(self._keys), part), offset)
+        if part is None:
             raise NotRemote(f"offset {offset} is not in [{self.manifest.log_start}, {self.end_offset})")
-        return found
+        return part
 
     @contextlib.contextmanager
     def _errors(self, offset: int) -> Iterator[None]:
@@ -314,16 +320,18 @@ class BucketLog:
         return await self._retry_on_new_manifest(lambda: self._offset_for_timestamp(timestamp, end))
 
     async def _offset_for_timestamp(self, timestamp: int, end: int) -> OffsetAt | None:
+        """Search the parts in the order of their offsets. The records below `floor` are lost or already searched."""
         floor = self._readable_from
         while True:
             part = self.manifest.find_timestamp(timestamp, floor)
             if part is None or part.start_offset >= end:
                 return None
             for entry in await self.entries_of(part):
-                if entry.end_offset > floor and entry.max_timestamp >= timestamp:
-                    found = await self._first_at(entry, timestamp, floor)
-                    if found is not None:
-                        return found if found.offset < end else None
+                if entry.end_offset <= floor or entry.max_timestamp < timestamp:
+                    continue
+                record = await self._first_at(entry, timestamp, floor)
+                if record is not None:
+                    return record if record.offset < end else None
             floor = part.end_offset
 
     async def max_timestamp(self, end: int) -> OffsetAt | None:
@@ -331,19 +339,22 @@ class BucketLog:
         return await self._retry_on_new_manifest(lambda: self._max_timestamp(end))
 
     async def _max_timestamp(self, end: int) -> OffsetAt | None:
+        """Search the parts with the highest timestamps first, so that the others usually need not be read."""
         floor = self._readable_from
         best: OffsetAt | None = None
-        parts = [part for part in self.manifest.parts if part.end_offset > floor and part.start_offset < end]
-        for part in sorted(parts, key=lambda part: (-part.max_timestamp, part.start_offset)):
-            if part.max_timestamp < 0 or (best is not None and not _may_be_later(part, best)):
-                break
+        parts = [part for part in self.manifest.parts if _overlaps(part, floor, end)]
+        parts.sort(key=lambda part: (-part.max_timestamp, part.start_offset))
+        for part in parts:
+            if part.max_timestamp < 0 or not _beats(part.max_timestamp, part.start_offset, best):
+                break  # the remaining parts sort after this one, so they cannot have a better record either
             for entry in await self.entries_of(part):
-                if entry.end_offset > floor and entry.start_offset < end and _may_be_later(entry, best):
-                    found = await self._latest(entry, floor, end)
-                    if found is not None and (
-                        best is None or (-found.timestamp, found.offset) < (-best.timestamp, best.offset)
-                    ):
-                        best = found
+                if not _overlaps(entry, floor, end) or not _beats(
+                    entry.max_timestamp, entry.start_offset, best
+                ):
+                    continue
+                latest = await self._latest(entry, floor, end)
+                if latest is not None and _beats(latest.timestamp, latest.offset, best):
+                    best = latest
         return best
 
     async def batches_of(self, entry: Entry) -> AsyncGenerator[tuple[BatchHeader, memoryview]]:
@@ -368,34 +379,43 @@ class BucketLog:
         """Return the entry's first record at or after offset `floor` whose timestamp is at least `timestamp`."""
         floor = max(floor, entry.start_offset)
         with self._errors(entry.end_offset - 1):
-            position = await self._position_of(entry, max(floor, await self._older_until(entry, timestamp)))
+            older_until = await self._older_until(entry, timestamp)
+            position = await self._position_of(entry, max(floor, older_until))
             async for header, batch in self._batches(entry, position):
-                if header.max_timestamp >= timestamp and header.last_offset >= floor:
-                    with _decode_errors(entry, header):
-                        found = await first_record(header, partial(_identity, batch), timestamp, floor)
-                    if found is not None:
-                        return OffsetAt(*found, header.leader_epoch)
+                if header.max_timestamp < timestamp or header.last_offset < floor:
+                    continue
+                with _decode_errors(entry, header):
+                    record = await first_record(header, partial(_identity, batch), timestamp, floor)
+                if record is not None:
+                    return OffsetAt(*record, header.leader_epoch)
         return None
 
     async def _position_of(self, entry: Entry, offset: int) -> int:
         """Return the position of a batch at or before the one that holds `offset`. A wrong index entry is ignored."""
         segment, reader = self._ref(entry), self._reader.segments
-        indexed = (await reader.tail(segment)).offset_entry(offset)
-        if indexed is None or not _is_indexed_batch(
-            await reader.read(segment, indexed[1], HEADER_SIZE), indexed[0]
-        ):
+        tail = await reader.tail(segment)
+        index_entry = tail.offset_entry(offset)
+        if index_entry is None:
             return 0
-        return indexed[1]
+        last_offset, position = index_entry
+        header_data = await reader.read(segment, position, HEADER_SIZE)
+        return position if _is_indexed_batch(header_data, last_offset) else 0
 
     async def _older_until(self, entry: Entry, timestamp: int) -> int:
         """Return an offset below which all records are older than `timestamp`. A wrong index entry is ignored."""
-        indexed = (await self._reader.segments.tail(self._ref(entry))).time_entry(timestamp)
-        if indexed is not None:
-            position = await self._position_of(entry, indexed[1])
-            async with contextlib.aclosing(self._batches(entry, position)) as batches:
-                async for header, _ in batches:
-                    if header.last_offset >= indexed[1]:
-                        return indexed[1] if (header.max_timestamp, header.last_offset) == indexed else 0
+        tail = await self._reader.segments.tail(self._ref(entry))
+        index_entry = tail.time_entry(timestamp)
+        if index_entry is None:
+            return 0
+        indexed_timestamp, indexed_offset = index_entry
+        position = await self._position_of(entry, indexed_offset)
+        async with contextlib.aclosing(self._batches(entry, position)) as batches:
+            async for header, _ in batches:
+                if header.last_offset >= indexed_offset:
+                    is_correct = (
+                        header.last_offset == indexed_offset and header.max_timestamp == indexed_timestamp
+                    )
+                    return indexed_offset if is_correct else 0
         return 0
 
     async def _latest(self, entry: Entry, floor: int, end: int) -> OffsetAt | None:
@@ -403,45 +423,58 @@ class BucketLog:
         floor = max(floor, entry.start_offset)
         best: OffsetAt | None = None
         with self._errors(entry.end_offset - 1):
-            async for header, batch in self._batches(entry, await self._position_of(entry, floor)):
+            position = await self._position_of(entry, floor)
+            async for header, batch in self._batches(entry, position):
                 if header.base_offset >= end:
                     break
-                if header.max_timestamp <= (best.timestamp if best is not None else -1):
+                best_timestamp = best.timestamp if best is not None else NO_TIMESTAMP
+                if header.max_timestamp <= best_timestamp:
                     continue
                 with _decode_errors(entry, header):
-                    found = await latest_record(header, partial(_identity, batch), floor, end)
-                if found is not None and found[0] > (best.timestamp if best is not None else -1):
-                    best = OffsetAt(*found, header.leader_epoch)
+                    record = await latest_record(header, partial(_identity, batch), floor, end)
+                if record is not None:
+                    latest = OffsetAt(*record, header.leader_epoch)
+                    if latest.timestamp > best_timestamp:
+                        best = latest
                 if best is not None and best.timestamp >= entry.max_timestamp:
-                    break
+                    break  # no record of the object has a higher timestamp
         return best
 
     async def _batches(self, entry: Entry, position: int) -> AsyncGenerator[tuple[BatchHeader, memoryview]]:
         """Yield the batches of an object from a position on."""
         segment = self._ref(entry)
-        wanted = _SCANNED_BYTES
+        wanted_bytes = _SCANNED_BYTES
         while position < entry.log_bytes:
-            data = memoryview(await self._reader.segments.read(segment, position, wanted))
-            at, needed = 0, HEADER_SIZE
+            data = memoryview(await self._reader.segments.read(segment, position, wanted_bytes))
+            # `at` is the start of the next batch in `data`. That batch needs its header, and then its full size.
+            at, needed_bytes = 0, HEADER_SIZE
             while at + HEADER_SIZE <= len(data):
                 header = _header(segment.key, position + at, data, at)
-                needed = header.size
-                if at + needed > len(data):
+                if at + header.size > len(data):
+                    needed_bytes = header.size
                     break
-                yield header, data[at : at + needed]
-                at, needed = at + needed, HEADER_SIZE
-            if position + at < entry.log_bytes < position + at + needed:
+                yield header, data[at : at + header.size]
+                at += header.size
+            next_position = position + at
+            if next_position < entry.log_bytes and next_position + needed_bytes > entry.log_bytes:
                 raise RemoteCorrupt(f"{segment.key} ends within a batch")
-            self._reader.segments.advance(segment, position, position + at)
-            position += at
-            wanted = max(_SCANNED_BYTES, needed)
+            self._reader.segments.advance(segment, position, next_position)
+            position = next_position
+            wanted_bytes = max(_SCANNED_BYTES, needed_bytes)
             await asyncio.sleep(0)  # a cached read does not yield
 
 
-def _may_be_later(part: Entry | PageRef, best: OffsetAt | None) -> bool:
+def _overlaps(part: Entry | PageRef, start: int, end: int) -> bool:
+    return part.end_offset > start and part.start_offset < end
+
+
+def _beats(timestamp: int, offset: int, best: OffsetAt | None) -> bool:
+    """Whether a record has a higher timestamp than `best`, or the same timestamp at a lower offset."""
     if best is None:
         return True
-    return (-part.max_timestamp, part.start_offset) < (-best.timestamp, best.offset)
+    if timestamp != best.timestamp:
+        return timestamp > best.timestamp
+    return offset < best.offset
 
 
 def _is_indexed_batch(data: bytes | memoryview, last_offset: int) -> bool:
@@ -474,9 +507,12 @@ class _Cut(NamedTuple):
 
 
 def _cut(key: str, position: int, data: memoryview, offset: int, max_bytes: int) -> _Cut:
-    """Find the complete batches in `data`, starting with the one that holds `offset`."""
+    """Find the complete batches in `data`, starting with the one that holds `offset`.
+
+    The first batch may exceed `max_bytes`. `key` and `position` locate `data` in the bucket, for error messages.
+    """
     next_offset = offset
-    start = end = -1
+    start = end = -1  # until the first wanted batch is reached
     at = 0
     while at + HEADER_SIZE <= len(data):
         header = _header(key, position + at, data, at)
@@ -485,7 +521,7 @@ def _cut(key: str, position: int, data: memoryview, offset: int, max_bytes: int)
             if start < 0:
                 start = end = at
             if after > len(data):
-                return _Cut(start, end, next_offset, header.size)
+                return _Cut(start, end, next_offset, header.size)  # this batch is incomplete
             if after - start > max_bytes and end > start:
                 break
             end, next_offset = after, header.next_offset
@@ -493,7 +529,9 @@ def _cut(key: str, position: int, data: memoryview, offset: int, max_bytes: int)
             # Skip a large batch that precedes the requested one.
             return _Cut(after, after, offset, HEADER_SIZE)
         at = after
-    return _Cut(start, end, next_offset, 0) if start >= 0 else _Cut(at, at, offset, HEADER_SIZE)
+    if start < 0:
+        return _Cut(at, at, offset, HEADER_SIZE)  # all batches in `data` precede `offset`
+    return _Cut(start, end, next_offset, 0)
 
 
 def _identity(batch: memoryview) -> memoryview:
@@ -507,57 +545,3 @@ def _decode_errors(entry: Entry, header: BatchHeader) -> Iterator[None]:
         yield
     except DecodeError as error:
         raise RemoteCorrupt(f"{entry.name}: the batch at offset {header.base_offset}: {error}") from error
-
-
-class BucketCache(Generic[V]):
-    """An LRU cache with one load per key. Callers must limit the number of concurrent loads."""
-
-    def __init__(self, max_bytes: int) -> None:
-        self._max_bytes = max_bytes
-        self._entries: OrderedDict[str, tuple[V, int]] = OrderedDict()
-        self._loading: dict[str, asyncio.Future[V]] = {}
-        self.cached_bytes = 0
-        self.hits = 0
-
-    async def get(self, key: str, load: Callable[[], Awaitable[tuple[V, int]]]) -> V:
-        """Return the cached value, or call `load` for the value and its size. Errors from `load` propagate."""
-        while True:
-            entry = self._entries.get(key)
-            if entry is not None:
-                self._entries.move_to_end(key)
-                self.hits += 1
-                return entry[0]
-            loading = self._loading.get(key)
-            if loading is None:
-                return await self._load(key, load)
-            try:
-                return await asyncio.shield(loading)
-            except asyncio.CancelledError:
-                if not loading.cancelled():
-                    raise
-                # The loading task was cancelled but this one was not, so retry the load here.
-
-    async def _load(self, key: str, load: Callable[[], Awaitable[tuple[V, int]]]) -> V:
-        future: asyncio.Future[V] = asyncio.get_running_loop().create_future()
-        self._loading[key] = future
-        try:
-            value, size = await load()
-        except asyncio.CancelledError:
-            future.cancel()
-            raise
-        except Exception as error:
-            future.set_exception(error)
-            future.exception()  # mark it as retrieved, in case there is no other waiter
-            raise
-        else:
-            future.set_result(value)
-            self._insert(key, value, size)
-            return value
-        finally:
-            del self._loading[key]
-
-    def _insert(self, key: str, value: V, size: int) -> None:
-        self._entries[key] = value, size
-        self.cached_bytes += size
-        while self.cached_bytes > self._max_bytes and len(self._entries) > 1:
-            self.cached_bytes -= self._entries.popitem(last=False)[1][1]

@@ -123,6 +123,7 @@ class ClusterRecorder:
         self._changed = asyncio.Event()
         self._write_lock = asyncio.Lock()
         self._sequence = itertools.count(1)
+        # The epoch for which `stored` was loaded, and when the record must be written even if it is unchanged.
         self._epoch: int | None = None
         self._refresh_at = 0.0
         # The name of the last record that this broker stored, and when to retry the deletion of the older ones.
@@ -133,6 +134,7 @@ class ClusterRecorder:
         self._damage = ""
         # When each vanished AccessRules object, or the Secret of the credentials, was first missed.
         self._absent_since: dict[str, float] = {}
+        # The names of the topics that Kafka clients created, as of the last list of Topics.
         self._client_topics: set[str] = set()
         # The users that a restore could not give a password. They stay in the record until they get one.
         self._without_password: set[str] = set()
@@ -174,36 +176,38 @@ class ClusterRecorder:
             stop_listening()
 
     def _idle_s(self) -> float | None:
+        """Return the time until the next work that no change of the view announces, or None if there is no such work."""
         if self.epoch is None:
             return None
-        due_at = min([self._refresh_at, *(since + ABSENCE_S for since in self._absent_since.values())])
+        due_times = [self._refresh_at]
+        due_times.extend(since + ABSENCE_S for since in self._absent_since.values())
         if self._collect_at is not None:
-            due_at = min(due_at, self._collect_at)
+            due_times.append(self._collect_at)
         if self._topics_due_at is not None:
-            due_at = min(due_at, self._topics_due_at)
+            due_times.append(self._topics_due_at)
         if flush_of(self._view.state).phase in _UNFINISHED:
-            due_at = min(due_at, self._clock.monotonic() + BLOCKED_FLUSH_INTERVAL_S)
-        return max(due_at - self._clock.monotonic(), SETTLE_S)
+            due_times.append(self._clock.monotonic() + BLOCKED_FLUSH_INTERVAL_S)
+        return max(min(due_times) - self._clock.monotonic(), SETTLE_S)
 
     def _on_change(self, change: Change) -> None:
-        if change.kind == PARTITION_SET:
-            new = change.new
-            is_relevant = isinstance(new, PartitionSet) and new.topic_name == CONSUMER_OFFSETS
-            if change.old is None and self._topics_due_at is None:
-                self._topics_due_at, is_relevant = self._clock.monotonic() + TOPICS_INTERVAL_S, True
-        else:
-            is_relevant = change.kind != LEASE and change.substantial
-        if is_relevant:
+        if change.kind != PARTITION_SET:
+            if change.kind != LEASE and change.substantial:
+                self._changed.set()
+            return
+        if change.old is None and self._topics_due_at is None:
+            # A Kafka client may have created this topic.
+            self._topics_due_at = self._clock.monotonic() + TOPICS_INTERVAL_S
             self._changed.set()
+        if isinstance(change.new, PartitionSet) and change.new.topic_name == CONSUMER_OFFSETS:
+            self._changed.set()  # this broker may have become the writer
 
     @property
     def epoch(self) -> int | None:
         """The epoch of this broker's records, or None if another broker is responsible for them."""
         state = self._view.partition(CONSUMER_OFFSETS, 0)
-        if state is None or (state.leader, state.leader_incarnation) != (
-            self._config.broker_id,
-            self._incarnation,
-        ):
+        if state is None:
+            return None
+        if state.leader != self._config.broker_id or state.leader_incarnation != self._incarnation:
             return None
         return state.leader_epoch + 1
 
@@ -224,27 +228,36 @@ class ClusterRecorder:
             if cluster is None:
                 raise Unavailable(f"there is no Cluster {self._config.cluster_name}")
             if epoch != self._epoch:
-                self.stored = await self._load()
-                self._epoch, self._refresh_at, self._absent_since = epoch, 0.0, {}
-                self._topics_due_at = 0.0
-                self._without_password = _users_without_password(self.stored)
+                await self._begin_epoch(epoch)
             wanted = await self._build_record(cluster)
-            if self._clock.monotonic() < self._refresh_at and _is_unchanged(wanted, self.stored):
-                if self._collect_at is not None and self._clock.monotonic() >= self._collect_at:
-                    await self._collect()
-                return True
-            # A write with an unknown outcome may land, so the next attempt writes even if the change was undone.
-            self._refresh_at = 0.0
-            name = RecordName(epoch, next(self._sequence))
-            await put_verified(self._bucket, name.key(self._cluster_id), (encode_record(wanted),))
-            if self._last_change is None or not _is_unchanged(wanted, self.stored):
-                self._last_change = name
-            self.stored = wanted
-            self._name = name
-            self._note_repair()
-            await self._collect()
-            self._refresh_at = self._clock.monotonic() + REFRESH_INTERVAL_MS / 1000
+            is_refresh_due = self._clock.monotonic() >= self._refresh_at
+            if is_refresh_due or not _is_unchanged(wanted, self.stored):
+                await self._write(wanted, epoch)
+            elif self._collect_at is not None and self._clock.monotonic() >= self._collect_at:
+                await self._collect()
             return True
+
+    async def _begin_epoch(self, epoch: int) -> None:
+        """Load the newest record, and make a write and a list of the Topics due at once."""
+        self.stored = await self._load()
+        self._epoch = epoch
+        self._refresh_at = 0.0
+        self._topics_due_at = 0.0
+        self._absent_since = {}
+        self._without_password = _users_without_password(self.stored)
+
+    async def _write(self, record: ClusterRecord, epoch: int) -> None:
+        # A write with an unknown outcome may land, so the next attempt writes even if the change was undone.
+        self._refresh_at = 0.0
+        name = RecordName(epoch, next(self._sequence))
+        await put_verified(self._bucket, name.key(self._cluster_id), (encode_record(record),))
+        if self._last_change is None or not _is_unchanged(record, self.stored):
+            self._last_change = name
+        self.stored = record
+        self._name = name
+        self._note_repair()
+        await self._collect()
+        self._refresh_at = self._clock.monotonic() + REFRESH_INTERVAL_MS / 1000
 
     async def _collect(self) -> None:
         """Delete the older records. A failure is retried later, and does not affect the record that is stored."""
@@ -267,12 +280,15 @@ class ClusterRecorder:
     async def verify(self) -> None:
         """Have the record written again if it is missing or damaged. Raises ObjectStoreError."""
         name = self._name
-        if name is not None and name.epoch == self.epoch:
-            problem = await problem_of(self._bucket, name.key(self._cluster_id))
-            if problem and name == self._name:
-                logger.error("%s; writing it again", problem)
-                self._damage, self._refresh_at = problem, 0.0
-                self._changed.set()
+        if name is None or name.epoch != self.epoch:
+            return
+        problem = await problem_of(self._bucket, name.key(self._cluster_id))
+        # A record that was replaced during the read may have been deleted legitimately.
+        if problem and name == self._name:
+            logger.error("%s; writing it again", problem)
+            self._damage = problem
+            self._refresh_at = 0.0
+            self._changed.set()
 
     def _note_repair(self) -> None:
         topic = self._view.topic_by_name(CONSUMER_OFFSETS)
@@ -292,8 +308,13 @@ class ClusterRecorder:
     async def _build_record(self, cluster: Cluster) -> ClusterRecord:
         """Return the record to store. The lineage and the last completed flush carry over from the last one."""
         assigned = await self._read_duties()
-        contents, state = await self._contents(cluster), self._view.state
+        contents = await self._contents(cluster)
+        state = self._view.state
         former = self.stored or ClusterRecord(self._cluster_id, "", "", 0)
+        deleted_at_ms = None
+        if is_being_purged(cluster):
+            deleted_at_ms = former.deleted_at_ms or self._clock.now_ms()
+        next_producer_id_block = state.next_producer_id_block if state else 0
         return replace(
             former,
             namespace=cluster.meta.namespace,
@@ -302,12 +323,8 @@ class ClusterRecorder:
             contents=contents,
             flush=_finished_flush(flush_of(state)) or former.flush,
             blocked_flush=self._blocked_flush(assigned) if assigned is not None else None,
-            deleted_at_ms=(former.deleted_at_ms or self._clock.now_ms())
-            if is_being_purged(cluster)
-            else None,
-            next_producer_id_block=max(
-                former.next_producer_id_block, state.next_producer_id_block if state else 0
-            ),
+            deleted_at_ms=deleted_at_ms,
+            next_producer_id_block=max(former.next_producer_id_block, next_producer_id_block),
         )
 
     async def _read_duties(self) -> Mapping[int, Duties] | None:
@@ -322,8 +339,8 @@ class ClusterRecorder:
         view, flush = self._view, flush_of(self._view.state)
         if flush.phase not in _UNFINISHED or view.format_version < FORMAT_6:
             return None
-        found = flush_problems(flush, view.leases, assigned)
-        return BlockedFlush(flush.requested_at_ms, tuple(found)) if found else None
+        problems = flush_problems(flush, view.leases, assigned)
+        return BlockedFlush(flush.requested_at_ms, tuple(problems)) if problems else None
 
     async def _contents(self, cluster: Cluster) -> Contents:
         """Collect the ACLs, quotas, users and topics that clients created, and the broker and group configurations.
@@ -344,39 +361,49 @@ class ClusterRecorder:
             if source.managed_by in (CREATED_BY_KAFKA_ADMIN, CLIENT_QUOTAS_MANAGER)
         }
         rules |= {source.name: source.spec_object() for source in _declarations_to_restore(view)}
-        entries = {
-            key: entry for key, entry in entries_of(secret).items() if key.startswith(CLIENT_KEY_PREFIX)
+
+        all_entries = entries_of(secret)
+        client_entries = {
+            key: entry for key, entry in all_entries.items() if key.startswith(CLIENT_KEY_PREFIX)
         }
-        self._without_password -= {entry.name for entry in entries_of(secret).values()}
-        users = tuple(sorted({entry.name for entry in entries.values()} | self._without_password))
-        credentials = {key: secret[key] for key in entries}
-        # A topic stays listed while it exists, even without its Topic object.
-        names = self._client_topics | {
-            name for name in former.client_topics if state is None or name in view.topics
-        }
+        self._without_password -= {entry.name for entry in all_entries.values()}
+        client_users = {entry.name for entry in client_entries.values()}
+        users = tuple(sorted(client_users | self._without_password))
+        credentials = {key: secret[key] for key in client_entries}
+
+        # Vanished objects keep their former contents for a while, because the namespace may be being deleted.
         vanished = former.access_rules.keys() - rules.keys()
-        if not secret and not self._without_password.issuperset(former.users):
+        had_passwords = not self._without_password.issuperset(former.users)
+        if had_passwords and not secret:
             vanished.add(_CREDENTIALS)
         kept = self._keep_absent(vanished)
         rules |= {name: former.access_rules[name] for name in kept - {_CREDENTIALS}}
         if _CREDENTIALS in kept:
             users, credentials = former.users, dict(former.credentials)
-        opted_in = (cluster.spec.get("tiering") or {}).get("scramCredentials") == "Include"
+
+        # A topic stays listed while it exists, even without its Topic object.
+        surviving_topics = {name for name in former.client_topics if state is None or name in view.topics}
+        tiering_spec = cluster.spec.get("tiering") or {}
+        includes_credentials = tiering_spec.get("scramCredentials") == "Include"
         return Contents(
             authorization=cluster.authorization is not None or self._config.authorization is not None,
             access_rules=rules,
             users=users,
-            credentials=credentials if opted_in else {},
-            client_topics=tuple(sorted(names)),
+            credentials=credentials if includes_credentials else {},
+            client_topics=tuple(sorted(self._client_topics | surviving_topics)),
             broker_defaults=state.broker_configs.get(ALL_BROKERS, {}) if state else former.broker_defaults,
             group_configs=state.group_configs if state else former.group_configs,
         )
 
     async def _list_client_topics(self, cluster: Cluster) -> None:
         """List the Topics if a topic was created, and if the interval has passed or a flush is waiting."""
-        due_at, is_flushing = self._topics_due_at, flush_of(self._view.state).phase == FlushPhase.RECORDING
-        if due_at is None or (self._clock.monotonic() < due_at and not is_flushing):
+        due_at = self._topics_due_at
+        if due_at is None:
             return
+        is_flush_waiting = flush_of(self._view.state).phase == FlushPhase.RECORDING
+        if self._clock.monotonic() < due_at and not is_flush_waiting:
+            return
+        # Reset this before the request, so that a topic that is created meanwhile schedules another list.
         self._topics_due_at = None
         try:
             objects, _ = await self._store.list(TOPIC, (LABEL_CREATED_BY, CREATED_BY_KAFKA_ADMIN))
@@ -418,9 +445,8 @@ def _users_without_password(record: ClusterRecord | None) -> set[str]:
     """Return the users of a restored cluster whose passwords its record does not have."""
     if record is None or record.lineage is None or record.contents is None:
         return set()
-    return set(record.contents.users) - {
-        entry.name for entry in entries_of(record.contents.credentials).values()
-    }
+    with_password = {entry.name for entry in entries_of(record.contents.credentials).values()}
+    return set(record.contents.users) - with_password
 
 
 def _finished_flush(flush: FlushState) -> Flush | None:
@@ -434,6 +460,9 @@ def _finished_flush(flush: FlushState) -> Flush | None:
 
 def _is_unchanged(wanted: ClusterRecord, stored: ClusterRecord | None) -> bool:
     """Whether the records differ only in the fields that wait for the next refresh."""
-    return stored is not None and stored == replace(
+    if stored is None:
+        return False
+    without_refresh = replace(
         wanted, written_at_ms=stored.written_at_ms, next_producer_id_block=stored.next_producer_id_block
     )
+    return stored == without_refresh

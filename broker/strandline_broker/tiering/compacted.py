@@ -45,9 +45,11 @@ def rewrite_start(log: Log, manifest: Manifest, now_ms: int) -> int | None:
         return bytes_from(log, start) - not_uploaded
 
     if is_refresh_due(log, manifest, now_ms):
-        stored = sum(part.size for part in manifest.parts if part.end_offset > starts[0])
-        if stored > local_bytes(starts[0]):
-            return starts[0]
+        earliest_start = starts[0]
+        stored_bytes = sum(part.size for part in manifest.parts if part.end_offset > earliest_start)
+        # A larger copy in the bucket still has records that the cleaner has removed.
+        if stored_bytes > local_bytes(earliest_start):
+            return earliest_start
     return worthwhile_rewrite(manifest, starts, local_bytes)
 
 
@@ -57,13 +59,16 @@ def expired_below(log: Log, high_watermark: int, now_ms: int) -> int:
     The bucket's copy does not count, because it also holds records that the cleaner has removed.
     """
     config = log.config
-    excess = log.size_bytes - config.retention_bytes if config.retention_bytes >= 0 else -1
+    # Without `retention.bytes`, the excess is negative, so that not even an empty segment fits into it.
+    excess_bytes = log.size_bytes - config.retention_bytes if config.retention_bytes >= 0 else -1
     ends = [*(segment.base_offset for segment in log.segments[1:]), log.end_offset]
     log_start = log.start_offset
     for segment, end in zip(log.segments, ends, strict=True):
+        is_deleted = end <= log_start
         is_old = config.retention_ms >= 0 and is_older(segment, now_ms - config.retention_ms)
-        if end > high_watermark or not (end <= log_start or is_old or excess >= segment.size):
+        is_excess = excess_bytes >= segment.size
+        if end > high_watermark or not (is_deleted or is_old or is_excess):
             break
-        excess -= segment.size
+        excess_bytes -= segment.size
         log_start = max(log_start, end)
     return log_start

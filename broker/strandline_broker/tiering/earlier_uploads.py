@@ -100,9 +100,11 @@ class UploadSearch:
                     self._partition,
                     self._bucket.last_failure or "no response",
                 )
-            if not (listing.done() and listing.result()):
+            is_known_tiered = listing.done() and listing.result()
+            if not is_known_tiered:
                 await self._serve()
-            if await listing and self._is_needed:
+            has_manifest = await listing
+            if has_manifest and self._is_needed:
                 logger.warning("%r: comparing the log with its earlier uploads", self._partition)
                 self._partition.start_tiering()
                 self._on_found()
@@ -112,11 +114,12 @@ class UploadSearch:
             listing.cancel()
 
     async def _serve(self) -> None:
-        """End the recovery with the local log, as a leader without a bucket does when it is elected."""
+        """End the adoption with the local log, as a leader without a bucket does when it is elected."""
         partition = self._partition
         if self._is_needed:
             prepare_adoption(partition.log)
             await partition.log.changes.wait()
+        # The leadership may have ended during the wait.
         if self._is_needed:
             adopt_incomplete_log(partition.log, partition.leader_epoch)
             partition.recovered()

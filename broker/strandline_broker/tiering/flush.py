@@ -1,8 +1,16 @@
 """Moves a flush through its phases, and confirms the deletion mark of a deleted Cluster (design 7.6).
 
-Any broker starts a flush. Every leader flushes its partitions and reports in its Lease. The writer of the cluster record
-ends each phase when the reports cover all partitions. All state is in the cluster store and changes by compare-and-swap,
-so a flush needs no operator and survives the restart of any broker.
+A *flush* brings all records, group offsets and the access state into the bucket. Its phases are:
+
+| phase     | what happens |
+|-----------|--------------|
+| UPLOADING | Every leader uploads its partitions, and reports a digest of their contents in its Lease. |
+| VERIFYING | The leaders report again. The flush is *quiescent* if no client has written in between. |
+| RECORDING | The *writer* of the cluster record stores a restore point and the record. |
+| COMPLETE  | After a quiescent flush, the brokers watch for the first later write, and record that there was one. |
+
+Any broker starts a flush. The writer ends each phase when the reports cover all partitions. All state is in the cluster
+store and changes by compare-and-swap, so a flush needs no operator and survives the restart of any broker.
 """
 
 from __future__ import annotations
@@ -100,12 +108,14 @@ class FlushService:
         self._clock = clock
         self._rng = rng
         self._progress: FlushProgress | None = None
-        # The flush id and phase for which the view last caught up with the store, when, and whether by a list.
-        self._current_for = ("", "")
-        self._current_at = 0.0
+        # The flush id and phase for which the view last caught up with the store, when it did, and whether by a list.
+        self._caught_up_flush_id = ""
+        self._caught_up_phase = ""
+        self._caught_up_at = 0.0
         self._has_listed = False
         self._duties = DutyTable(view, lease_keeper.lease.broker_id)
         self._reported_at = float("-inf")
+        # The UID of the deleted Cluster whose deletion mark this broker has confirmed.
         self._marked_uid = ""
         # The id of the last flush after whose uploads this broker updated its inventory.
         self._inventoried_flush = ""
@@ -120,7 +130,9 @@ class FlushService:
     def _end_progress(self) -> None:
         if self._progress is not None:
             self._progress.close()
-        self._progress, self._current_for = None, ("", "")
+        self._progress = None
+        self._caught_up_flush_id = ""
+        self._caught_up_phase = ""
 
     async def _serve(self) -> None:
         while True:
@@ -138,10 +150,10 @@ class FlushService:
         cluster, flush = self._view.cluster, flush_of(self._view.state)
         if cluster is not None and is_being_purged(cluster):
             return cluster.uid != self._marked_uid
-        if request_of(cluster) not in ("", flush.request) or self._progress is not None:
+        if _is_new_request(request_of(cluster), flush) or self._progress is not None:
             return True
         if flush.phase == FlushPhase.COMPLETE:
-            return flush.quiescent and not flush.written_after
+            return _awaits_later_write(flush)
         return bool(flush.id)
 
     async def _poll(self) -> float:
@@ -149,11 +161,11 @@ class FlushService:
         cluster, flush = self._view.cluster, flush_of(self._view.state)
         if cluster is not None and is_being_purged(cluster):
             await self._confirm_mark(cluster)
-        elif request_of(cluster) not in ("", flush.request):
+        elif _is_new_request(request_of(cluster), flush):
             await self._begin()
         elif flush.phase in (FlushPhase.UPLOADING, FlushPhase.VERIFYING):
             await self._flush_partitions(flush)
-            if self._clock.monotonic() > self._current_at + SLOW_AFTER_S:
+            if self._clock.monotonic() > self._caught_up_at + SLOW_AFTER_S:
                 return SLOW_POLL_INTERVAL_S
         elif flush.phase == FlushPhase.RECORDING:
             await self._record(flush)
@@ -174,19 +186,18 @@ class FlushService:
             logger.warning("cannot report that clients wrote after the last flush: %r", error)
 
     async def _report_later_write(self, flush: FlushState) -> None:
-        is_final = flush.phase == FlushPhase.COMPLETE and flush.quiescent and not flush.written_after
-        if is_final and has_unflushed_writes(self._tiering, self._keeper):
+        if _awaits_later_write(flush) and has_unflushed_writes(self._tiering, self._keeper):
             await self._replace(flush, flush._replace(written_after=True))
 
     async def _begin(self) -> None:
         """Start a flush. It supersedes an unfinished one, whose data it includes."""
         # The view may be stale. Reading the request after the state ensures that no older request replaces a newer one.
         name = self._view.cluster_name
-        former = flush_of(
-            ClusterState.from_object(await self._store.get(CLUSTER_STATE, cluster_state_name(name)))
-        )
-        request = request_of(Cluster.from_object(await self._store.get(CLUSTER, name)))
-        if request in ("", former.request):
+        state_object = await self._store.get(CLUSTER_STATE, cluster_state_name(name))
+        former = flush_of(ClusterState.from_object(state_object))
+        cluster_object = await self._store.get(CLUSTER, name)
+        request = request_of(Cluster.from_object(cluster_object))
+        if not _is_new_request(request, former):
             return
         opted_out = opted_out_topics(self._view.partition_sets())
         flush = FlushState(
@@ -201,15 +212,20 @@ class FlushService:
 
     async def _flush_partitions(self, flush: FlushState) -> None:
         """Advance and report this broker's partitions. The writer of the cluster record also tries to end the phase."""
-        if self._progress is None or self._current_for[0] != flush.id:
+        if self._progress is None or self._caught_up_flush_id != flush.id:
             self._end_progress()
             self._progress = FlushProgress(self._replicas, self._tiering, self._keeper, self._clock)
         is_writer = self._keeper.record.epoch is not None
-        if self._current_for != (flush.id, flush.phase) or (is_writer and not self._has_listed):
+        is_new_phase = self._caught_up_flush_id != flush.id or self._caught_up_phase != flush.phase
+        if is_new_phase or (is_writer and not self._has_listed):
             self._has_listed = await self._catch_up(is_writer=is_writer)
-            self._current_for, self._current_at = (flush.id, flush.phase), self._clock.monotonic()
-        own = (await self._duties.read()).get(self._lease_keeper.lease.broker_id, Duties())
-        report = self._with_lost_partitions(await self._progress.advance(flush, own))
+            self._caught_up_flush_id = flush.id
+            self._caught_up_phase = flush.phase
+            self._caught_up_at = self._clock.monotonic()
+        duties_by_leader = await self._duties.read()
+        own_duties = duties_by_leader.get(self._lease_keeper.lease.broker_id, Duties())
+        report = await self._progress.advance(flush, own_duties)
+        report = self._with_lost_partitions(report)
         if not report.pending and self._inventoried_flush != flush.id:
             await self._update_inventory(verify=True)
             self._inventoried_flush = flush.id
@@ -245,7 +261,8 @@ class FlushService:
         lists by all of them would take minutes.
         """
         if not is_writer:
-            if await self._view.probe.catch_up():
+            is_current = await self._view.probe.catch_up()
+            if is_current:
                 return False
             await self._view.wait_for_turn_to_list()
         await self._refresh(PARTITION_SET)
@@ -253,16 +270,20 @@ class FlushService:
 
     async def _report(self, report: FlushReport) -> None:
         former, now = report_of(self._lease_keeper.lease), self._clock.monotonic()
-        if report == former or (report.pending and now < self._reported_at + PROGRESS_INTERVAL_S):
+        if report == former:
+            return
+        if report.pending and now < self._reported_at + PROGRESS_INTERVAL_S:
             return
         self._reported_at = now
         await self._lease_keeper.update(flush=to_annotation(report))
 
     async def _end_phase(self, flush: FlushState) -> None:
         """Start the next phase if every leader has reported that its partitions are flushed."""
-        # The view may change while the duties are read, and they are those of this moment.
+        # Compute this before the await, so that it describes the same view as the duties.
         skipped = skipped_deleted_topics(self._view.partition_sets(), self._view.purged_ids)
-        reports = finished_reports(flush, self._view.leases, await self._keeper.record.duties.read())
+        leases = self._view.leases
+        duties_by_leader = await self._keeper.record.duties.read()
+        reports = finished_reports(flush, leases, duties_by_leader)
         if reports is None:
             return
         contents = format_digest(combine(int(report.contents, 16) for report in reports))
@@ -287,7 +308,9 @@ class FlushService:
         epoch = recorder.epoch
         if epoch is None:
             return
-        if (blocker := self._points.flush_problem(flush.id)) is not None:
+        blocker = self._points.flush_problem(flush.id)
+        if blocker is not None:
+            # The flush waits for its point. The text is empty while the attempts have not failed repeatedly.
             if blocker:
                 await self._report_problem(flush, f"no restore point can be taken: {blocker}")
             return
@@ -312,7 +335,8 @@ class FlushService:
     async def _confirm_mark(self, cluster: Cluster) -> None:
         """Write the deletion mark and confirm it on ClusterState. The operator then removes the brokers."""
         recorder = self._keeper.record
-        if await recorder.record() and recorder.stored and recorder.stored.deleted_at_ms is not None:
+        is_writer = await recorder.record()
+        if is_writer and recorder.stored and recorder.stored.deleted_at_ms is not None:
             await annotate_state(self._store, cluster.name, ANNOTATION_DELETION_MARKED, cluster.uid)
             self._marked_uid = cluster.uid
 
@@ -337,3 +361,13 @@ class FlushService:
             )
             if (flush.id, flush.phase) != (former.id, former.phase):
                 logger.info("flush %r: %s", flush.request, flush.phase)
+
+
+def _is_new_request(request: str, flush: FlushState) -> bool:
+    """Whether the Cluster has a flush request that the last flush did not serve."""
+    return bool(request) and request != flush.request
+
+
+def _awaits_later_write(flush: FlushState) -> bool:
+    """Whether a complete flush still claims that the bucket has everything, which the next write must revoke."""
+    return flush.phase == FlushPhase.COMPLETE and flush.quiescent and not flush.written_after

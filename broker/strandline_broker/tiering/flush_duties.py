@@ -1,7 +1,7 @@
 """Derives the partitions of a flush from the view, in short steps of the event loop (design 4.2).
 
-A flush reads the result several times per second, while the Leases in the view change just as often. The table therefore
-reads a slice again only if the slice has changed.
+A *duty* is a partition that its leader must flush. A flush reads the duties several times per second, while the Leases in
+the view change just as often. The table therefore reads a slice again only if the slice has changed.
 """
 
 from __future__ import annotations
@@ -34,16 +34,21 @@ class DutyTable:
 
     async def read(self) -> Mapping[int, Duties]:
         """Return the duties by leader, as of the start of this call."""
-        purged, own, known = self._view.purged_ids, self._broker_id, self._slices
-        parts = {
+        purged_ids, broker_id = self._view.purged_ids, self._broker_id
+        current = {
             part.name: part
             for part in self._view.partition_sets()
-            if part.topic_id not in purged and (own is None or may_list(part, own))
+            if part.topic_id not in purged_ids and (broker_id is None or may_list(part, broker_id))
         }
-        slices = {name: entry for name, entry in known.items() if parts.get(name) is entry[0]}
-        if len(slices) == len(known) == len(parts):
+        # Slices are immutable, so the same object has the same duties.
+        slices = {
+            name: (part, duties) for name, (part, duties) in self._slices.items() if current.get(name) is part
+        }
+        is_unchanged = len(slices) == len(self._slices) and len(slices) == len(current)
+        if is_unchanged:
             return self._by_leader
-        async for part in in_steps([part for name, part in parts.items() if name not in slices]):
+        changed = [part for name, part in current.items() if name not in slices]
+        async for part in in_steps(changed):
             slices[part.name] = part, slice_duties(part)
         by_leader = join_duties(slices.values())
         await _digest(by_leader.values())
@@ -57,10 +62,10 @@ class DutyTable:
 
 async def _digest(assigned: Iterable[Duties]) -> None:
     """Compute the digests in steps, so that no reader has to compute all of them at once."""
-    count = 0
-    for own in assigned:
-        if count >= _DIGESTED_PER_STEP:
-            count = 0
+    digested_count = 0
+    for duties in assigned:
+        if digested_count >= _DIGESTED_PER_STEP:
+            digested_count = 0
             await asyncio.sleep(0)
-        _ = own.coverage
-        count += len(own)
+        _ = duties.coverage  # the property caches its result
+        digested_count += len(duties)

@@ -86,18 +86,20 @@ class _Check:
 
 @dataclass(slots=True)
 class _Target:
-    """The data that the `owner`, an archiver or a group slot, must upload for this flush.
-
-    `end` is the log end when the owner first saw the flush. `markers_end` is the high watermark when the transactions
-    below `end` had finished. `changes` is the number of offset changes that the snapshot must include.
-    """
+    """The data that one partition must upload for this flush. The optional fields are set as the flush advances."""
 
     owner: object
+    """The archiver or group slot that uploads. Another owner means another leadership, which needs a new target."""
     end: int
+    """The log end when the owner first saw the flush."""
     markers_end: int | None = None
+    """The high watermark when the transactions below `end` had finished."""
     changes: int | None = None
+    """For group offsets: the number of offset changes that the snapshot must include."""
     digest: int | None = None
+    """The digest of the uploaded data, once the bucket has reached the target."""
     listing: _Check | None = None
+    """For records: the check that the uploaded objects still exist."""
 
 
 class FlushProgress:
@@ -163,26 +165,34 @@ class FlushProgress:
 
     def _advance(self, duty: Duty) -> _Waiting | _Flushed:
         part = duty.part
-        key = (part.topic_id, duty.partition)
-        result: _Waiting | _Flushed = _Flushed()
-        if part.topic_name in SNAPSHOT_TOPICS or uploads_records(part):
-            partition = self._replicas.find_for_broker(part.topic_id.bytes, duty.partition)
-            if partition is None or not partition.is_leader or partition.leader_epoch != duty.leader_epoch:
-                return _Waiting("the elected leader is not serving")
-            if partition.log.failed:
-                return _Waiting("the leader's log has failed")
-            if part.topic_name in SNAPSHOT_TOPICS:
-                result = self._flush_offsets(key, partition)
-            else:
-                result = self._flush_records(key, partition)
+        result = self._flush_data(duty)
         if isinstance(result, _Waiting):
             return result
-        if duty.partition == 0 and not self._keeper.topics.is_current(part):
-            return _Waiting(_BUCKET_FAILS if self._keeper.topics.is_failing(part.topic_id) else "")
-        if duty.partition == 0 and not self._metadata.is_done:
-            return _Waiting(self._metadata.problem)
+        if duty.partition == 0:
+            # The leader of partition 0 also writes the topic's manifest.
+            topics = self._keeper.topics
+            if not topics.is_current(part):
+                return _Waiting(_BUCKET_FAILS if topics.is_failing(part.topic_id) else "")
+            if not self._metadata.is_done:
+                return _Waiting(self._metadata.problem)
         # A restore omits deleted topics, and their purge must not change the digest.
         return _Flushed() if part.deleting else result
+
+    def _flush_data(self, duty: Duty) -> _Waiting | _Flushed:
+        """Advance the upload of a partition's records or group offsets, if it uploads either."""
+        part = duty.part
+        has_snapshots = part.topic_name in SNAPSHOT_TOPICS
+        if not has_snapshots and not uploads_records(part):
+            return _Flushed()
+        partition = self._replicas.find_for_broker(part.topic_id.bytes, duty.partition)
+        if partition is None or not partition.is_leader or partition.leader_epoch != duty.leader_epoch:
+            return _Waiting("the elected leader is not serving")
+        if partition.log.failed:
+            return _Waiting("the leader's log has failed")
+        key = (part.topic_id, duty.partition)
+        if has_snapshots:
+            return self._flush_offsets(key, partition)
+        return self._flush_records(key, partition)
 
     def _target(self, key: TopicIdPartition, owner: object, partition: Partition) -> _Target:
         target = self._targets.get(key)
@@ -208,8 +218,10 @@ class FlushProgress:
                 target.end = log.end_offset
         if target.digest is None:
             try:
-                if log.active.base_offset < target.end and log.roll(self._clock.now_ms()):
-                    log.sync_soon()
+                if log.active.base_offset < target.end:
+                    has_rolled = log.roll(self._clock.now_ms())
+                    if has_rolled:
+                        log.sync_soon()
             except KafkaError as error:
                 return _Waiting(f"the active segment cannot be rolled ({error.code.name})")
             archiver.poll_log()
@@ -259,17 +271,22 @@ class FlushProgress:
 
 def has_unflushed_writes(tiering: Tiering, keeper: BucketKeeper) -> bool:
     """Whether this broker has records or group offsets that are known to be missing from the bucket."""
-    return keeper.snapshots.has_unsaved_changes or any(
-        archiver.should_copy
-        and (manifest := archiver.state.published) is not None
-        and archiver.partition.log.end_offset > manifest.upload_from
-        for archiver in tiering
-    )
+    if keeper.snapshots.has_unsaved_changes:
+        return True
+    for archiver in tiering:
+        manifest = archiver.state.published
+        if not archiver.should_copy or manifest is None:
+            continue
+        if archiver.partition.log.end_offset > manifest.upload_from:
+            return True
+    return False
 
 
 async def _check_objects(archiver: Archiver) -> bool:
     """Return whether a listing has found the partition's missing objects, or the result is no longer needed."""
-    return archiver.has_ended or await BucketScrub(archiver, archiver.repair).check_listing()
+    if archiver.has_ended:
+        return True
+    return await BucketScrub(archiver, archiver.repair).check_listing()
 
 
 def _confirmed_end(archiver: Archiver, end: int) -> int | None:
@@ -277,11 +294,12 @@ def _confirmed_end(archiver: Archiver, end: int) -> int | None:
     state = archiver.state
     if state.confirmed is not None:
         return state.confirmed.upload_from if state.confirmed.upload_from >= end else None
-    # A partition without records needs no manifest.
+    # An epoch without writes confirms no manifest, so the loaded one applies.
     is_idle = state.phase is ArchiverPhase.READY and not state.is_dirty and not state.sequence
-    if is_idle and state.published is not None and state.published.upload_from >= end:
-        return state.published.upload_from if state.published.name.sequence else 0
-    return None
+    if not is_idle or state.published is None or state.published.upload_from < end:
+        return None
+    # A partition without records needs no stored manifest. It has sequence 0.
+    return state.published.upload_from if state.published.name.sequence else 0
 
 
 def archiver_problem(archiver: Archiver) -> str:
@@ -317,14 +335,16 @@ def commit_problem(partition: Partition, end: int) -> str:
 def _has_open_transaction(slot: OffsetsSlot) -> bool:
     """Whether the slot has transactional offsets whose outcome it has not applied."""
     log = slot.partition.log
-    return log.first_unstable_offset < log.end_offset or any(
-        isinstance(append.token, Marker) for append in slot.appends
-    )
+    if log.first_unstable_offset < log.end_offset:
+        return True
+    return any(isinstance(append.token, Marker) for append in slot.appends)
 
 
 def _summarize(blocked: dict[str, list[tuple[str, int]]]) -> tuple[str, ...]:
+    """Describe each problem with its topics and partitions. If there are too many, the last text covers the rest."""
     groups = list(blocked.items())
     if len(groups) > MAX_REPORTED_PROBLEMS:
-        others = [name for _, names in groups[MAX_REPORTED_PROBLEMS - 1 :] for name in names]
-        groups[MAX_REPORTED_PROBLEMS - 1 :] = [("further problems", others)]
-    return tuple(describe(*group) for group in groups)
+        shown, rest = groups[: MAX_REPORTED_PROBLEMS - 1], groups[MAX_REPORTED_PROBLEMS - 1 :]
+        other_partitions = [partition for _, partitions in rest for partition in partitions]
+        groups = [*shown, ("further problems", other_partitions)]
+    return tuple(describe(problem, partitions) for problem, partitions in groups)

@@ -1,5 +1,8 @@
 """Keeps this broker's inventory in the bucket, and notices when the bucket loses it (design 7.10).
 
+An *inventory* is an object that lists the newest key of each series of objects that the broker writes, such as the
+manifests of one partition. It lets a restore notice that an object is missing.
+
 A new inventory has the keys of the former one, raised to the objects that this broker has since stored or loaded. A key
 stays when the broker loses a partition, because the partition may be offline or its PartitionSet may have vanished. Only
 the keys of purged topics leave.
@@ -135,7 +138,10 @@ def _is_outdated(stored: Inventory, held: Inventory) -> bool:
     if _names_point(stored) != _names_point(held):
         return True
     new_keys = [key for key in held.keys - stored.keys if not key.endswith(POINT_SUFFIX)]
-    return bool(new_keys) and not set(highest_keys([*stored.keys, *new_keys]).values()).isdisjoint(new_keys)
+    if not new_keys:
+        return False
+    newest_of_each_series = highest_keys([*stored.keys, *new_keys]).values()
+    return not set(new_keys).isdisjoint(newest_of_each_series)
 
 
 def _names_point(inventory: Inventory) -> bool:

@@ -60,14 +60,18 @@ class ObjectTimes:
 
     def __init__(self, manifest: Manifest) -> None:
         # The records below this offset were appended before this time.
-        self._first_end_offset, self._first_written_ms = manifest.end_offset, manifest.written_at_ms
+        self._first_end_offset = manifest.end_offset
+        self._first_written_ms = manifest.written_at_ms
+        # The times that `read` has learned for the parts whose names have none.
         self._times_ms: dict[Part, int] = {}
         self._is_reading = False
 
     def newest_ms(self, part: Part) -> int:
         """Return the time from which a part ages, or -1 while it is unknown."""
-        if isinstance(part, Entry) and (named_ms := part.name.newest_ms) is not None:
-            return max(named_ms, part.max_timestamp)
+        if isinstance(part, Entry):
+            named_ms = part.name.newest_ms
+            if named_ms is not None:
+                return max(named_ms, part.max_timestamp)
         return self._times_ms.get(part, NO_TIMESTAMP)
 
     def needs_reading(self, manifest: Manifest, cutoff_ms: int) -> bool:
@@ -75,37 +79,48 @@ class ObjectTimes:
         return not self._is_reading and self._first_unknown(manifest, cutoff_ms) is not None
 
     def _first_unknown(self, manifest: Manifest, cutoff_ms: int) -> Part | None:
+        """Return the first part of unknown time that retention could delete, or None."""
         for part in manifest.parts:
-            if part.end_offset > manifest.log_start:
-                newest_ms = self.newest_ms(part)
-                if max(newest_ms, part.max_timestamp) >= cutoff_ms:
-                    break
-                if newest_ms == NO_TIMESTAMP:
-                    return part
+            if part.end_offset <= manifest.log_start:
+                continue
+            newest_ms = self.newest_ms(part)
+            if max(newest_ms, part.max_timestamp) >= cutoff_ms:
+                return None  # this part stays, so all later parts stay too
+            if newest_ms == NO_TIMESTAMP:
+                return part
         return None
 
     async def read(self, remote: Objects, cutoff_ms: int, read_slots: asyncio.Semaphore) -> None:
         """Learn the times of the oldest parts, up to the first one that is not older than `cutoff_ms`."""
         self._is_reading = True
         try:
-            while (part := self._first_unknown(remote.manifest, cutoff_ms)) is not None:
-                self._times_ms = {
-                    known: time_ms
-                    for known, time_ms in self._times_ms.items()
-                    if known.end_offset > remote.manifest.log_start
-                }
-                if not await self._learn(remote, part, cutoff_ms, read_slots):
+            while True:
+                part = self._first_unknown(remote.manifest, cutoff_ms)
+                if part is None:
+                    break
+                self._forget_below(remote.manifest.log_start)
+                has_expired = await self._learn(remote, part, cutoff_ms, read_slots)
+                if not has_expired:
                     break
         except RemoteError as error:
             logger.info("retention waits, because the times of tiered records cannot be read: %s", error)
         finally:
             self._is_reading = False
 
+    def _forget_below(self, log_start: int) -> None:
+        self._times_ms = {
+            part: time_ms for part, time_ms in self._times_ms.items() if part.end_offset > log_start
+        }
+
     async def _learn(
         self, remote: Objects, part: Part, cutoff_ms: int, read_slots: asyncio.Semaphore
     ) -> bool:
-        """Return whether a part is older than `cutoff_ms`. Raises RemoteError if a later attempt may succeed."""
-        if (newest_ms := self.newest_ms(part)) != NO_TIMESTAMP:
+        """Find and remember a part's time, and return whether it is before `cutoff_ms`.
+
+        Raises RemoteError if a later attempt may succeed.
+        """
+        newest_ms = self.newest_ms(part)
+        if newest_ms != NO_TIMESTAMP:
             return newest_ms < cutoff_ms
         # This time is the last resort, because every new leader writes a manifest, so each election postpones it.
         is_in_first_manifest = part.end_offset <= self._first_end_offset
@@ -117,7 +132,8 @@ class ObjectTimes:
             else:
                 entries = await remote.entries_of(part)
                 for entry in entries:
-                    if not await self._learn(remote, entry, cutoff_ms, read_slots):
+                    has_expired = await self._learn(remote, entry, cutoff_ms, read_slots)
+                    if not has_expired:
                         return False  # retention replaces the page with its entries
                 newest_ms = max(map(self.newest_ms, entries))
         except RemoteCorrupt as error:
@@ -133,7 +149,9 @@ class ObjectTimes:
 
 async def _read_object(remote: Objects, entry: Entry, manifest_ms: int) -> int:
     """Return the time from which an object ages. Raises RemoteError."""
-    newest_ms, batch_count, has_unknown_time = max(entry.max_timestamp, 0), 0, False
+    newest_ms = max(entry.max_timestamp, 0)
+    batch_count = 0
+    has_unknown_time = False
     async for header, batch in remote.batches_of(entry):
         if header.lacks_max_timestamp:
             read = partial(newest_record_ms, header, batch)
@@ -143,7 +161,9 @@ async def _read_object(remote: Objects, entry: Entry, manifest_ms: int) -> int:
         batch_count += 1
         if batch_count % _BATCHES_PER_TURN == 0:
             await asyncio.sleep(0)
-    return max(newest_ms, await _written_ms(remote, entry, manifest_ms)) if has_unknown_time else newest_ms
+    if has_unknown_time:
+        return max(newest_ms, await _written_ms(remote, entry, manifest_ms))
+    return newest_ms
 
 
 async def _written_ms(remote: Objects, part: Part, manifest_ms: int) -> int:

@@ -2,7 +2,8 @@
 
 The start offsets of share groups are saved in the same way, from the partitions of `__share_group_state`.
 
-A partition is snapshotted when its offsets have changed and the interval has elapsed. A failed write is retried later
+A *slot* is a partition of one of these topics that this broker leads, together with its coordinator. A slot is snapshotted
+when its offsets have changed and the interval has elapsed. A failed write is retried later
 under a higher sequence. Older snapshots are collected periodically, unless they have commits that the log has lost.
 
 A snapshot captures one instant, but is encoded in slices of 2 ms while commits continue. A commit never waits for it,
@@ -20,7 +21,7 @@ import asyncio
 import heapq
 import itertools
 import logging
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple, TypeAlias, cast
 from uuid import UUID
@@ -73,30 +74,57 @@ _SORT_RUN_LENGTH = 4096
 _PAUSE_EVERY = 256
 # The format cannot store a larger partition number. See `_as_committed`.
 _MAX_PARTITION = (1 << 31) - 1
+_NOT_WRITTEN = -1
 
 
 @dataclass(slots=True)
 class _Progress:
-    """The state of one slot. `written_changes` is `offset_changes` at the last stored snapshot, or -1 before the first.
-
-    `digest` is the flush digest of that snapshot, `key` its key, and `damage` says why it is unusable, if it is.
-    """
+    """The snapshots of one slot. The times are monotonic seconds."""
 
     due_at: float
+    """The earliest time of the next snapshot."""
     next_interval_s: float
     """The wait after the next snapshot. It is shorter once, so that a broker's partitions are not all due together."""
     backoff: Backoff
-    written_changes: int = -1
+    written_changes: int = _NOT_WRITTEN
+    """The coordinator's `offset_changes` at the last stored snapshot."""
     digest: int = 0
+    """The flush digest of that snapshot."""
     key: str = ""
+    """The key of that snapshot, or an empty string if there is no usable one."""
     damage: str = ""
+    """Why that snapshot is unusable, until another one replaces it."""
     failures_in_a_row: int = 0
-    is_failing: bool = False
     stale_since: float | None = None
-    written: int = 0
-    collect: bool = True
-    warned: bool = field(default=False)
-    reported_loss: bool = False
+    """When a poll first saw changes that no snapshot has, or None if there are none."""
+    written_count: int = 0
+    is_collection_due: bool = True
+    """Whether the older snapshots are deleted after the next write."""
+    has_logged_invalid_offsets: bool = False
+    has_logged_loss: bool = False
+
+    @property
+    def is_failing(self) -> bool:
+        return self.failures_in_a_row > 0
+
+    def note_stored(self, key: str, changes: int, digest: int) -> None:
+        self.key = key
+        self.written_changes = changes
+        self.digest = digest
+        self.damage = ""
+        self.stale_since = None
+        self.failures_in_a_row = 0
+        self.backoff.reset()
+        self.written_count += 1
+        if self.written_count % COLLECT_EVERY == 0:
+            self.is_collection_due = True
+
+    def note_damage(self, problem: str) -> None:
+        """Forget the stored snapshot, and make its replacement due at once."""
+        self.damage = problem
+        self.key = ""
+        self.written_changes = _NOT_WRITTEN
+        self.due_at = 0.0
 
 
 class OffsetSnapshots:
@@ -145,10 +173,10 @@ class OffsetSnapshots:
     @property
     def has_unsaved_changes(self) -> bool:
         """Whether any offsets have changed since this broker stored a snapshot of them."""
-        return any(
-            0 <= progress.written_changes != slot.machine.offset_changes
-            for slot, progress in self._progress.items()
-        )
+        for slot, progress in self._progress.items():
+            if progress.written_changes != _NOT_WRITTEN and _has_changed(slot, progress):
+                return True
+        return False
 
     def stored_keys(self) -> list[str]:
         """Return the key of the last snapshot that this broker has stored for each of its slots."""
@@ -156,9 +184,10 @@ class OffsetSnapshots:
 
     def slot_of(self, partition: Partition) -> OffsetsSlot | None:
         """Return a partition's slot, or None until this broker may write its snapshots."""
-        return next(
-            (slot for slot in self._progress if slot.partition is partition and self._may_write(slot)), None
-        )
+        for slot in self._progress:
+            if slot.partition is partition and self._may_write(slot):
+                return slot
+        return None
 
     def saved_digest(self, slot: OffsetsSlot, changes: int) -> int | None:
         """Return the digest of the stored snapshot, or None until it includes the slot's first `changes` changes."""
@@ -200,8 +229,8 @@ class OffsetSnapshots:
                 logger.exception("%r: cannot write the offsets snapshot", slot.partition)
 
     def _defer(self, progress: _Progress) -> float:
+        """Count a failed write, schedule its retry, and return the delay."""
         self.failures += 1
-        progress.is_failing = True
         progress.failures_in_a_row += 1
         delay_s = progress.backoff.next_s()
         progress.due_at = self._clock.monotonic() + delay_s
@@ -211,15 +240,13 @@ class OffsetSnapshots:
         """Have the snapshots written again that are missing or damaged. Raises ObjectStoreError."""
         for slot, progress in list(self._progress.items()):
             key = progress.key
-            problem = await problem_of(self._store, key) if key else ""
+            if not key:
+                continue
+            problem = await problem_of(self._store, key)
+            # A snapshot that was replaced during the read may have been deleted legitimately.
             if problem and key == progress.key and self._may_write(slot):
                 logger.error("%r: %s; writing it again", slot.partition, problem)
-                progress.damage, progress.key, progress.written_changes, progress.due_at = (
-                    problem,
-                    "",
-                    -1,
-                    0.0,
-                )
+                progress.note_damage(problem)
 
     async def write_all(self) -> None:
         """Write all changed snapshots before shutdown, even if they are not due. Raises ObjectStoreError."""
@@ -235,7 +262,10 @@ class OffsetSnapshots:
         for slot in self._slots():
             if not self._may_write(slot):
                 continue
-            progress = self._progress[slot] = former.get(slot) or self._schedule_first(slot, now)
+            progress = former.get(slot)
+            if progress is None:
+                progress = self._schedule_first(slot, now)
+            self._progress[slot] = progress
             if not _has_changed(slot, progress):
                 progress.stale_since = None
             elif progress.stale_since is None:
@@ -244,7 +274,8 @@ class OffsetSnapshots:
     def _schedule_first(self, slot: OffsetsSlot, now: float) -> _Progress:
         fraction, leadership = self._rng.uniform(0.1, 1.0), slot.partition.leadership
         backoff = Backoff(self._rng, first_s=FIRST_RETRY_S, cap_s=LONGEST_RETRY_S)
-        if leadership is not None and leadership.epoch_start > 0 and self._interval_s > TAKEOVER_S:
+        has_earlier_records = leadership is not None and leadership.epoch_start > 0
+        if has_earlier_records and self._interval_s > TAKEOVER_S:
             return _Progress(now + fraction * TAKEOVER_S, fraction * self._interval_s, backoff)
         return _Progress(now + fraction * self._interval_s, self._interval_s, backoff)
 
@@ -275,29 +306,24 @@ class OffsetSnapshots:
             name = OffsetsName(slot.epoch, next(self._sequence))
             changes = slot.machine.offset_changes
             encoded = await self._encode(slot, progress, name)
-            if encoded is None:
-                return
-            parts, digest = encoded
-            await put_verified(self._store, keys.key(name), parts)
+            if not self._may_write(slot):
+                return  # the epoch has ended during the encoding
+            await put_verified(self._store, keys.key(name), encoded.parts)
             if progress.damage:
                 self._problems.record_repair(_id_of(slot), Tier.BUCKET, f"replaced because {progress.damage}")
             self._problems.clear(Kind.UPLOADS_FAILING, _id_of(slot), key=_PROBLEM_KEY)
-            progress.key, progress.damage, progress.failures_in_a_row = keys.key(name), "", 0
             self.written += 1
-            self.written_bytes += sum(map(len, parts))
-            progress.written_changes, progress.stale_since = changes, None
-            progress.digest, progress.is_failing = digest, False
-            progress.backoff.reset()
+            self.written_bytes += sum(map(len, encoded.parts))
+            progress.note_stored(keys.key(name), changes, encoded.digest)
             progress.due_at = self._clock.monotonic() + progress.next_interval_s
             progress.next_interval_s = self._interval_s
-            progress.written += 1
-            progress.collect |= progress.written % COLLECT_EVERY == 0
-            if progress.collect:
+            if progress.is_collection_due:
                 await self._collect(slot, progress, keys, name)
 
     async def _collect(
         self, slot: OffsetsSlot, progress: _Progress, keys: PartitionKeys, name: OffsetsName
     ) -> None:
+        """Delete the snapshots before `name`, except those with commits that an election has lost."""
         if not slot.leading:
             return
         # The epochs are copied, because the log may be truncated while the requests are in flight.
@@ -305,7 +331,8 @@ class OffsetSnapshots:
         epochs, log_end = LeaderEpochs(log.epochs.entries), log.end_offset
 
         def epoch_end(epoch: int) -> int:
-            return epochs.end_offset(epoch, log_end)[1]
+            _, end_offset = epochs.end_offset(epoch, log_end)
+            return end_offset
 
         # Share state is loaded from its snapshot after a loss, so that snapshot is not needed afterwards.
         is_share_state = slot.partition.topic == SHARE_GROUP_STATE
@@ -318,9 +345,9 @@ class OffsetSnapshots:
             self.failures += 1
             logger.info("%r: cannot delete older offsets snapshots: %s", slot.partition, error)
             return
-        progress.collect = False
-        if kept and not progress.reported_loss:
-            progress.reported_loss = True
+        progress.is_collection_due = False
+        if kept and not progress.has_logged_loss:
+            progress.has_logged_loss = True
             logger.warning(
                 "%r: an election lost committed offsets. Their snapshot stays in the bucket: %s. "
                 "Reset the affected groups from it, and then delete it",
@@ -328,19 +355,16 @@ class OffsetSnapshots:
                 ", ".join(map(keys.key, kept)),
             )
 
-    async def _encode(
-        self, slot: OffsetsSlot, progress: _Progress, name: OffsetsName
-    ) -> tuple[tuple[bytes, ...], int] | None:
-        """Capture a snapshot, and return its encoded parts and its digest. Return None if the slot's epoch ends first."""
+    async def _encode(self, slot: OffsetsSlot, progress: _Progress, name: OffsetsName) -> Encoded:
         encoded = await Capture(slot, "snapshot").encode(name, self._clock.now_ms())
-        if encoded.invalid_count and not progress.warned:
-            progress.warned = True
+        if encoded.invalid_count and not progress.has_logged_invalid_offsets:
+            progress.has_logged_invalid_offsets = True
             logger.warning(
                 "%r: %d committed offsets are invalid and were not saved",
                 slot.partition,
                 encoded.invalid_count,
             )
-        return (encoded.parts, encoded.digest) if self._may_write(slot) else None
+        return encoded
 
 
 class Encoded(NamedTuple):
@@ -387,7 +411,7 @@ def _id_of(slot: OffsetsSlot) -> tuple[UUID, int]:
 
 
 def _has_changed(slot: OffsetsSlot, progress: _Progress) -> bool:
-    if progress.written_changes < 0:
+    if progress.written_changes == _NOT_WRITTEN:
         return slot.partition.log.end_offset > 0
     return slot.machine.offset_changes != progress.written_changes
 
@@ -396,24 +420,22 @@ def _committed_offsets(cut: Cut) -> Iterator[_TopicOffsets]:
     while (captured := cut.take()) is not None:
         group, topics = captured
         for topic in sorted(topics):
-            yield (
-                group,
-                topic,
-                {index: _as_committed(index, value) for index, (_, value) in topics[topic].items()},
-            )
+            offsets = {index: _as_committed(index, value) for index, (_, value) in topics[topic].items()}
+            yield group, topic, offsets
 
 
 def _start_offsets(states: Mapping[SharePartitionKey, Stored]) -> Iterator[_TopicOffsets]:
     """Yield the start offsets by topic id, because a deleted topic and its successor may have the same name."""
     groups: dict[str, dict[UUID, dict[int, CommittedOffset]]] = {}
-    for number, ((group, topic_id, index), stored) in enumerate(states.items()):
+    for number, (key, stored) in enumerate(states.items()):
+        group, topic_id, index = key
         state = stored.state
         if state.start_offset >= 0:
             ranges = encode_ranges(state.batches, state.epochs)
             offset = CommittedOffset(state.start_offset, state.record_epoch, ranges, -1, topic_id=topic_id)
             groups.setdefault(group, {}).setdefault(topic_id, {})[index] = offset
-        if state.batches or not number % _PAUSE_EVERY:
-            yield group, "", {}  # lets the caller yield to the event loop
+        if state.batches or number % _PAUSE_EVERY == 0:
+            yield group, "", {}  # an entry without offsets only lets the caller yield to the event loop
     for group, topics in groups.items():
         for topic_id in sorted(topics):
             yield group, str(topic_id), topics[topic_id]
@@ -438,9 +460,10 @@ def _as_committed(partition: int, value: OffsetValue) -> CommittedOffset | None:
 
 async def _in_order(ids: Iterable[str], time_slice: _TimeSlice) -> AsyncIterator[str]:
     """Yield `ids` in order without blocking the loop on one long sort. The caller may remove the yielded ids."""
-    left, runs = list(ids), []
-    for first in range(0, len(left), _SORT_RUN_LENGTH):
-        runs.append(sorted(left[first : first + _SORT_RUN_LENGTH]))
+    unsorted = list(ids)
+    runs = []
+    for first in range(0, len(unsorted), _SORT_RUN_LENGTH):
+        runs.append(sorted(unsorted[first : first + _SORT_RUN_LENGTH]))
         await time_slice.yield_if_expired()
     for group in heapq.merge(*runs):
         yield group

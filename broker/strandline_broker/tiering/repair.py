@@ -4,9 +4,11 @@
                                                 ├── an in-sync follower has them ──▶ that follower becomes the leader
                                                 └── no replica has them ─────▶ reported as lost
 
-`BucketScrub` finds the damage. All decisions are level-triggered, so a lost range is still repaired if a replica that
-has it returns. The protocol treats a replaced object as garbage, so a damaged copy stays until the manifest with its
-replacement is confirmed.
+`BucketScrub` finds the damage. A *hold* is a range of offsets that every replica keeps on its volume in spite of local
+retention. A new leader inherits the holds of its predecessor, until it has verified their objects.
+
+All decisions are level-triggered, so a lost range is still repaired if a replica that has it returns. The protocol treats a
+replaced object as garbage, so a damaged copy stays until the manifest with its replacement is confirmed.
 """
 
 from __future__ import annotations
@@ -80,14 +82,15 @@ class BucketRepair:
         # Why the claim or the manifest is being written again, until the new one is stored.
         self._replaced_metadata: dict[type[Name], str] = {}
         self.damage: dict[Name, Damage] = {}
+        """The unusable objects that the manifest still references."""
         self.losses: tuple[Loss, ...] = ()
         """The records of which no good copy is known."""
 
     # -- findings ------------------------------------------------------------------------------------------------------
 
-    def add(self, found: Collection[tuple[Part, str]]) -> None:
+    def add(self, unusable: Collection[tuple[Part, str]]) -> None:
         """Record unusable objects, each with its `Damage.problem`, and make all replicas keep their records."""
-        new = [(part, problem) for part, problem in found if part.name not in self.damage]
+        new = [(part, problem) for part, problem in unusable if part.name not in self.damage]
         for part, problem in new:
             self.damage[part.name] = Damage(part, problem, self._archiver.clock.monotonic())
         for part, _ in new[:MAX_LOGGED]:
@@ -103,10 +106,13 @@ class BucketRepair:
 
     def drop_inherited_holds(self, checked: range) -> None:
         """Stop holding the beginning of the inherited ranges that start in `checked`, whose objects were verified."""
-        holds = [(checked.stop if start in checked else start, end) for start, end in self._inherited_holds]
-        remaining = tuple((start, end) for start, end in holds if start < end)
-        if remaining != self._inherited_holds:
-            self._inherited_holds = remaining
+        remaining: list[tuple[int, int]] = []
+        for start, end in self._inherited_holds:
+            unchecked_from = checked.stop if start in checked else start
+            if unchecked_from < end:
+                remaining.append((unchecked_from, end))
+        if tuple(remaining) != self._inherited_holds:
+            self._inherited_holds = tuple(remaining)
             self._publish_holds()
 
     def _describe(self, damage: Damage) -> str:
@@ -118,11 +124,15 @@ class BucketRepair:
         return sorted(self.damage.values(), key=lambda damage: damage.part.start_offset)
 
     def _publish_holds(self) -> None:
-        ranges = [(damage.part.start_offset, damage.part.end_offset) for damage in self.damage.values()]
-        ranges = sorted({*ranges, *self._inherited_holds})
+        damaged = [(damage.part.start_offset, damage.part.end_offset) for damage in self.damage.values()]
+        ranges = sorted({*damaged, *self._inherited_holds})
         if len(ranges) > MAX_HOLDS:
-            # The newest ranges stay exact, because only they are likely to be on a volume.
-            ranges[: 1 - MAX_HOLDS] = [(ranges[0][0], max(end for _, end in ranges[: 1 - MAX_HOLDS]))]
+            # The newest ranges stay exact, because only they are likely to be on a volume. The others become one range.
+            merged_count = len(ranges) - (MAX_HOLDS - 1)
+            older, newest = ranges[:merged_count], ranges[merged_count:]
+            older_start = min(start for start, _ in older)
+            older_end = max(end for _, end in older)
+            ranges = [(older_start, older_end), *newest]
         self._archiver.tier.hold(tuple(ranges))
 
     # -- claims and manifests ------------------------------------------------------------------------------------------
@@ -140,9 +150,8 @@ class BucketRepair:
 
     def note_stored(self, effect: PutClaim | PutManifest) -> None:
         """Report the repair, if this write has replaced an unusable object."""
-        problem = self._replaced_metadata.pop(
-            ClaimName if isinstance(effect, PutClaim) else ManifestName, None
-        )
+        name_type = ClaimName if isinstance(effect, PutClaim) else ManifestName
+        problem = self._replaced_metadata.pop(name_type, None)
         if problem is not None:
             self.record_repair(problem)
 
@@ -162,6 +171,7 @@ class BucketRepair:
     async def _review(self) -> None:
         archiver = self._archiver
         try:
+            # Repeat the comparison if another manifest was published while a page was read.
             manifest = None
             while manifest is not archiver.state.published:
                 manifest = archiver.state.published
@@ -172,27 +182,33 @@ class BucketRepair:
         finally:
             self._is_reviewing = False
             self._review_at = archiver.clock.monotonic() + REVIEW_INTERVAL_S
-        # A recovering leader's log may lack records or be in the middle of a download.
-        if not (archiver.has_ended or self._partition.log.failed or self._partition.recovery is Recovery.LOG):
-            self._publish_holds()
-            self._act()
+        # During an adoption, the leader's log may lack records or be in the middle of a download.
+        if archiver.has_ended or self._partition.log.failed or self._partition.recovery is Recovery.LOG:
+            return
+        self._publish_holds()
+        self._act()
 
     async def _drop_replaced(self, manifest: Manifest) -> None:
         """Forget the objects that the manifest no longer references. Raises ObjectStoreError, FormatError."""
         for name, damage in list(self.damage.items()):
-            old = damage.part
-            part = manifest.find(max(old.start_offset, manifest.log_start))
+            damaged = damage.part
+            offset = max(damaged.start_offset, manifest.log_start)
+            is_retained = damaged.end_offset > manifest.log_start
+            part = manifest.find(offset)
             if isinstance(part, PageRef) and part.name == damage.listed_in:
-                continue
+                continue  # pages are immutable, so this one still references the object
             current = part
-            if isinstance(part, PageRef) and isinstance(old, Entry) and old.end_offset > manifest.log_start:
+            if isinstance(part, PageRef) and isinstance(damaged, Entry) and is_retained:
                 if part.name in self.damage:
-                    continue
+                    continue  # the page is unreadable too, so the entry cannot be looked up
                 entries = await self._archiver.reader.page(part.key(self._keys), part)
-                current = find_in(entries, max(old.start_offset, manifest.log_start))
+                current = find_in(entries, offset)
             if part is not None and current is not None and current.name == name:
                 damage.part, damage.listed_in = current, part.name
-            elif self.damage.pop(name, None) is not None and old.end_offset > manifest.log_start:
+                continue
+            # `forget` may have removed the object while a page was read.
+            was_known = self.damage.pop(name, None) is not None
+            if was_known and is_retained:
                 self.record_repair(self._describe(damage))
 
     def record_repair(self, problem: str) -> None:
@@ -204,21 +220,24 @@ class BucketRepair:
         """Start one repair or ask for another leader, and report what is lost."""
         archiver, tier = self._archiver, self._archiver.tier
         assert archiver.state.published is not None
-        log_start, successor = archiver.state.published.log_start, None
+        log_start = archiver.state.published.log_start
+        successor: int | None = None
         repairable: list[Damage] = []
         lost: list[Loss] = []
         for damage in self._sorted():
             part = damage.part
             start = max(part.start_offset, log_start)
-            local_from = self._repairable_from(damage, start)
-            holder, held_from = self._best_follower(part.end_offset)
-            if local_from < part.end_offset:
+            repairable_from = self._repairable_from(damage, start)
+            follower_id, follower_start = self._best_follower(part.end_offset)
+            if repairable_from < part.end_offset:
                 repairable.append(damage)
-            elif holder is not None:
-                successor = holder
-            end = min(local_from, held_from, max(start, self._partition.log.start_offset))
-            if start < end and not self._awaits_reports(damage):
-                lost.append(Loss(start, end, part.key(self._keys), 1, damage.problem))
+            elif follower_id is not None:
+                successor = follower_id
+            # Records are lost up to the first one that the leader can replace, a follower has, or the local log has.
+            local_start = max(start, self._partition.log.start_offset)
+            lost_end = min(repairable_from, follower_start, local_start)
+            if start < lost_end and not self._awaits_reports(damage):
+                lost.append(Loss(start, lost_end, part.key(self._keys), 1, damage.problem))
         self._set_losses(merged(lost))
         self._report()
         tier.successor = None if repairable else successor
@@ -239,8 +258,10 @@ class BucketRepair:
         part, local_start, draft = damage.part, self._partition.log.start_offset, self._archiver.state.draft
         assert draft is not None
         if self._needs_rewrite(part):
-            return start if rewrite_starts(draft, local_start, 0)[0] <= start else part.end_offset
+            earliest_rewrite = rewrite_starts(draft, local_start, 0)[0]
+            return start if earliest_rewrite <= start else part.end_offset
         if isinstance(part, PageRef):
+            # A page is replaced as a whole, either from its segment objects or from the local log.
             return start if damage.is_rebuildable or local_start <= start else part.end_offset
         return min(max(start, local_start), part.end_offset)
 
@@ -250,17 +271,27 @@ class BucketRepair:
         return [broker_id for broker_id in isr if broker_id != self._partition.leader_id]
 
     def _best_follower(self, end: int) -> tuple[int | None, int]:
-        """Return the in-sync follower that has the most records below `end` which the leader lacks, and its start."""
+        """Return the in-sync follower that has the most records below `end` which the leader lacks, and its local start.
+
+        Return (None, end) if no follower has such records.
+        """
         starts = self._archiver.tier.follower_starts
-        known = [
+        reported = [
             (starts[broker_id], broker_id) for broker_id in self._in_sync_followers() if broker_id in starts
         ]
-        start, broker_id = min(known, default=(end, -1))
-        return (broker_id, start) if start < min(end, self._partition.log.start_offset) else (None, end)
+        if not reported:
+            return None, end
+        lowest_start, broker_id = min(reported)
+        if lowest_start >= min(end, self._partition.log.start_offset):
+            return None, end
+        return broker_id, lowest_start
 
     def _awaits_reports(self, damage: Damage) -> bool:
-        is_recent = self._archiver.clock.monotonic() < damage.found_at + FOLLOWER_REPORT_S
-        return is_recent and not self._archiver.tier.follower_starts.keys() >= set(self._in_sync_followers())
+        """Whether it is too early to declare a loss, because an in-sync follower has yet to report its local start."""
+        if self._archiver.clock.monotonic() >= damage.found_at + FOLLOWER_REPORT_S:
+            return False
+        starts = self._archiver.tier.follower_starts
+        return any(broker_id not in starts for broker_id in self._in_sync_followers())
 
     def _start(self, damage: Damage) -> None:
         archiver, state = self._archiver, self._archiver.state
@@ -306,7 +337,8 @@ class BucketRepair:
         readable = readable_from(losses, log_start)
         archiver.tier.lost_until = readable if readable > log_start else 0
         known_ends = {loss.end_offset for loss in former}
-        for loss in [loss for loss in losses if loss.end_offset not in known_ends][:MAX_LOGGED]:
+        new_losses = [loss for loss in losses if loss.end_offset not in known_ends]
+        for loss in new_losses[:MAX_LOGGED]:
             what = f"records {loss.start_offset} to {loss.end_offset - 1}"
             archiver.problems.record_loss(self._id, Tier.BUCKET, f"{what}: {loss.cause}")
             logger.error(
@@ -322,68 +354,83 @@ class BucketRepair:
     async def execute(self, effect: Repair) -> tuple[Event, Exception | None]:
         """Store the replacements of a part's unusable objects. Return the resulting event, and the error if it failed."""
         part = effect.part
+        # `replacements` go into the manifest. `old_objects` and `new_entries` determine which objects become garbage.
+        replacements: tuple[Part, ...]
+        old_objects: tuple[Part, ...]
         try:
             if isinstance(part, Entry):
-                parts: tuple[Part, ...] = await self._replace_entry(part)
-                old: tuple[Part, ...] = (part,)
-                kept = parts
+                new_entries = await self._replace_entry(part)
+                replacements = new_entries
+                old_objects = (part,)
             else:
-                entries, kept = await self._entries_for(part)
+                old_entries, new_entries = await self._entries_for(part)
                 uploader, epoch = self._archiver.uploader, self._archiver.leader_epoch
-                parts = (await store_page(uploader.store, self._keys, kept, epoch, uploader.new_id()),)
-                old = (part, *entries)
+                new_page = await store_page(uploader.store, self._keys, new_entries, epoch, uploader.new_id())
+                replacements = (new_page,)
+                old_objects = (part, *old_entries)
         except (RemoteError, KafkaError, ObjectStoreError, FormatError) as error:
             return Failed(effect), error
-        names = {new.name for new in kept}
-        obsolete = tuple(former.name for former in old if not former.origin and former.name not in names)
-        return Repaired(effect, parts, obsolete), None
+        kept_names = {entry.name for entry in new_entries}
+        obsolete = tuple(old.name for old in old_objects if not old.origin and old.name not in kept_names)
+        return Repaired(effect, replacements, obsolete), None
 
     async def _entries_for(self, page: PageRef) -> tuple[tuple[Entry, ...], tuple[Entry, ...]]:
         """Return the entries of a page as far as they are known, and the entries of its replacement."""
         damage = self.damage.get(page.name)
         if damage is None:
-            old = await self._archiver.reader.page(page.key(self._keys), page)
-            new: list[Entry] = []
-            for entry in old:
-                new += await self._replace_entry(entry) if entry.name in self.damage else (entry,)
-            return old, tuple(new)
+            # The page itself is intact, so only its damaged entries are replaced.
+            old_entries = await self._archiver.reader.page(page.key(self._keys), page)
+            new_entries: list[Entry] = []
+            for entry in old_entries:
+                if entry.name in self.damage:
+                    new_entries.extend(await self._replace_entry(entry))
+                else:
+                    new_entries.append(entry)
+            return old_entries, tuple(new_entries)
+        if damage.is_rebuildable:
+            rebuilt = await self._rebuild_entries(page)
+            if rebuilt:
+                return rebuilt, rebuilt
+            damage.is_rebuildable = False
+        start = max(page.start_offset, self._partition.log_start_offset)
+        return (), await self._upload(start, page.end_offset)
+
+    async def _rebuild_entries(self, page: PageRef) -> tuple[Entry, ...]:
+        """Return the entries of an unreadable page from the segment objects, or none if those are insufficient."""
         state, log = self._archiver.state, self._partition.log
         records = range(page.start_offset, page.end_offset)
-        if damage.is_rebuildable:
-            dropped = {*state.condemned, *state.deleting, *(item.name for item in state.garbage)}
-            store, epochs = self._archiver.uploader.store, self._archiver.local_epochs
-            found = await find_entries(store, self._keys, records, epochs, dropped)
-            # The totals of a page identify its objects, which matters if a compacted log was uploaded several times.
-            is_same = sum(entry.object_bytes for entry in found) == page.object_bytes
-            if (
-                found
-                and found[-1].end_offset == page.end_offset
-                and (is_same or not log.compaction.superseded_below)
-            ):
-                return found, found
-            damage.is_rebuildable = False
-        return (), await self._upload(
-            max(page.start_offset, self._partition.log_start_offset), page.end_offset
-        )
+        dropped = {*state.condemned, *state.deleting, *(item.name for item in state.garbage)}
+        store, epochs = self._archiver.uploader.store, self._archiver.local_epochs
+        entries = await find_entries(store, self._keys, records, epochs, dropped)
+        if not entries or entries[-1].end_offset != page.end_offset:
+            return ()
+        # The totals of a page identify its objects, which matters if a compacted log was uploaded several times.
+        has_same_size = sum(entry.object_bytes for entry in entries) == page.object_bytes
+        if log.compaction.superseded_below and not has_same_size:
+            return ()
+        return entries
 
     async def _replace_entry(self, entry: Entry) -> tuple[Entry, ...]:
         """Return the entries that replace one. The old object keeps the records that the leader lacks."""
         start = max(entry.start_offset, self._partition.log.start_offset)
         if start >= entry.end_offset:
             return (entry,)
-        is_needed = start > max(entry.start_offset, self._partition.log_start_offset)
-        rest = (replace(entry, end_offset=start),) if is_needed else ()
-        return (*rest, *await self._upload(start, entry.end_offset))
+        lacks_retained_records = start > max(entry.start_offset, self._partition.log_start_offset)
+        uploaded = await self._upload(start, entry.end_offset)
+        if lacks_retained_records:
+            return (replace(entry, end_offset=start), *uploaded)
+        return uploaded
 
     async def _upload(self, start: int, end: int) -> tuple[Entry, ...]:
         """Upload local records, one object per segment, because replicas roll at different offsets."""
         log = self._partition.log
-        if log.active.base_offset < end and log.roll(self._archiver.clock.now_ms()):
-            log.sync_soon()
+        if log.active.base_offset < end:
+            has_rolled = log.roll(self._archiver.clock.now_ms())
+            if has_rolled:
+                log.sync_soon()
         entries: list[Entry] = []
         while start < end:
-            entries.append(
-                await self._archiver.uploader.upload_again(self._partition, self._keys, start, end)
-            )
-            start = entries[-1].end_offset
+            entry = await self._archiver.uploader.upload_again(self._partition, self._keys, start, end)
+            entries.append(entry)
+            start = entry.end_offset
         return tuple(entries)

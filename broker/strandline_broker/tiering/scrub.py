@@ -10,7 +10,7 @@
 from __future__ import annotations
 
 import logging
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from strandline_broker.problems import Tier
 from strandline_broker.tiering.batch_check import BatchCheck
@@ -45,6 +45,18 @@ _MAX_FRESH = 64
 _MAX_SUSPECTS = 64
 _READS = 2
 """An object is damaged only if this many reads fail, because a response can be damaged in transit."""
+_MISSING: Final = ""
+"""The `Damage.problem` of an object that does not exist."""
+
+
+class _Unusable(NamedTuple):
+    """A segment object or page that is missing or damaged."""
+
+    listed_in: Name
+    """The manifest's part that references the object: the object itself, or a page."""
+    part: Part
+    problem: str
+    """See `Damage.problem`."""
 
 
 class BucketScrub:
@@ -55,9 +67,11 @@ class BucketScrub:
         self._repair = repair
         self._keys = archiver.keys
         self._store = archiver.uploader.store
+        # Whether `_check_objects` is running, and the earliest time at which it may start again.
         self._is_busy = False
         self._retry_at = 0.0
         self._next_listing_at = 0.0
+        # When the most recent uploads ended, oldest first.
         self._uploaded_at: dict[Name, float] = {}
         # The ranges to read in full, each with the offset at which its check resumes. Replicas keep holding the ranges
         # of the previous leader until they are checked.
@@ -109,8 +123,10 @@ class BucketScrub:
         event = await self._archiver.bucket.execute(ListAll())
         if not isinstance(event, Listed) or manifest is None:
             return False
-        is_superseded = RULES.shows_successor(event.names, self._archiver.leader_epoch)
-        return not is_superseded and bool((await self.examine(manifest, event)).names)
+        if RULES.shows_successor(event.names, self._archiver.leader_epoch):
+            return False
+        verified = await self.examine(manifest, event)
+        return bool(verified.names)
 
     async def examine(self, manifest: Manifest, listed: Listed) -> Listed:
         """Compare a manifest with a later listing, and return the listing for the protocol's scrub.
@@ -121,18 +137,21 @@ class BucketScrub:
         if RULES.shows_successor(listed.names, archiver.leader_epoch):
             return listed
         present = frozenset(listed.names)
+        # The entries of each page, or the page's problem.
+        pages: dict[Name, tuple[Entry, ...] | str] = {}
         try:
-            pages: dict[Name, tuple[Entry, ...] | str] = {
-                part.name: await self._read_page(part) for part in manifest.parts if isinstance(part, PageRef)
-            }
+            for part in manifest.parts:
+                if isinstance(part, PageRef):
+                    pages[part.name] = await self._read_page(part)
             is_intact = await self._check_metadata(manifest, present)
             await self._judge(manifest, present, pages)
         except ObjectStoreError as error:
             logger.warning("%r: the scrub cannot read the bucket: %s", archiver.partition, error)
             return Listed(listed.effect, ())
         archiver.problems.record_verification((self._keys.topic_id, self._keys.partition), Tier.BUCKET)
-        read = {name: entries for name, entries in pages.items() if isinstance(entries, tuple)}
-        paged = frozenset(read).union(entry.name for entries in read.values() for entry in entries)
+        readable = {name: entries for name, entries in pages.items() if isinstance(entries, tuple)}
+        # The protocol knows only the manifest's own parts, so it must be told which objects the pages reference.
+        paged = frozenset(readable).union(entry.name for entries in readable.values() for entry in entries)
         return Listed(listed.effect, listed.names if is_intact else (), paged)
 
     async def _read_page(self, page: PageRef) -> tuple[Entry, ...] | str:
@@ -142,7 +161,7 @@ class BucketScrub:
             try:
                 return load_page(page, await self._store.get(page.key(self._keys)))
             except NoSuchObject:
-                return ""
+                return _MISSING
             except FormatError as error:
                 problem = str(error)
         return problem
@@ -150,9 +169,9 @@ class BucketScrub:
     async def _check_metadata(self, manifest: Manifest, present: frozenset[Name]) -> bool:
         """Have the claim and the manifest written again if necessary, and return whether the manifest is intact."""
         archiver = self._archiver
-        problem = (
-            await problem_of(self._store, self._keys.key(manifest.name)) if manifest.name.sequence else ""
-        )
+        problem = ""
+        if manifest.name.sequence:  # sequence 0 stands for a partition without a stored manifest
+            problem = await problem_of(self._store, self._keys.key(manifest.name))
         claim = ClaimName(archiver.leader_epoch)
         if claim not in present:
             self._repair.restore_metadata(
@@ -168,45 +187,51 @@ class BucketScrub:
     ) -> None:
         """Report the unusable objects of a manifest, and forget those that were put back. Raises ObjectStoreError."""
         repair = self._repair
-        found: list[tuple[Name, Part, str]] = []
+        unusable: list[_Unusable] = []
         usable: list[Name] = []
         for part in manifest.parts:
             entries = (part,) if isinstance(part, Entry) else pages[part.name]
             if isinstance(entries, str):
-                found.append((part.name, part, entries))
+                unusable.append(_Unusable(part.name, part, problem=entries))
                 continue
             if isinstance(part, PageRef):
                 usable.append(part.name)
             for entry in entries:
-                damage = repair.damage.get(entry.name)
                 if not entry.origin and entry.name not in present:
-                    found.append((part.name, entry, ""))
-                elif damage is not None and await self._problem_of(entry, in_full=True) is None:
-                    usable.append(entry.name)
+                    unusable.append(_Unusable(part.name, entry, _MISSING))
+                elif entry.name in repair.damage:
+                    # An administrator may have put back a good copy.
+                    problem = await self._problem_of(entry, in_full=True)
+                    if problem is None:
+                        usable.append(entry.name)
         repair.forget(usable)
-        await self._report(found)
+        await self._report(unusable)
 
-    async def _report(self, found: list[tuple[Name, Part, str]]) -> None:
-        """Report objects, each with the manifest's part that references it and its problem. Raises ObjectStoreError."""
+    async def _report(self, unusable: list[_Unusable]) -> None:
+        """Pass objects to the repair, unless their deletion was legitimate. Raises ObjectStoreError."""
         archiver = self._archiver
-        if found and await archiver.bucket.has_successor():
+        if unusable and await archiver.bucket.has_successor():
             return  # the successor may have deleted the objects legitimately
         published = archiver.state.published
         if archiver.has_ended or published is None:
             return
         # Ignore the parts that were removed, replaced or unspilled meanwhile, because their deletion is legitimate too.
-        current = {part.name for part in published.parts}
-        found = [item for item in found if item[0] in current and item[1].end_offset > published.log_start]
-        if found or self._repair.damage or self._repair.losses:
-            self._repair.add([(part, problem) for _, part, problem in found])
+        current_names = {part.name for part in published.parts}
+        still_needed = [
+            (part, problem)
+            for listed_in, part, problem in unusable
+            if listed_in in current_names and part.end_offset > published.log_start
+        ]
+        if still_needed or self._repair.damage or self._repair.losses:
+            self._repair.add(still_needed)
 
     # -- reads ---------------------------------------------------------------------------------------------------------
 
     async def _check_objects(self) -> None:
         archiver, tier = self._archiver, self._archiver.tier
         try:
-            for records in list(self._suspects):
-                await self._check_suspect(*records)
+            for start, end in list(self._suspects):
+                await self._check_suspect(start, end)
             if tier.wanted_check and not archiver.has_ended:
                 await self._check_before_deletion(tier.guard.checked_through, tier.wanted_check)
         except ObjectStoreError as error:
@@ -222,14 +247,16 @@ class BucketScrub:
         assert manifest is not None
         async for listed_in, part, problem in self._check_parts(manifest, start, end, in_full=False):
             if problem is not None:
-                await self._report([(listed_in, part, problem)])
-            # A hold protects the records of an unusable object from now on.
-            if archiver.has_ended or (problem is not None and part.name not in self._repair.damage):
+                await self._report([_Unusable(listed_in, part, problem)])
+            # Once the repair knows an unusable object, a hold protects its records, so the check may pass it.
+            is_unprotected = problem is not None and part.name not in self._repair.damage
+            if archiver.has_ended or is_unprotected:
                 break
             archiver.tier.note_checked(part.end_offset)
         else:
             archiver.tier.note_checked(min(end, manifest.upload_from))
         if archiver.tier.wanted_check == end:
+            # The check has not reached its end, and repeating it at once would not help.
             self._retry_at = archiver.clock.monotonic() + RETRY_S
 
     async def _check_suspect(self, start: int, end: int) -> None:
@@ -241,28 +268,32 @@ class BucketScrub:
         archiver, tier = self._archiver, self._archiver.tier
         manifest = archiver.state.published
         assert manifest is not None
-        unusable: list[tuple[Name, Part, str]] = []
+        # The unusable objects since the last intact one.
+        unusable: list[_Unusable] = []
         resume_at = self._suspects[start, end]
         async for listed_in, part, problem in self._check_parts(manifest, resume_at, end, in_full=True):
             if problem is not None:
-                unusable.append((listed_in, part, problem))
+                unusable.append(_Unusable(listed_in, part, problem))
                 continue
-            if not await self._narrow_holds(range(start, part.end_offset), unusable):
+            is_narrowed = await self._narrow_holds(range(start, part.end_offset), unusable)
+            if not is_narrowed:
                 return
             unusable = []
             self._suspects[start, end] = part.end_offset
             if tier.wanted_check and archiver.clock.monotonic() >= self._retry_at:
                 await self._check_before_deletion(tier.guard.checked_through, tier.wanted_check)
-        if await self._narrow_holds(range(start, end), unusable):
+        is_narrowed = await self._narrow_holds(range(start, end), unusable)
+        if is_narrowed:
             del self._suspects[start, end]
 
-    async def _narrow_holds(self, checked: range, unusable: list[tuple[Name, Part, str]]) -> bool:
+    async def _narrow_holds(self, checked: range, unusable: list[_Unusable]) -> bool:
         """Replace the inherited holds on a checked range by holds on its unusable objects. Raises ObjectStoreError.
 
         Return False if the objects must be checked again, because the manifest or the leader has changed meanwhile.
         """
         await self._report(unusable)
-        if self._archiver.has_ended or any(part.name not in self._repair.damage for _, part, _ in unusable):
+        are_all_held = all(item.part.name in self._repair.damage for item in unusable)
+        if self._archiver.has_ended or not are_all_held:
             self._retry_at = self._archiver.clock.monotonic() + RETRY_S
             return False
         self._repair.drop_inherited_holds(checked)
@@ -271,9 +302,15 @@ class BucketScrub:
     async def _check_parts(
         self, manifest: Manifest, start: int, end: int, *, in_full: bool
     ) -> AsyncIterator[tuple[Name, Part, str | None]]:
-        """Yield the objects of a range as `_report` takes them, with None for an intact one. Raises ObjectStoreError."""
+        """Yield the fields of `_Unusable` for each object of a range. An intact object has the problem None.
+
+        Raises ObjectStoreError.
+        """
         start = max(start, manifest.log_start)
-        while start < end and (part := manifest.first_from(start)) is not None and part.start_offset < end:
+        while start < end:
+            part = manifest.first_from(start)
+            if part is None or part.start_offset >= end:
+                return
             entries = (part,) if isinstance(part, Entry) else await self._read_page(part)
             if isinstance(entries, str):
                 yield part.name, part, entries
@@ -286,7 +323,9 @@ class BucketScrub:
     async def _problem_of(self, entry: Entry, *, in_full: bool) -> str | None:
         """Return an object's `Damage.problem`, or None if it is intact. Raises ObjectStoreError."""
         archiver = self._archiver
-        if not in_full and archiver.clock.monotonic() < self._uploaded_at.get(entry.name, -FRESH_S) + FRESH_S:
+        uploaded_at = self._uploaded_at.get(entry.name)
+        is_fresh = uploaded_at is not None and archiver.clock.monotonic() < uploaded_at + FRESH_S
+        if is_fresh and not in_full:
             return None
         # Another leader may have had an earlier version, which uploaded batches without verifying them.
         is_own = entry.name.leader_epoch == archiver.leader_epoch and archiver.state.may_write
@@ -299,7 +338,7 @@ class BucketScrub:
                     async with archiver.uploader.read_slots:
                         await check_deeply(self._store, self._keys, entry, None if is_own else BatchCheck)
             except NoSuchObject:
-                return ""
+                return _MISSING
             except FormatError as error:
                 problem = str(error)
             else:

@@ -104,6 +104,8 @@ class SegmentUploader:
         self.store = store
         self.store_checks = False
         """Whether the store confirmed the checksum of the last upload."""
+        # The rebuilt producer snapshots by offset, for each topic id, partition and leader epoch. The least recently used
+        # partition comes first.
         self._producers: dict[tuple[bytes, int, int], dict[int, bytes]] = {}
         self.executor = executor
         self.new_id = new_id
@@ -111,6 +113,7 @@ class SegmentUploader:
         self.read_slots = asyncio.Semaphore(max_uploads)
         """Limits the objects that are read in full at a time to verify them, apart from uploads."""
         self._max_uploads = max_uploads
+        # The configured bandwidth limit, and the much higher rate that only keeps uploads from starting together.
         self._pace = Pace(bytes_per_second, clock)
         self._spacing = Pace(SPACING_BYTES_PER_S, clock)
         # For metrics.
@@ -130,13 +133,8 @@ class SegmentUploader:
             is_cleaned = log.compaction.superseded_below > effect.start_offset
             if segment is log.active or segment.base_offset != wanted.base_offset or is_cleaned:
                 raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, f"{log.directory}: {wanted} has changed")
-            return await self._upload(
-                partition,
-                keys,
-                number,
-                range(effect.start_offset, log.segments[number + 1].base_offset),
-                is_partial=False,
-            )
+            records = range(effect.start_offset, log.segments[number + 1].base_offset)
+            return await self._upload(partition, keys, number, records, is_partial=False)
 
     async def upload_range(
         self, partition: Partition, keys: PartitionKeys, effect: UploadRange
@@ -146,14 +144,10 @@ class SegmentUploader:
         async with self._slot(log, start):
             number = log.segment_of(start)
             if not log.segments[0].base_offset <= start < stable_sealed_end(partition):
-                raise KafkaError(
-                    ErrorCode.KAFKA_STORAGE_ERROR,
-                    f"{log.directory}: offset {start} is not in a sealed segment",
-                )
+                raise _not_sealed(log, start)
             compaction = compaction_of(log)
-            entry = await self._upload(
-                partition, keys, number, range(start, log.segments[number + 1].base_offset), is_partial=True
-            )
+            records = range(start, log.segments[number + 1].base_offset)
+            entry = await self._upload(partition, keys, number, records, is_partial=True)
             return RangeUploaded(effect, entry, compaction)
 
     async def upload_again(self, partition: Partition, keys: PartitionKeys, start: int, end: int) -> Entry:
@@ -161,14 +155,9 @@ class SegmentUploader:
         log = partition.log
         async with self._slot(log, start):
             number = log.segment_of(start)
-            if (
-                start < max(log.start_offset, log.compaction.superseded_below)
-                or log.segments[number] is log.active
-            ):
-                raise KafkaError(
-                    ErrorCode.KAFKA_STORAGE_ERROR,
-                    f"{log.directory}: offset {start} is not in a sealed segment",
-                )
+            uncleaned_from = max(log.start_offset, log.compaction.superseded_below)
+            if start < uncleaned_from or log.segments[number] is log.active:
+                raise _not_sealed(log, start)
             end = min(end, log.segments[number + 1].base_offset)
             return await self._upload(partition, keys, number, range(start, end), is_partial=True)
 
@@ -199,7 +188,11 @@ class SegmentUploader:
     async def _upload(
         self, partition: Partition, keys: PartitionKeys, number: int, records: range, *, is_partial: bool
     ) -> Entry:
-        """Upload records of the segment with this index. With `is_partial`, the object omits all other batches."""
+        """Upload records of the segment at index `number` of the log, and return their entry.
+
+        The object normally holds the whole segment, and its entry points at the first wanted batch. With `is_partial`, the
+        object omits the earlier batches.
+        """
         log, leader_epoch = partition.log, partition.leader_epoch
         segment, start, end = log.segments[number], records.start, records.stop
         # The index is valid only until the first await, because retention may remove earlier segments.
@@ -213,52 +206,52 @@ class SegmentUploader:
         source = FileSource(segment.file, end_position - skipped_bytes, skipped_bytes)
         # The verification and the upload both enforce these checksums, so they read the same bytes even from a bad disk.
         loop = asyncio.get_running_loop()
-        content = await loop.run_in_executor(
-            self.executor, ChecksummedLog, PausingSource(source, self._pause_if_alone)
-        )
-        await self._verify(
-            log, segment, GuardedFile(segment.file, skipped_bytes, content.reading_from(source))
-        )
+        pausing_source = PausingSource(source, self._pause_if_alone)
+        content = await loop.run_in_executor(self.executor, ChecksummedLog, pausing_source)
+        guarded_file = GuardedFile(segment.file, skipped_bytes, content.reading_from(source))
+        await self._verify(log, segment, guarded_file)
         if segment.damage and segment.damage[-1].end > skipped_bytes:
             raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, f"{segment.path} has damaged batches")
         # Capture everything else from the log before the next await, because the log may change or close afterwards.
-        base = (
-            min(start, segment.header_at(start_position).base_offset)
-            if skipped_bytes
-            else segment.base_offset
-        )
+        base = segment.base_offset
+        if skipped_bytes:
+            base = min(start, segment.header_at(start_position).base_offset)
         indexes = segment.offset_index.to_bytes(), segment.time_index.to_bytes()
-        epochs = history_of(entry for entry in log.epochs.entries if entry[1] < end)
-        segments, snapshots = log.segments[: log.segment_of(segment.base_offset) + 1], list(log.snapshots)
+        epochs = history_of(
+            (epoch, epoch_start) for epoch, epoch_start in log.epochs.entries if epoch_start < end
+        )
+        segments = log.segments[: log.segment_of(segment.base_offset) + 1]
+        snapshots = list(log.snapshots)
         # All these transactions have completed, because nothing above the last stable offset is uploaded.
         aborted = encode_aborted(log.aborted_transactions(base, end))
         timestamps = segment.load_first_timestamp(), segment.max_timestamp
         info = SegmentInfo(keys.topic_id, keys.partition, leader_epoch, base, end, *timestamps)
-        known = self._recent_producers(partition)
+        rebuilt_producers = self._recent_producers(partition)
         read_hidden_time = hidden_time_reader(segment, self._clock.now_ms())
 
         def prepare() -> tuple[SegmentObject, int]:
+            """Return the object, and the newest record time that batch headers hide (`log.record_times`). Blocks."""
             own_indexes = indexes
             if skipped_bytes or is_clipped:
                 offsets = range(base - segment.base_offset, end - segment.base_offset)
                 own_indexes = indexes_of(*indexes, offsets, range(skipped_bytes, end_position))
-            producers = producers_at(log, segments, snapshots, end, known)
-            return build(
-                info, content, Companions(*own_indexes, aborted, epochs, producers)
-            ), read_hidden_time()
+            producers = producers_at(log, segments, snapshots, end, rebuilt_producers)
+            segment_object = build(info, content, Companions(*own_indexes, aborted, epochs, producers))
+            return segment_object, read_hidden_time()
 
         built, hidden_ms = await loop.run_in_executor(self.executor, prepare)
-        name = SegmentName(base, leader_epoch, self.new_id()).with_newest_ms(
-            max(info.max_timestamp, hidden_ms)
+        newest_ms = max(info.max_timestamp, hidden_ms)
+        name = SegmentName(base, leader_epoch, self.new_id()).with_newest_ms(newest_ms)
+        position_in_object = start_position - skipped_bytes
+        entry = Entry(
+            start, end, name, built.size, source.size, position_in_object, *timestamps, bool(aborted)
         )
-        position = start_position - skipped_bytes
-        entry = Entry(start, end, name, built.size, source.size, position, *timestamps, bool(aborted))
         await self._put(keys, entry, built)
         return entry
 
     def _pause_if_alone(self) -> None:
         """Pause unless another upload is due, so that pauses never cause a backlog. Blocks."""
-        if self.in_flight == 1 < self._max_uploads:
+        if self.in_flight == 1 and self._max_uploads > 1:
             self._pause(PAUSE_S)
 
     async def _position_of(self, log: Log, segment: Segment, offset: int) -> int:
@@ -283,7 +276,8 @@ class SegmentUploader:
     def _recent_producers(self, partition: Partition) -> dict[int, bytes]:
         """Return the producer states that the uploads of this epoch have rebuilt most recently, by offset."""
         key = (partition.topic_id, partition.index, partition.leader_epoch)
-        states = self._producers[key] = self._producers.pop(key, {})
+        states = self._producers.pop(key, {})
+        self._producers[key] = states  # it is now the most recently used
         if len(self._producers) > _MAX_BACKLOGS:
             del self._producers[next(iter(self._producers))]
         return states
@@ -303,6 +297,12 @@ class SegmentUploader:
         self.uploaded_bytes += built.size
 
 
+def _not_sealed(log: Log, offset: int) -> KafkaError:
+    return KafkaError(
+        ErrorCode.KAFKA_STORAGE_ERROR, f"{log.directory}: offset {offset} is not in a sealed segment"
+    )
+
+
 def producers_at(
     log: Log,
     segments: list[Segment],
@@ -320,33 +320,42 @@ def producers_at(
     """
     rebuilt = {} if rebuilt is None else rebuilt
     producers = ProducerState()
-    covered = segments[0].base_offset
-    for snapshot in sorted({*snapshots, *rebuilt}, reverse=True):
-        if not covered <= snapshot <= offset:
+    replay_from = segments[0].base_offset
+    # Start from the newest usable snapshot.
+    for snapshot_offset in sorted({*snapshots, *rebuilt}, reverse=True):
+        if not replay_from <= snapshot_offset <= offset:
             continue
         try:
-            data = rebuilt.get(snapshot) or log.disk.read_bytes(snapshot_path(log.directory, snapshot))
+            data = rebuilt.get(snapshot_offset)
+            if not data:
+                data = log.disk.read_bytes(snapshot_path(log.directory, snapshot_offset))
             entries = decode_snapshot(data)
         except (FileNotFoundError, CorruptSnapshot):
             continue
-        if snapshot == offset:
+        if snapshot_offset == offset:
             return data
-        producers.load(entries, snapshot, log.now_ms)
-        covered = snapshot
+        producers.load(entries, snapshot_offset, log.now_ms)
+        replay_from = snapshot_offset
         break
-    for segment in segments[
-        max(bisect_right(segments, covered, key=lambda segment: segment.base_offset) - 1, 0) :
-    ]:
-        # Deleting lost records is how an administrator unblocks the uploads.
-        is_deleted = all(damaged.end_offset <= log.start_offset for damaged in segment.damage)
-        for position, header in sharing_gil(segment.intact_headers() if is_deleted else segment.headers()):
-            if covered <= header.base_offset < offset:
-                note_batch(producers, segment, position, header)
-    producers.settle()
-    data = rebuilt[offset] = encode_snapshot(producers)
+    _replay(producers, log, segments, replay_from, offset)
+    encoded = encode_snapshot(producers)
+    rebuilt[offset] = encoded
     if len(rebuilt) > _RECENT_STATES:
         del rebuilt[next(iter(rebuilt))]
-    return data
+    return encoded
+
+
+def _replay(producers: ProducerState, log: Log, segments: list[Segment], start: int, end: int) -> None:
+    """Apply the batches that begin in [start, end) to the producer state. Raises OSError, CorruptBatch."""
+    first = max(bisect_right(segments, start, key=lambda segment: segment.base_offset) - 1, 0)
+    for segment in segments[first:]:
+        # Damage below the log start is skipped, because deleting lost records is how an administrator unblocks the uploads.
+        is_damage_deleted = all(damaged.end_offset <= log.start_offset for damaged in segment.damage)
+        headers = segment.intact_headers() if is_damage_deleted else segment.headers()
+        for position, header in sharing_gil(headers):
+            if start <= header.base_offset < end:
+                note_batch(producers, segment, position, header)
+    producers.settle()
 
 
 class FileSource:
@@ -390,8 +399,11 @@ class GuardedFile:
 
     def _read_content(self, start: int, end: int) -> memoryview:
         if start < self._pieces_start or end > self._pieces_start + len(self._pieces):
-            first, last = start - start % PIECE_BYTES, min(end + -end % PIECE_BYTES, self._content.size)
-            self._pieces, self._pieces_start = memoryview(self._content.read(first, last - first)), first
+            # Round the range outwards to whole pieces.
+            pieces_start = start - start % PIECE_BYTES
+            pieces_end = min(end + -end % PIECE_BYTES, self._content.size)
+            self._pieces = memoryview(self._content.read(pieces_start, pieces_end - pieces_start))
+            self._pieces_start = pieces_start
         return self._pieces[start - self._pieces_start : end - self._pieces_start]
 
 
@@ -411,7 +423,9 @@ class PausingSource:
         """See `Source.read`."""
         before = self._read_bytes
         self._read_bytes = before + length
-        if before // PAUSE_EVERY_BYTES < min((before + length) // PAUSE_EVERY_BYTES, MAX_PAUSES):
+        pauses_so_far = before // PAUSE_EVERY_BYTES
+        pauses_due = min((before + length) // PAUSE_EVERY_BYTES, MAX_PAUSES)
+        if pauses_due > pauses_so_far:
             self._pause()
         return self._source.read(start, length)
 

@@ -1,11 +1,16 @@
-"""One attempt of the writer to take a restore point: runs the steps on all leaders, and decides what is covered."""
+"""One attempt of the writer to take a restore point: runs the steps on all leaders, and decides what is covered.
+
+`participant` describes the steps. A partition is *uncovered* if the point has no consistent state of it, for example
+because it is offline or its leader changed during the attempt. An uncovered internal partition fails the attempt. Any other
+uncovered partition is listed in the point with its reason, if the writer permits that.
+"""
 
 from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
 from collections.abc import Mapping
-from itertools import accumulate, islice
+from itertools import islice
 from typing import TYPE_CHECKING, NamedTuple
 
 from strandline_broker.tiering.points.cuts import LEADER_CHANGED
@@ -66,10 +71,12 @@ class _Assigned(Mapping[PartitionId, int]):
         self._topics: dict[UUID, dict[int, int]] = {}
 
     def add(self, key: PartitionId, leader_epoch: int) -> None:
-        self._topics.setdefault(key[0], {})[key[1]] = leader_epoch
+        topic_id, index = key
+        self._topics.setdefault(topic_id, {})[index] = leader_epoch
 
     def __getitem__(self, key: PartitionId) -> int:
-        return self._topics[key[0]][key[1]]
+        topic_id, index = key
+        return self._topics[topic_id][index]
 
     def __iter__(self) -> Iterator[PartitionId]:
         return ((topic_id, index) for topic_id, epochs in self._topics.items() for index in epochs)
@@ -152,12 +159,15 @@ class Attempt:
         omitted = dict.fromkeys(self._missing(), "its PartitionSet is missing")
         async for part in in_steps(self._slices.values()):
             for key, role in _roles(part).items():
-                # A topic that opted out may have older objects, whose deletion also waits for its leader's Prepare.
-                own = assigned[role.leader]
-                if not role.excluded and role.leader != NO_LEADER:
-                    own.add(key, role.leader_epoch)
+                # The lookup adds the leader even if no partition is assigned to it. A topic that opted out may have older
+                # objects, whose deletion also waits for its leader's Prepare.
+                leaders_partitions = assigned[role.leader]
+                if role.excluded:
+                    omitted[key] = role.excluded
+                elif role.leader == NO_LEADER:
+                    omitted[key] = "offline"
                 else:
-                    omitted[key] = role.excluded or "offline"
+                    leaders_partitions.add(key, role.leader_epoch)
         assigned.pop(NO_LEADER, None)
         self.brokers = tuple(sorted(assigned))
         self._omit(omitted)
@@ -177,17 +187,32 @@ class Attempt:
             is_fresh = False
         if not is_fresh:
             raise AttemptError("the PartitionSets cannot be listed")
-        slices = self._read_view()
-        changed: dict[PartitionId, str] = {}
-        new: dict[PartitionId, str] = {}
-        async for part in in_steps(part for key, part in self._slices.items() if slices.get(key) is not part):
-            roles = _roles(slices.get((part.topic_id, part.slice_index)))
-            changed |= {key: LEADER_CHANGED for key, role in _roles(part).items() if roles.get(key) != role}
-        async for part in in_steps(part for key, part in slices.items() if self._slices.get(key) is not part):
-            former = self._slices.get((part.topic_id, part.slice_index))
-            added = islice(_roles(part).items(), len(former.partitions) if former is not None else 0, None)
-            new |= {key: role.excluded or "just created" for key, role in added}
+        current = self._read_view()
+        changed = await self._changed_partitions(current)
+        new = await self._new_partitions(current)
         self._omit(changed | new)
+
+    async def _changed_partitions(self, current: _Slices) -> dict[PartitionId, str]:
+        """Return the partitions whose role differs from the one at the start of the attempt, with the reason."""
+        changed: dict[PartitionId, str] = {}
+        replaced_slices = (part for key, part in self._slices.items() if current.get(key) is not part)
+        async for part in in_steps(replaced_slices):
+            current_roles = _roles(current.get((part.topic_id, part.slice_index)))
+            for key, role in _roles(part).items():
+                if current_roles.get(key) != role:
+                    changed[key] = LEADER_CHANGED
+        return changed
+
+    async def _new_partitions(self, current: _Slices) -> dict[PartitionId, str]:
+        """Return the partitions that were created during the attempt, with the reason."""
+        new: dict[PartitionId, str] = {}
+        new_slices = (part for key, part in current.items() if self._slices.get(key) is not part)
+        async for part in in_steps(new_slices):
+            former = self._slices.get((part.topic_id, part.slice_index))
+            former_count = len(former.partitions) if former is not None else 0
+            for key, role in islice(_roles(part).items(), former_count, None):
+                new[key] = role.excluded or "just created"
+        return new
 
     async def _send(self, step: Step, brokers: Iterable[int]) -> dict[int, Response]:
         return await self._exchange(dict.fromkeys(brokers, Request(step, self._name)))
@@ -201,10 +226,12 @@ class Attempt:
                 await asyncio.sleep(0)
             return await self._links.send(broker_id, requests[broker_id])
 
-        sent = map(
-            send, requests, accumulate((len(request.assigned) for request in requests.values()), initial=0)
-        )
-        responses = dict(zip(requests, await asyncio.gather(*sent), strict=True))
+        sends = []
+        earlier_partitions = 0
+        for broker_id, request in requests.items():
+            sends.append(send(broker_id, earlier_partitions))
+            earlier_partitions += len(request.assigned)
+        responses = dict(zip(requests, await asyncio.gather(*sends), strict=True))
         for broker_id, response in responses.items():
             if response.error:
                 raise AttemptError(f"broker {broker_id} failed, because {response.error}")
@@ -214,23 +241,23 @@ class Attempt:
 
     def _omit(self, reasons: Mapping[PartitionId, str]) -> None:
         """Leave partitions uncovered. Raises AttemptError if the point needs one of them."""
-        self.uncovered = {**reasons, **self.uncovered} if reasons else self.uncovered
-        internal = {key: reason for key, reason in reasons.items() if self._is_internal(key[0])}
+        if reasons:
+            self.uncovered = {**reasons, **self.uncovered}  # a partition keeps its first reason
+        internal = {key: reason for key, reason in reasons.items() if self._is_internal(key)}
         if internal:
             raise AttemptError(self.describe(internal)[0])
-        if self._may_omit is not None:
-            may_omit = self._may_omit
-            lost = self.describe(
-                {
-                    key: reason
-                    for key, reason in reasons.items()
-                    if key not in may_omit and reason != FOLLOWING
-                }
-            )
-            if lost:
-                raise CoverageError(lost[0])
+        may_omit = self._may_omit
+        if may_omit is None:
+            return
+        needed = {
+            key: reason for key, reason in reasons.items() if key not in may_omit and reason != FOLLOWING
+        }
+        descriptions = self.describe(needed)
+        if descriptions:
+            raise CoverageError(descriptions[0])
 
-    def _is_internal(self, topic_id: UUID) -> bool:
+    def _is_internal(self, key: PartitionId) -> bool:
+        topic_id, _ = key
         return topic_id in self.topics and self.topics[topic_id].name in INTERNAL_TOPICS
 
     def describe(self, reasons: Mapping[PartitionId, str]) -> list[str]:

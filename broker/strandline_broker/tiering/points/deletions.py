@@ -1,5 +1,8 @@
 """Keeps the pins of a broker's archivers current, so that they delete no object that a restore point needs (design 7.8).
 
+An object is *condemned* once the partition's manifest no longer references it. The newest restore point may still need it,
+so each archiver has `Pins` that say which condemned objects it may delete. A new archiver may delete none.
+
 A cluster without points pays one read of ClusterState after each change of leadership.
 """
 
@@ -70,10 +73,15 @@ class PinKeeper:
 
     async def _update(self) -> None:
         points = points_of(self._view.state)
-        if points.protects:
-            for archiver in self._tiering.all_archivers() if points.name else ():
+        if not points.protects:
+            await self._unpin_if_points_are_off()
+        elif points.name:
+            for archiver in self._tiering.all_archivers():
                 archiver.set_pins(archiver.pins.with_point(PointName(*points.name)))
-            return
+
+    async def _unpin_if_points_are_off(self) -> None:
+        """Let the archivers delete freely if the store confirms that no point protects objects. Raises StoreError."""
+        # The archivers that still pin objects, each with its pins from before the read.
         waiting = [
             (archiver, archiver.pins)
             for archiver in self._tiering.all_archivers()

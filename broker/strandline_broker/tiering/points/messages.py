@@ -43,16 +43,16 @@ class Step(StrEnum):
 
 
 class Request(NamedTuple):
-    """A step of the attempt `name`.
-
-    Prepare also has the leader epoch of each `assigned` partition, the interval, and the highest `stored` point.
-    """
+    """A step of the attempt `name`. Only Prepare uses the fields with defaults."""
 
     step: Step
     name: PointName
     assigned: Mapping[PartitionId, int] = MappingProxyType({})
+    """The leader epoch of each partition that the recipient must cover."""
     interval_ms: int = 0
+    """The interval between points."""
     stored: PointName = PointName(0, 0)
+    """The highest stored point."""
 
     def encode(self) -> bytes:
         """Return the request's body."""
@@ -78,18 +78,22 @@ class Request(NamedTuple):
             for text, rows in fields["assigned"].items():
                 topic_id = UUID(text)
                 assigned |= {(topic_id, int(index)): int(leader_epoch) for index, leader_epoch in rows}
-            name, stored = (PointName(*map(int, fields[key])) for key in ("name", "stored"))
+            name = PointName(*map(int, fields["name"]))
+            stored = PointName(*map(int, fields["stored"]))
             return cls(Step(fields["step"]), name, assigned, int(fields["intervalMs"]), stored)
         except _MALFORMED as error:
             raise DecodeError(f"malformed restore point request: {error!r}") from error
 
 
 class Response(NamedTuple):
-    """The outcome of a step. `is_pending` means that Collect must be repeated, because uploads continue."""
+    """The outcome of a step."""
 
     uncovered: Mapping[PartitionId, str] = MappingProxyType({})
+    """The partitions that the point cannot cover, each with the reason."""
     is_pending: bool = False
+    """Whether Collect must be repeated, because uploads continue."""
     error: str = ""
+    """Why the step failed, or an empty string."""
 
     def encode(self) -> bytes:
         """Return the response's body."""

@@ -1,9 +1,19 @@
 """One broker's steps in an attempt to take a restore point (design 7.8).
 
-    Prepare --> Hold --> Offsets --> Cut --> Release --> Collect, until the part is stored
+A restore point is a state of all partitions and group offsets in which every transaction is complete or absent. One broker,
+the *writer*, sends these steps to all leaders:
 
-Each step runs once and in this order. An error, Abandon, a newer attempt and a silent writer all end the attempt, which
-releases the commits and unfreezes the partitions.
+| step    | the participant |
+|---------|-----------------|
+| Prepare | pins the objects that the point may need, and freezes its assigned partitions (`cuts`) |
+| Hold    | parks new transaction commits, and waits for the markers of earlier ones |
+| Offsets | captures the offsets of its groups |
+| Cut     | notes where each partition ends |
+| Release | lets the commits continue |
+| Collect | uploads the partitions and stores its *part* of the point; the writer repeats this step until that is done |
+
+The steps run in this order. An error, Abandon, a newer attempt and a silent writer all end the attempt, which releases the
+commits and unfreezes the partitions.
 """
 
 from __future__ import annotations
@@ -46,17 +56,22 @@ _ORDER = tuple(Step)
 
 
 class _Attempt:
-    """The state of one attempt. `step` is the last step that began, and `slots` are the assigned coordinators."""
+    """The state of one attempt on this broker."""
 
     def __init__(self, request: Request, partitions: PartitionCuts) -> None:
         self.name = request.name
         self.previous = request.stored
+        """The highest stored point."""
         self.interval_s = request.interval_ms / 1000
         self.step = Step.PREPARE
+        """The last step that began."""
         self.partitions = partitions
         self.slots: dict[PartitionId, Slot[Any]] = {}
+        """The assigned partitions of internal topics, with their coordinators."""
         self.offsets: dict[PartitionId, Capture] = {}
+        """The result of the Offsets step."""
         self.storing: asyncio.Task[str] | None = None
+        """The task of `_store_part`, which the first Collect starts."""
 
 
 class Participant:
@@ -81,6 +96,7 @@ class Participant:
         self._offset_slots = offset_slots
         self._clock = clock
         self._attempt: _Attempt | None = None
+        # The name of the newest attempt that was prepared, so that a late Prepare cannot restart an older one.
         self._highest = PointName(0, 0)
         self._timeout: asyncio.TimerHandle | None = None
 
@@ -111,8 +127,10 @@ class Participant:
         attempt = self._attempt
         if attempt is None or attempt.name != request.name:
             return False
-        following = Step.COLLECT if attempt.step is Step.COLLECT else _ORDER[_ORDER.index(attempt.step) + 1]
-        return request.step is following
+        if attempt.step is Step.COLLECT:
+            return request.step is Step.COLLECT
+        next_step = _ORDER[_ORDER.index(attempt.step) + 1]
+        return request.step is next_step
 
     def end_attempt(self) -> None:
         """Release the commits and unfreeze the partitions of the current attempt, if there is one."""
@@ -157,25 +175,34 @@ class Participant:
         """Park new commits and wait for the markers of earlier ones. Return the partitions that still lack a marker."""
         transactions, clock = self._transactions, self._clock
         transactions.hold.begin(HOLD_LIMIT_S)
-        deadline, stuck_before_ms = clock.monotonic() + MARKERS_LIMIT_S, clock.now_ms() - STUCK_COMMIT_MS
+        deadline = clock.monotonic() + MARKERS_LIMIT_S
+        stuck_before_ms = clock.now_ms() - STUCK_COMMIT_MS
         while clock.monotonic() < deadline:
-            if all(
-                commit.transaction.updated_ms <= stuck_before_ms for commit in transactions.unmarked_commits()
-            ):
+            if not self._has_unmarked_commit_after(stuck_before_ms):
                 break
             await asyncio.sleep(_MARKERS_POLL_S)
         unmarked = {
             partition for commit in transactions.unmarked_commits() for partition in commit.partitions
         }
-        keys = (key for partition in sorted(unmarked) for key in self._ids_of(partition))
-        return Response(dict.fromkeys(keys, "a commit marker is missing"))
+        uncovered: dict[PartitionId, str] = {}
+        for partition in sorted(unmarked):
+            for key in self._ids_of(partition):
+                uncovered[key] = "a commit marker is missing"
+        return Response(uncovered)
+
+    def _has_unmarked_commit_after(self, time_ms: int) -> bool:
+        return any(
+            commit.transaction.updated_ms > time_ms for commit in self._transactions.unmarked_commits()
+        )
 
     def _ids_of(self, partition: TxnPartition) -> list[PartitionId]:
+        """Return the partitions that a transaction may mean. A name without an id may also mean a deleted topic."""
         if partition.has_id:
             return [(partition.topic_id, partition.partition)]
-        topics = [self._view.topic_by_name(partition.topic), *self._view.hidden_named(partition.topic)]
-        if partition.topic in INTERNAL_TOPICS and topics[0] is None:
+        visible = self._view.topic_by_name(partition.topic)
+        if visible is None and partition.topic in INTERNAL_TOPICS:
             raise AttemptError(f"it does not know the topic {partition.topic}")
+        topics = [visible, *self._view.hidden_named(partition.topic)]
         return [(topic.topic_id, partition.partition) for topic in topics if topic is not None]
 
     def _capture_offsets(self, attempt: _Attempt) -> None:
@@ -185,7 +212,8 @@ class Participant:
                 attempt.offsets[key] = Capture(slot, "point")
 
     def _release(self, attempt: _Attempt) -> None:
-        if not self._transactions.hold.end():
+        was_still_holding = self._transactions.hold.end()
+        if not was_still_holding:
             raise AttemptError(
                 f"the steps took longer than the {HOLD_LIMIT_S:g} s for which commits may wait"
             )
@@ -211,12 +239,9 @@ class Participant:
             snapshots[key] = encoded.parts
         await attempt.partitions.upload(attempt.interval_s)
         key_in_bucket = attempt.name.part_key(self._tiering.cluster_id, self._broker_id)
+        part = encode_part(attempt.name, attempt.previous, attempt.partitions.covered, snapshots)
         try:
-            await put_verified(
-                self._tiering.store,
-                key_in_bucket,
-                encode_part(attempt.name, attempt.previous, attempt.partitions.covered, snapshots),
-            )
+            await put_verified(self._tiering.store, key_in_bucket, part)
         except ObjectStoreError as error:
             return f"it cannot write to the bucket: {error}"
         return ""

@@ -41,6 +41,8 @@ logger = logging.getLogger(__name__)
 RENEWAL_INTERVAL_S = 5.0
 """Repairs cause at most one point per broker in this time."""
 _RESPONSE_HEADER = struct.Struct(">ii")
+"""The size of the rest of the frame, and the correlation id."""
+_CORRELATION_ID_BYTES = 4
 
 
 class RestorePoints:
@@ -67,6 +69,7 @@ class RestorePoints:
         self._tasks = tasks
         self._open_links = partial(Links, config.broker_id, self._serve, connect)
         self._scrub_interval_s = config.tiering_scrub_interval_ms / 1000
+        # The count of repairs in the bucket that the writer of the points has heard about.
         self._reported_repairs = 0
         self._pins = PinKeeper(tiering, view, store)
         self.participant = Participant(
@@ -104,8 +107,9 @@ class RestorePoints:
         return pending
 
     async def _respond(self, request: Request, correlation_id: int, pending: Pending) -> None:
-        body = (await self._serve(request)).encode()
-        pending.complete(_RESPONSE_HEADER.pack(len(body) + 4, correlation_id) + body)
+        response = await self._serve(request)
+        body = response.encode()
+        pending.complete(_RESPONSE_HEADER.pack(_CORRELATION_ID_BYTES + len(body), correlation_id) + body)
 
     async def _serve(self, request: Request) -> Response:
         if request.step is not Step.RENEW:
@@ -129,6 +133,7 @@ class RestorePoints:
             return
         if points_of(self._view.state).protects:
             with contextlib.closing(self._open_links()) as links:
-                if (await links.send(writer.leader, Request(Step.RENEW, PointName(0, 0)))).error:
-                    return
+                response = await links.send(writer.leader, Request(Step.RENEW, PointName(0, 0)))
+            if response.error:
+                return  # the next call repeats the request
         self._reported_repairs = repairs

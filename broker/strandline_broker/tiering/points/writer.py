@@ -1,6 +1,11 @@
 """Decides when to take or withdraw a restore point, stores it, and announces it on ClusterState (design 7.8).
 
-Only the writer of the cluster record does this, so (epoch, sequence) orders the points.
+Only the writer of the cluster record does this, so (epoch, sequence) orders the points. In each *turn*, the writer runs an
+`Attempt` on all leaders. While a point is announced, the brokers delete no object that it needs. The writer therefore
+*withdraws* the point if points are turned off, or if the point has expired and no new one can be taken.
+
+An attempt that would cover fewer partitions than the previous point is a *setback*. It is abandoned, and only after
+`MAX_SETBACKS` does a point without those partitions replace the previous one.
 """
 
 from __future__ import annotations
@@ -74,7 +79,10 @@ RETRY_SHARE = 0.1
 """The longest pause before a failed attempt is repeated, as a share of the interval."""
 LONGEST_RETRY_S = 30.0
 REPORT_AFTER_FAILURES = 3
+_PAUSE_AFTER_WITHDRAWAL_S = 1.0
+_BEFORE_FIRST_POINT = PointName(0, 0)
 _NO_POINT: dict[str, Any] = {"name": (), "taken_at_ms": 0, "uncovered_count": 0, "uncovered": ()}
+"""The fields of `PointState` while no point is announced."""
 _FAILURES = (AttemptError, StoreError, ObjectStoreError, UnsupportedVersion)
 
 
@@ -102,11 +110,16 @@ class PointWriter:
         self._clock = clock
         self._backoff = Backoff(rng, first_s=0.5, cap_s=LONGEST_RETRY_S)
         self._requested = asyncio.Event()
-        # The sequences of the last attempt and of the last point, and of the first attempt after each flush's request.
-        self._sequence = self._stored_sequence = 0
-        self._flush: tuple[str, int] = ("", 0)
-        # The attempts that have failed since the last point, and those of them that lacked only some partitions.
-        self._failures = self._setbacks = 0
+        # The sequences of the last attempt and of the last stored point.
+        self._sequence = 0
+        self._stored_sequence = 0
+        # The last flush that requested a point, and the sequence of the first attempt after that request.
+        self._flush_id = ""
+        self._flush_sequence = 0
+        # The attempts since the last point that have failed, and those that lacked only some partitions.
+        self._failures = 0
+        self._setbacks = 0
+        # Why the last attempts produced no point, or an empty string.
         self._problem = ""
         # Why the last point was unusable, until a new one replaces it.
         self._damage = ""
@@ -123,11 +136,15 @@ class PointWriter:
             self.request()
         old = change.old
         if isinstance(old, PartitionSet) and change.new is None and not old.deleting:
-            count = old.first_partition + len(old.partitions)
-            known = self._vanished.get(old.topic_id, PointTopic("", 0))
-            self._vanished[old.topic_id] = PointTopic(old.topic_name, max(count, known.partitions))
-            for topic_id in self._vanished.keys() & self._view.purged_ids:
-                del self._vanished[topic_id]
+            self._note_vanished(old)
+
+    def _note_vanished(self, part: PartitionSet) -> None:
+        """Keep a lost slice's partitions in the next points, so that a restore reports them as uncovered."""
+        count = part.first_partition + len(part.partitions)
+        known = self._vanished.get(part.topic_id, PointTopic("", 0))
+        self._vanished[part.topic_id] = PointTopic(part.topic_name, max(count, known.partitions))
+        for topic_id in self._vanished.keys() & self._view.purged_ids:
+            del self._vanished[topic_id]
 
     @property
     def interval_ms(self) -> int:
@@ -138,34 +155,39 @@ class PointWriter:
             return 0
         if configured_ms > 0:
             return max(configured_ms, MIN_INTERVAL_MS)
+        # By default, only a cluster that uses transactions takes points.
         uses_transactions = TRANSACTION_STATE in view.topics or (view.state and view.state.uses_transactions)
+        if not uses_transactions:
+            return 0
         shortest_ms, longest_ms = DEFAULT_INTERVAL_RANGE_MS
-        return (
-            min(max(config.tiering_max_unuploaded_age_ms, shortest_ms), longest_ms)
-            if uses_transactions
-            else 0
-        )
+        return min(max(config.tiering_max_unuploaded_age_ms, shortest_ms), longest_ms)
 
     def request(self) -> None:
         """Begin an attempt as soon as possible."""
         self._requested.set()
 
     def flush_problem(self, flush_id: str) -> str | None:
-        """Request a point for a flush. Return None once it needs to wait no longer, and else what blocks the point."""
-        if self._flush[0] != flush_id:
-            self._flush = flush_id, self._sequence + 1
+        """Request a point for a flush, and return None once the flush may continue.
+
+        Until then, return why the attempts fail, or an empty string if no problem is known.
+        """
+        if self._flush_id != flush_id:
+            self._flush_id = flush_id
+            self._flush_sequence = self._sequence + 1
             self.request()
-        if self._stored_sequence >= self._flush[1] or not self._has_work():
+        if self._stored_sequence >= self._flush_sequence or not self._has_work():
             return None
         return self._problem
 
     def _has_work(self) -> bool:
+        """Whether this broker is the writer, and must either take points or withdraw the last one."""
         if self._epoch() is None or self._view.state is None or not self._view.leases:
             return False
+        if self.interval_ms:
+            return True
         points = points_of(self._view.state)
-        return bool(
-            self.interval_ms or ((points.protects or points.interval_ms) and not self._is_terminating)
-        )
+        is_announced = bool(points.protects or points.interval_ms)
+        return is_announced and not self._is_terminating
 
     @property
     def _is_terminating(self) -> bool:
@@ -178,14 +200,16 @@ class PointWriter:
         while True:
             await self._view.wait_until(lambda _: self._has_work())
             epoch, points = self._epoch(), points_of(self._view.state)
-            pause_s, self._turn_interval_ms = 0.0, self.interval_ms
+            self._turn_interval_ms = self.interval_ms
+            pause_s = 0.0
             # A point expires by its own interval, so a changed setting needs a new point.
             if points.taken_at_ms and points.interval_ms == self.interval_ms:
                 pause_s = (self.interval_ms * PERIOD_SHARE - points.age_ms(self._clock.now_ms())) / 1000
             await self._pause(pause_s)
             while epoch is not None and epoch == self._epoch() and self._has_work():
                 self._requested.clear()
-                await self._pause(await self._take_turn(epoch))
+                pause_s = await self._take_turn(epoch)
+                await self._pause(pause_s)
 
     async def _pause(self, seconds: float) -> None:
         with contextlib.suppress(TimeoutError):
@@ -196,7 +220,10 @@ class PointWriter:
         """Take or withdraw a point, and return the time until the next turn."""
         began, interval_ms = self._clock.monotonic(), self.interval_ms
         self._turn_interval_ms = interval_ms
-        longest_s = min(interval_ms / 1000 * RETRY_SHARE or LONGEST_RETRY_S, LONGEST_RETRY_S)
+        interval_s = interval_ms / 1000
+        longest_retry_s = LONGEST_RETRY_S
+        if interval_ms:
+            longest_retry_s = min(interval_s * RETRY_SHARE, LONGEST_RETRY_S)
         try:
             if interval_ms:
                 await self._take_point(epoch, interval_ms)
@@ -206,16 +233,18 @@ class PointWriter:
             logger.info(
                 "the restore point is postponed, because it would not cover all partitions: %s", error
             )
-            self._setbacks, self._problem = self._setbacks + 1, str(error)
-            return longest_s
+            self._setbacks += 1
+            self._problem = str(error)
+            return longest_retry_s
         except _FAILURES as error:
             with contextlib.suppress(*_FAILURES):  # The next failure repeats this.
                 await self._report_failure(epoch, str(error)[:MAX_PROBLEM_LENGTH])
-            return min(self._backoff.next_s(), longest_s)
+            return min(self._backoff.next_s(), longest_retry_s)
         self._failures = self._setbacks = 0
         self._problem = ""
         self._backoff.reset()
-        return began + (interval_ms / 1000 * PERIOD_SHARE or 1.0) - self._clock.monotonic()
+        period_s = interval_s * PERIOD_SHARE if interval_ms else _PAUSE_AFTER_WITHDRAWAL_S
+        return began + period_s - self._clock.monotonic()
 
     async def _report_failure(self, epoch: int, problem: str) -> None:
         """Publish a failure that has repeated, and withdraw a point that is too old, so that deletions resume."""
@@ -236,6 +265,7 @@ class PointWriter:
         previous = await self._load_previous(name)
         points = points_of(self._view.state)
         since_ms = points.since_ms if points.interval_ms else self._clock.now_ms()
+        # A point that is still announced keeps its own interval, by which it expires.
         shown_ms = points.interval_ms if points.taken_at_ms else interval_ms
         await self._annotate(epoch, protects=True, interval_ms=shown_ms, since_ms=since_ms)
         is_strict = self._setbacks < MAX_SETBACKS or self._is_terminating
@@ -257,13 +287,13 @@ class PointWriter:
         await self._put(
             Point(name, taken_at_ms, expires_at_ms, attempt.brokers, attempt.topics, attempt.uncovered)
         )
-        if not any(previous.name):
+        if previous.name == _BEFORE_FIRST_POINT:
             await self._put_evidence(name)
         uncovered = attempt.describe(attempt.uncovered)
-        # The user has chosen the other reasons, and they last, so they must not fire an alert.
+        # The user has chosen to opt out or to mirror, and both last, so those partitions must not fire an alert.
         uncovered_count = sum(
-            reason not in (OPTED_OUT, FOLLOWING) and key[0] in attempt.topics
-            for key, reason in attempt.uncovered.items()
+            reason not in (OPTED_OUT, FOLLOWING) and topic_id in attempt.topics
+            for (topic_id, _), reason in attempt.uncovered.items()
         )
         await self._annotate(
             epoch,
@@ -302,16 +332,18 @@ class PointWriter:
         if epoch is None or not announced:
             return
         findings: list[Finding] = []
-        found = await Verifier(self._tiering.store, findings.append).check_point(self._tiering.cluster_id)
-        damage = f"{findings[0].key}: {findings[0].meaning}" if findings else self._loss_of(announced, found)
+        highest = await Verifier(self._tiering.store, findings.append).check_point(self._tiering.cluster_id)
+        damage = (
+            f"{findings[0].key}: {findings[0].meaning}" if findings else self._loss_of(announced, highest)
+        )
         if damage:
             self.request()
             with contextlib.suppress(*_FAILURES):  # The next scrub repeats this.
                 await self._retract(epoch, announced, damage)
 
-    def _loss_of(self, announced: tuple[int, ...], found: PointName | None) -> str:
+    def _loss_of(self, announced: tuple[int, ...], highest: PointName | None) -> str:
         """Return a clause if the highest point in the bucket is below the announced one, or an empty string."""
-        if not announced or (found is not None and found >= announced):
+        if not announced or (highest is not None and highest >= announced):
             return ""
         return f"{PointName(*announced).key(self._tiering.cluster_id)} is missing from the bucket"
 
@@ -348,7 +380,7 @@ class PointWriter:
             raise AttemptError(
                 f"the bucket has a point of epoch {previous.name.epoch}, which outranks this broker's"
             )
-        return previous or Point(PointName(0, 0), 0)
+        return previous or Point(_BEFORE_FIRST_POINT, 0)
 
     async def _put(self, point: Point) -> None:
         await put_verified(
@@ -381,7 +413,8 @@ class PointWriter:
             if former.epoch > epoch:
                 raise AttemptError("another broker takes the points now")
             points = former._replace(epoch=epoch, **changes)
-            if points != former and if_name in (None, former.name):
+            is_expected_point = if_name is None or if_name == former.name
+            if points != former and is_expected_point:
                 await swap_annotation(
                     self._store, CLUSTER_STATE, obj, ANNOTATION_RESTORE_POINT, to_annotation(points)
                 )

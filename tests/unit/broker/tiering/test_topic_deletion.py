@@ -18,7 +18,8 @@ from tests.harness.replica.support import state_of
 from tests.harness.tiered.virtual_time import virtually
 
 from strandline_broker.seams.clock import ManualClock
-from strandline_broker.tiering.topic_records import SECOND_SWEEP_DELAY_S, TopicRecorder, TopicSweeper
+from strandline_broker.tiering.topic_records import TopicRecorder
+from strandline_broker.tiering.topic_sweeper import SECOND_SWEEP_DELAY_S, TopicSweeper
 from strandline_cluster import transitions
 from strandline_cluster.cache import ClusterCache
 from strandline_cluster.model import (

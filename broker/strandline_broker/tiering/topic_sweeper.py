@@ -1,0 +1,171 @@
+"""Sweeps the objects of purged topics from the bucket (design 7.3).
+
+`TopicSweeper` removes the topics whose ids `ClusterState` permanently lists as purged. The running broker with the
+lowest id sweeps, but only to save requests, because concurrent sweeps are safe. It sweeps a topic immediately after
+its purge, and then at growing intervals, because requests of former brokers may land late. The last sweep comes after a
+whole scrub interval, so old tombstones cost no requests. The sweeper persists no state. A new sweeper does not know the
+names of earlier topics, and runs the same schedule with listings of the whole cluster.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import TYPE_CHECKING, NamedTuple
+
+from strandline_broker.tiering.gate import UNDISPUTED, Ownership
+from strandline_cluster.backoff import Backoff
+from strandline_cluster.model import BrokerPhase, PartitionSet
+from strandline_tiered.formats.keys import TopicKeys
+from strandline_tiered.protocol.newest_objects import (
+    sweep_if_needed,
+    sweep_purged,
+)
+from strandline_tiered.stores.object_store import ObjectStoreError
+
+if TYPE_CHECKING:
+    import random
+    from collections.abc import Collection, Mapping
+    from uuid import UUID
+
+    from strandline_broker.seams.clock import Clock
+    from strandline_cluster.model import BrokerLease
+    from strandline_cluster.view import ClusterView
+    from strandline_tiered.stores.object_store import ObjectStore
+
+logger = logging.getLogger(__name__)
+
+SECOND_SWEEP_DELAY_S = 60.0
+"""Delay between the first sweep after a purge and the second. It doubles after each sweep."""
+FIRST_SWEEP_RETRY_S = 5.0
+LONGEST_SWEEP_RETRY_S = 600.0
+_MAX_SINGLE_SWEEPS = 100
+"""If more topics are purged at once, one listing of the whole cluster needs fewer requests."""
+_MAX_NAMES = 1000
+
+
+class _NextSweep(NamedTuple):
+    """The schedule of one topic, or of the listing of the whole cluster."""
+
+    due_at: float
+    delay_s: float | None
+    """The delay between this sweep and the next one. If it is None, this sweep is the last unless it finds objects."""
+
+
+class TopicSweeper:
+    """Sweeps purged topics from the bucket. Call `poll` about once a second. The counters are for metrics."""
+
+    def __init__(
+        self,
+        store: ObjectStore,
+        cluster_id: UUID,
+        *,
+        view: ClusterView,
+        broker_id: int,
+        interval_s: float,
+        clock: Clock,
+        rng: random.Random,
+        ownership: Ownership = UNDISPUTED,
+    ) -> None:
+        self._ownership = ownership
+        self._store = store
+        self._cluster_id = cluster_id
+        self._view = view
+        self._broker_id = broker_id
+        self._interval_s = interval_s
+        self._clock = clock
+        self._backoff = Backoff(rng, first_s=FIRST_SWEEP_RETRY_S, cap_s=LONGEST_SWEEP_RETRY_S)
+        self._purged: tuple[UUID, ...] = ()
+        """The purged ids for which sweeps were scheduled."""
+        self._names: dict[UUID, str] = {}
+        """The names of deleted topics, which the cluster store no longer has after the purge."""
+        self._schedule: dict[TopicKeys | None, _NextSweep] = {}
+        """The next sweep of each recently purged topic. None stands for a listing of the whole cluster."""
+        self._retry_at = 0.0
+        self.sweeps = 0
+        self.deleted = 0
+        self.failures = 0
+        for part in view.partition_sets():
+            self._note_name(part)
+        view.on_change(lambda change: self._note_name(change.new))
+
+    def _note_name(self, part: object) -> None:
+        if isinstance(part, PartitionSet) and part.deleting:
+            self._names[part.topic_id] = part.topic_name
+            if len(self._names) > _MAX_NAMES:
+                del self._names[next(iter(self._names))]
+
+    async def poll(self) -> None:
+        """Run the sweeps that are due, if this broker is the sweeper."""
+        state = self._view.state
+        purged = state.purged_topic_ids if state is not None else ()
+        if sweeper_id(self._view.leases, self._view.stale_brokers()) != self._broker_id:
+            # Reset, so that this broker sweeps immediately if it becomes the sweeper later.
+            self._purged, self._retry_at = (), 0.0
+            self._schedule.clear()
+            return
+        if purged is not self._purged:
+            self._schedule_new(purged)
+        now = self._clock.monotonic()
+        if now < self._retry_at:
+            return
+        due = [topic for topic, sweep in self._schedule.items() if now >= sweep.due_at]
+        for topic in due:
+            has_succeeded = await self._sweep(topic)
+            if not has_succeeded:
+                break
+
+    def _schedule_new(self, purged: tuple[UUID, ...]) -> None:
+        """Schedule a sweep of each newly purged topic, or of the whole cluster if that is necessary or cheaper."""
+        known = frozenset(self._purged)
+        # The name of each newly purged topic, or an empty string if this broker never saw the topic being deleted.
+        names: dict[UUID, str] = {}
+        for topic_id in purged:
+            if topic_id not in known:
+                names[topic_id] = self._names.pop(topic_id, "")
+        first_sweep = _NextSweep(self._clock.monotonic(), SECOND_SWEEP_DELAY_S)
+        if len(names) > _MAX_SINGLE_SWEEPS or not all(names.values()):
+            self._schedule[None] = first_sweep
+        else:
+            for topic_id, name in names.items():
+                self._schedule[TopicKeys(self._cluster_id, name, topic_id)] = first_sweep
+        self._purged = purged
+
+    async def _sweep(self, topic: TopicKeys | None) -> bool:
+        """Run a sweep, schedule the next one, and return whether it succeeded."""
+        # Move the topic to the end, so that a sweep that keeps failing does not block the others.
+        sweep = self._schedule.pop(topic)
+        self._schedule[topic] = sweep
+        try:
+            if topic is None:
+                count = await sweep_purged(self._store, self._cluster_id, frozenset(self._purged))
+            else:
+                count = await sweep_if_needed(self._store, topic)
+        except ObjectStoreError as error:
+            self.failures += 1
+            delay_s = self._backoff.next_s()
+            self._retry_at = self._clock.monotonic() + delay_s
+            logger.warning("cannot sweep purged topics, retrying in %.0f s: %s", delay_s, error)
+            return False
+        self.sweeps += 1
+        self._backoff.reset()
+        # The gate may only have deferred the deletions. The next sweep then finds the objects that are left.
+        if count and self._ownership.may_remove_objects:
+            self.deleted += count
+            logger.info("swept purged topics from the bucket (objects deleted: %d)", count)
+        if sweep.delay_s is None and not count:
+            del self._schedule[topic]
+        elif sweep.delay_s is None or sweep.delay_s >= self._interval_s:
+            self._schedule[topic] = _NextSweep(self._clock.monotonic() + self._interval_s, None)
+        else:
+            self._schedule[topic] = _NextSweep(self._clock.monotonic() + sweep.delay_s, 2 * sweep.delay_s)
+        return True
+
+
+def sweeper_id(leases: Mapping[int, BrokerLease], stale_brokers: Collection[int]) -> int | None:
+    """Return the id of the sweeper, which is the running broker with the lowest id."""
+    running = (
+        broker_id
+        for broker_id, lease in leases.items()
+        if lease.held and lease.state is BrokerPhase.RUNNING and broker_id not in stale_brokers
+    )
+    return min(running, default=None)
