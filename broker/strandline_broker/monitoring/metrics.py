@@ -52,7 +52,8 @@ if TYPE_CHECKING:
     from strandline_broker.server.broker import Broker
     from strandline_broker.server.disk_space import DiskSpace
     from strandline_broker.tiering.archiver import Archiver
-    from strandline_broker.tiering.bucket import BucketKeeper, Tiering
+    from strandline_broker.tiering.bucket import Tiering
+    from strandline_broker.tiering.keeper import BucketKeeper
     from strandline_cluster.cache import ClusterCache
 
 _Source = TypeVar("_Source")

@@ -110,8 +110,8 @@ if TYPE_CHECKING:
     from strandline_broker.seams.threads import Threads
     from strandline_broker.share.failures import FailedRecords
     from strandline_broker.share.state import ShareStateStore
-    from strandline_broker.tiering.bucket import BucketKeeper
     from strandline_broker.tiering.bucket_watch import BucketWatch
+    from strandline_broker.tiering.keeper import BucketKeeper
     from strandline_broker.tiering.points.service import RestorePoints
     from strandline_cluster.store import ClusterStore
     from strandline_tiered.stores.object_store import ObjectStore

@@ -11,9 +11,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from strandline_broker.tiering import successor_watch
-from strandline_broker.tiering.bucket import BucketKeeper
 from strandline_broker.tiering.bucket_watch import BucketWatch
 from strandline_broker.tiering.flush import FlushService
+from strandline_broker.tiering.keeper import BucketKeeper
 from strandline_broker.tiering.points.service import RestorePoints
 from strandline_broker.tiering.stamps import BucketStamps
 

@@ -7,9 +7,7 @@ Only the first archiver of an epoch may write. A broker that leads again in the 
 failure, only reads, because its earlier requests may still land (design 3.3 and 7.3). After a restart the controller
 assigns a new epoch. After a log failure the broker requests one itself.
 
-`BucketKeeper` writes the cluster record, topic manifests and snapshots of group offsets, and sweeps purged topics. These
-objects, the segments and their manifests are all that a restore needs (invariant 6). It also writes the inventory that
-names them. No client request waits for it.
+`keeper.BucketKeeper` writes the other objects that a restore needs.
 """
 
 from __future__ import annotations
@@ -32,41 +30,30 @@ from strandline_broker.seams.local_disk import LocalDisk
 from strandline_broker.tasks import in_groups
 from strandline_broker.tiering.archiver import Archiver
 from strandline_broker.tiering.bucket_log import BucketReader
-from strandline_broker.tiering.cluster_recorder import ClusterRecorder
 from strandline_broker.tiering.compacted import bytes_from, expired_below
 from strandline_broker.tiering.earlier_uploads import Listings, UploadSearch
 from strandline_broker.tiering.gate import BucketGate
-from strandline_broker.tiering.inventory_writer import InventoryWriter
-from strandline_broker.tiering.offset_snapshots import OffsetSnapshots
-from strandline_broker.tiering.scrub import BucketScrub
-from strandline_broker.tiering.topic_records import TopicRecorder
-from strandline_broker.tiering.topic_sweeper import TopicSweeper
 from strandline_broker.tiering.uploader import SegmentUploader
 from strandline_broker.wire.batch import NO_TIMESTAMP
 from strandline_cluster.config_losses import is_retention_paused
-from strandline_cluster.internal_topics import INTERNAL_TOPICS
 from strandline_cluster.model import ANNOTATION_ACCEPT
-from strandline_cluster.restore_points import points_of
 from strandline_cluster.suspension import RETENTION_PAUSE_MS, Suspension, suspension_of
 from strandline_tiered.formats.envelope import FormatError
-from strandline_tiered.formats.inventory import Inventory
-from strandline_tiered.formats.keys import PartitionKeys, PointName, TopicKeys
+from strandline_tiered.formats.keys import PartitionKeys
 from strandline_tiered.formats.manifest import Policy, remote_retention
 from strandline_tiered.protocol.effects import BucketEffects
 from strandline_tiered.protocol.machine import ArchiverPhase
 from strandline_tiered.protocol.messages import PageNeeded
 from strandline_tiered.protocol.newest_objects import load_newest_offsets
 from strandline_tiered.reading.chunk_cache import DiskCache
-from strandline_tiered.stores.bucket_url import BucketUrl, is_bucket_url
 from strandline_tiered.stores.counting_store import CountingStore
 from strandline_tiered.stores.object_store import ObjectStoreError
 from strandline_tiered.stores.open_store import open_bucket
 from strandline_tiered.stores.probe import Capabilities, probe
-from strandline_tiered.stores.workers import run_workers
 
 if TYPE_CHECKING:
     import random
-    from collections.abc import Callable, Collection, Iterable, Iterator
+    from collections.abc import Callable, Collection, Iterator
 
     from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.log.log import Log
@@ -76,10 +63,7 @@ if TYPE_CHECKING:
     from strandline_broker.seams.clock import Clock
     from strandline_broker.seams.disk import Disk
     from strandline_broker.seams.threads import Threads
-    from strandline_broker.tasks import Tasks
     from strandline_broker.tiering.bucket_log import BucketLog
-    from strandline_broker.tiering.offset_snapshots import OffsetsSlot
-    from strandline_cluster.store import ClusterStore
     from strandline_cluster.view import ClusterView
     from strandline_tiered.formats.manifest import Manifest
     from strandline_tiered.formats.offsets_snapshot import OffsetsSnapshot
@@ -87,13 +71,6 @@ if TYPE_CHECKING:
     from strandline_tiered.stores.object_store import ObjectStore
 
 logger = logging.getLogger(__name__)
-KEEPER_INTERVAL_S = 1.0
-LAST_SNAPSHOTS_S = 3.0
-"""How long shutdown waits for the final offset snapshots."""
-LISTINGS_AT_ONCE = 16
-LOSS_SCRUB_ATTEMPTS = 10
-LOSS_SCRUB_RETRY_S = 30.0
-"""The pause before an incomplete scrub after a vanished inventory is repeated."""
 
 POLL_INTERVAL_S = 0.5
 PROBE_INTERVAL_S = 30.0
@@ -759,171 +736,3 @@ class Tiering:
             compacted_bytes=log.size_bytes if log.config.compact and is_complete_on_volume else None,
             should_copy=archiver.should_copy,
         )
-
-
-class BucketKeeper:
-    """Maintains the cluster record, topic manifests, offset snapshots and the inventory, and sweeps purged topics."""
-
-    def __init__(
-        self,
-        config: BrokerConfig,
-        tiering: Tiering,
-        *,
-        view: ClusterView,
-        store: ClusterStore,
-        slots: Callable[[], Iterable[OffsetsSlot]],
-        clock: Clock,
-        rng: random.Random,
-    ) -> None:
-        self.snapshots = OffsetSnapshots(
-            tiering.store,
-            tiering.cluster_id,
-            incarnation=tiering.incarnation,
-            slots=slots,
-            interval_s=config.tiering_offsets_snapshot_interval_ms / 1000,
-            clock=clock,
-            rng=rng,
-            problems=tiering.problems,
-            ownership=tiering.store.ownership,
-        )
-        self.topics = TopicRecorder(
-            tiering.store,
-            tiering.cluster_id,
-            view=view,
-            broker_id=config.broker_id,
-            incarnation=tiering.incarnation,
-            clock=clock,
-            rng=rng,
-            problems=tiering.problems,
-            ownership=tiering.store.ownership,
-        )
-        self.record = ClusterRecorder(
-            config,
-            tiering.store,
-            tiering.cluster_id,
-            view=view,
-            store=store,
-            incarnation=tiering.incarnation,
-            clock=clock,
-            rng=rng,
-            problems=tiering.problems,
-            ownership=tiering.store.ownership,
-        )
-        self._scrub_interval_s = config.tiering_scrub_interval_ms / 1000
-        self.sweeper = TopicSweeper(
-            tiering.store,
-            tiering.cluster_id,
-            view=view,
-            broker_id=config.broker_id,
-            interval_s=config.tiering_scrub_interval_ms / 1000,
-            clock=clock,
-            rng=rng,
-            ownership=tiering.store.ownership,
-        )
-        self._tiering = tiering
-        self._view = view
-        bucket = config.tiering_bucket or ""
-        self._location = BucketUrl.parse(bucket).location if is_bucket_url(bucket) else ""
-        self.inventory = InventoryWriter(
-            tiering.store,
-            tiering.cluster_id,
-            broker_id=config.broker_id,
-            held=self._held_objects,
-            purged_ids=lambda: view.purged_ids,
-            clock=clock,
-        )
-
-    def start(self, tasks: Tasks) -> None:
-        """Start the background work, which runs until `tasks` are cancelled."""
-        tasks.keep(self.topics.run)
-        tasks.keep(self.record.run)
-        tasks.keep(self.inventory.run)
-        tasks.keep(self._scrub_forever)
-        tasks.keep(self._scrub_after_losses)
-        tasks.every(KEEPER_INTERVAL_S, self.snapshots.poll)
-        tasks.every(KEEPER_INTERVAL_S, self.sweeper.poll)
-
-    async def _scrub_forever(self) -> None:
-        """Verify the newest objects that this broker has written, because a restore never falls back to older ones."""
-        while True:
-            await asyncio.sleep(self._scrub_interval_s)
-            await self._verify_newest_objects()
-            await self.inventory.update(verify=True)
-
-    async def _verify_newest_objects(self) -> bool:
-        """Have missing and damaged objects written again. Return whether all of them could be checked."""
-        is_complete = True
-        for writer in (self.record, self.snapshots, self.topics):
-            try:
-                await writer.verify()
-            except ObjectStoreError as error:
-                logger.warning("the scrub cannot read the bucket: %s", error)
-                is_complete = False
-        return is_complete
-
-    async def _scrub_after_losses(self) -> None:
-        """Check all objects of this broker whenever its inventory has vanished, as from a bucket that was emptied."""
-        while True:
-            await self.inventory.vanished.wait()
-            self.inventory.vanished.clear()
-            unchecked = self._tiering.all_archivers()
-            for _ in range(LOSS_SCRUB_ATTEMPTS):
-                is_complete = await self._verify_newest_objects()
-                unchecked = await _check_listings(unchecked)
-                if is_complete and not unchecked:
-                    break
-                await asyncio.sleep(LOSS_SCRUB_RETRY_S)
-
-    async def _held_objects(self) -> Inventory:
-        """Return the newest objects that this broker has stored or loaded in its current roles."""
-        cluster_id = self._tiering.cluster_id
-        keys = set(self.snapshots.stored_keys())
-        tombstones: set[str] = set()
-        async for archivers in in_groups(self._tiering):
-            for archiver in archivers:
-                manifest = archiver.state.published
-                # Sequence 0 stands for a partition without a manifest.
-                if manifest is not None and manifest.name.sequence:
-                    keys.add(archiver.keys.key(manifest.name))
-        async for topics in in_groups(self.topics.stored_manifests()):
-            for topic in topics:
-                if topic.topic in INTERNAL_TOPICS:
-                    continue  # a restore can do without the definitions of the internal topics
-                key = TopicKeys(cluster_id, topic.topic, topic.topic_id).key(topic.name)
-                keys.add(key)
-                if topic.deleted_at_ms is not None:
-                    tombstones.add(key)
-        record_name = self.record.last_change
-        if record_name is not None:
-            keys.add(record_name.key(cluster_id))
-            # The writer of the cluster record also writes the restore points.
-            point_name = points_of(self._view.state).name
-            if point_name:
-                keys.add(PointName(*point_name).key(cluster_id))
-        return Inventory(frozenset(keys), frozenset(tombstones), self._location)
-
-    async def before_stop(self) -> None:
-        """Save the offsets of the groups that this broker coordinates. Call it before and after the hand-over."""
-        try:
-            async with asyncio.timeout(LAST_SNAPSHOTS_S):
-                await self.snapshots.write_all()
-        except (ObjectStoreError, TimeoutError) as error:
-            logger.warning("the last committed offsets are on this broker's volume only: %r", error)
-
-
-async def _check_listings(archivers: Iterable[Archiver]) -> list[Archiver]:
-    """Search the partitions that have uploads for missing objects, and return the archivers that need another search."""
-    waiting = iter(archivers)  # shared by the workers, so each archiver is checked once
-    incomplete: list[Archiver] = []
-
-    async def work() -> None:
-        for archiver in waiting:
-            manifest = archiver.state.published
-            if archiver.has_ended or manifest is None or not manifest.name.sequence:
-                continue
-            is_complete = await BucketScrub(archiver, archiver.repair).check_listing()
-            if not is_complete:
-                incomplete.append(archiver)
-
-    await run_workers(LISTINGS_AT_ONCE, work)
-    return incomplete

@@ -64,7 +64,8 @@ if TYPE_CHECKING:
     from strandline_broker.membership.lease_keeper import LeaseKeeper
     from strandline_broker.replica.manager import ReplicaManager
     from strandline_broker.seams.clock import Clock
-    from strandline_broker.tiering.bucket import BucketKeeper, Tiering
+    from strandline_broker.tiering.bucket import Tiering
+    from strandline_broker.tiering.keeper import BucketKeeper
     from strandline_broker.tiering.points.writer import PointWriter
     from strandline_cluster.store import ClusterStore
     from strandline_cluster.view import ClusterView

@@ -33,7 +33,8 @@ if TYPE_CHECKING:
     from strandline_broker.replica.partition import Partition
     from strandline_broker.seams.clock import Clock
     from strandline_broker.tiering.archiver import Archiver
-    from strandline_broker.tiering.bucket import BucketKeeper, Tiering
+    from strandline_broker.tiering.bucket import Tiering
+    from strandline_broker.tiering.keeper import BucketKeeper
     from strandline_broker.tiering.offset_snapshots import OffsetsSlot
     from strandline_cluster.flush import Duties, Duty, FlushState
 

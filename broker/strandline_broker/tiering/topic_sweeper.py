@@ -16,10 +16,7 @@ from strandline_broker.tiering.gate import UNDISPUTED, Ownership
 from strandline_cluster.backoff import Backoff
 from strandline_cluster.model import BrokerPhase, PartitionSet
 from strandline_tiered.formats.keys import TopicKeys
-from strandline_tiered.protocol.newest_objects import (
-    sweep_if_needed,
-    sweep_purged,
-)
+from strandline_tiered.protocol.newest_objects import sweep_if_needed, sweep_purged
 from strandline_tiered.stores.object_store import ObjectStoreError
 
 if TYPE_CHECKING:

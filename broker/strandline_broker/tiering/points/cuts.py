@@ -101,8 +101,11 @@ class PartitionCuts:
             self._leave_uncovered(key, LEADER_CHANGED)
             return ""
         partition, cut, manifest = archiver.partition, self._cuts[key], archiver.state.published
-        if max(partition.log_start_offset, manifest.log_start if manifest else 0) >= cut.end_offset:
-            self.covered[key] = Cut(cut.end_offset)
+        log_start = max(partition.log_start_offset, manifest.log_start if manifest else 0)
+        if log_start >= cut.end_offset:
+            self.covered[key] = Cut(
+                cut.end_offset
+            )  # no record below the cut remains, so no manifest is needed
         elif manifest is not None and manifest.end_offset >= cut.end_offset:
             self.covered[key] = cut._replace(manifest=manifest.name)
         else:
@@ -113,14 +116,16 @@ class PartitionCuts:
     def _roll(self, archiver: Archiver, cut: Cut) -> str:
         partition, log = archiver.partition, archiver.partition.log
         try:
-            if archiver.copies and log.active.base_offset < cut.end_offset and log.roll(self._clock.now_ms()):
-                log.sync_soon()
+            if archiver.copies and log.active.base_offset < cut.end_offset:
+                has_rolled = log.roll(self._clock.now_ms())
+                if has_rolled:
+                    log.sync_soon()
         except KafkaError as error:
             return f"the active segment cannot be rolled ({error.code.name})"
         archiver.poll_log()
         # The segment that contains the cut is uploaded only as a whole. Later segments do not matter.
-        following = min(log.segment_of(cut.end_offset - 1) + 1, len(log.segments) - 1)
-        return archiver_problem(archiver) or commit_problem(partition, log.segments[following].base_offset)
+        next_segment = min(log.segment_of(cut.end_offset - 1) + 1, len(log.segments) - 1)
+        return archiver_problem(archiver) or commit_problem(partition, log.segments[next_segment].base_offset)
 
     def _leave_uncovered(self, key: PartitionId, reason: str) -> None:
         self.uncovered[key] = reason
