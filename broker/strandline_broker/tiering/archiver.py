@@ -419,9 +419,8 @@ class Archiver:
             return
         former = self.state
         self.state, effects = step(former, event, self._context())
-        has_new_manifest = (
-            former.phase is not ArchiverPhase.READY or self.state.published is not former.published
-        )
+        was_ready = former.phase is ArchiverPhase.READY
+        has_new_manifest = not was_ready or self.state.published is not former.published
         if self.state.phase is ArchiverPhase.READY and has_new_manifest:
             assert self.state.published is not None
             self._publish_to_readers(self.state.published)

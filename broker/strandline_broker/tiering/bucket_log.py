@@ -348,9 +348,8 @@ class BucketLog:
             if part.max_timestamp < 0 or not _beats(part.max_timestamp, part.start_offset, best):
                 break  # the remaining parts sort after this one, so they cannot have a better record either
             for entry in await self.entries_of(part):
-                if not _overlaps(entry, floor, end) or not _beats(
-                    entry.max_timestamp, entry.start_offset, best
-                ):
+                may_be_better = _beats(entry.max_timestamp, entry.start_offset, best)
+                if not may_be_better or not _overlaps(entry, floor, end):
                     continue
                 latest = await self._latest(entry, floor, end)
                 if latest is not None and _beats(latest.timestamp, latest.offset, best):

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 _MAX_MANIFESTS = 8
 """The number of newest manifests that are tried. Each takeover of the bucket leaves about one."""
 _MAX_EPOCHS = 64
-"""The last manifest of each epoch is tried too, for this many epochs. A clone that may remove nothing leaves many."""
+"""The last manifest of each epoch is tried too, for this many epochs. A clone can leave many newer manifests."""
 
 
 async def last_common_batch_differs(log: Log, remote: RemoteLog) -> bool:

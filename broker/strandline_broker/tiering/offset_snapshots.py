@@ -3,8 +3,8 @@
 The start offsets of share groups are saved in the same way, from the partitions of `__share_group_state`.
 
 A *slot* is a partition of one of these topics that this broker leads, together with its coordinator. A slot is snapshotted
-when its offsets have changed and the interval has elapsed. A failed write is retried later
-under a higher sequence. Older snapshots are collected periodically, unless they have commits that the log has lost.
+when its offsets have changed and the interval has elapsed. A failed write is retried later under a higher sequence. Older
+snapshots are collected periodically, unless they have commits that the log has lost.
 
 A snapshot captures one instant, but is encoded in slices of 2 ms while commits continue. A commit never waits for it,
 and at most pays for a copy of its group. Only one snapshot is in progress at a time, so memory is limited to twice the
@@ -417,7 +417,10 @@ def _has_changed(slot: OffsetsSlot, progress: _Progress) -> bool:
 
 
 def _committed_offsets(cut: Cut) -> Iterator[_TopicOffsets]:
-    while (captured := cut.take()) is not None:
+    while True:
+        captured = cut.take()
+        if captured is None:
+            return
         group, topics = captured
         for topic in sorted(topics):
             offsets = {index: _as_committed(index, value) for index, (_, value) in topics[topic].items()}

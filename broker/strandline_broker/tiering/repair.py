@@ -150,7 +150,7 @@ class BucketRepair:
 
     def note_stored(self, effect: PutClaim | PutManifest) -> None:
         """Report the repair, if this write has replaced an unusable object."""
-        name_type = ClaimName if isinstance(effect, PutClaim) else ManifestName
+        name_type: type[Name] = ClaimName if isinstance(effect, PutClaim) else ManifestName
         problem = self._replaced_metadata.pop(name_type, None)
         if problem is not None:
             self.record_repair(problem)

@@ -357,13 +357,13 @@ class BucketStamps(Ownership):
 
     async def _apply_new_epochs(self, stamp: BucketStamp) -> None:
         """Bring this broker's leaders into the epochs of a takeover. Raises GateShut if that fails."""
-        is_applied = False
         is_fresh = await self._view.refresh(PARTITION_SET)
         if is_fresh:
             is_applied = await self._save_view(stamp)
-        if not is_applied:
-            raise GateShut("the leader epochs of the takeover are not applied yet")
-        self._has_old_epochs = False
+            if is_applied:
+                self._has_old_epochs = False
+                return
+        raise GateShut("the leader epochs of the takeover are not applied yet")
 
     def _check_without_store(self, newest: BucketStamp, error: Exception) -> None:
         """Raise GateShut unless the view alone shows that the cluster owns the bucket. `error` is the store's failure."""

@@ -103,9 +103,8 @@ class PartitionCuts:
         partition, cut, manifest = archiver.partition, self._cuts[key], archiver.state.published
         log_start = max(partition.log_start_offset, manifest.log_start if manifest else 0)
         if log_start >= cut.end_offset:
-            self.covered[key] = Cut(
-                cut.end_offset
-            )  # no record below the cut remains, so no manifest is needed
+            # No record below the cut remains, so the point needs no manifest.
+            self.covered[key] = Cut(cut.end_offset)
         elif manifest is not None and manifest.end_offset >= cut.end_offset:
             self.covered[key] = cut._replace(manifest=manifest.name)
         else:

@@ -333,9 +333,11 @@ class PointWriter:
             return
         findings: list[Finding] = []
         highest = await Verifier(self._tiering.store, findings.append).check_point(self._tiering.cluster_id)
-        damage = (
-            f"{findings[0].key}: {findings[0].meaning}" if findings else self._loss_of(announced, highest)
-        )
+        if findings:
+            first = findings[0]
+            damage = f"{first.key}: {first.meaning}"
+        else:
+            damage = self._loss_of(announced, highest)
         if damage:
             self.request()
             with contextlib.suppress(*_FAILURES):  # The next scrub repeats this.
