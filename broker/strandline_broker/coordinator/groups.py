@@ -15,7 +15,6 @@ from collections.abc import Collection, Iterable
 from typing import TYPE_CHECKING
 from uuid import UUID
 
-from strandline_broker.coordinator.end_offsets import EndOffsets
 from strandline_broker.coordinator.loading import Recoveries, SnapshotSource
 from strandline_broker.coordinator.losses import LossChecker
 from strandline_broker.coordinator.offset_queries import OffsetQueries
@@ -82,7 +81,8 @@ class GroupCoordinator:
 
         `connect` connects to a broker by id. `share_state` is first called when a share group needs it.
         """
-        self.end_offsets = EndOffsets(connect)
+        self.end_offsets = OffsetQueries(own_id, view, replicas, connect)
+        """For client requests. The loss checks have their own connections, so that a slow count delays no request."""
         self._share_state = share_state
         self._share_lifecycle: ShareLifecycle | None = None
         self._share_pass: asyncio.TimerHandle | None = None

@@ -18,13 +18,13 @@ from collections import defaultdict
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from strandline_broker.coordinator.broker_link import BrokerLink
-from strandline_broker.errors import KafkaError
+from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.net.peers import PeerError
 from strandline_broker.replica.record_count import batch_limit
 from strandline_broker.wire.apis import ApiKey
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterable, Sequence
+    from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 
     from strandline_broker.net.peers import PeerConnection
     from strandline_broker.replica.manager import ReplicaManager
@@ -41,6 +41,7 @@ JUMP_AFTER: Final = SKIP_FROM - (1 << 61)
 MAX_QUERIED_OFFSET: Final = SKIP_FROM - JUMP_AFTER - 1
 """The highest offset that all ranges can express. Clients can commit higher ones."""
 TIMEOUT_S: Final = 2.0
+_HIGH_WATERMARK_TIMEOUT_S: Final = 5.0
 _QUERIES_PER_REQUEST: Final = 250
 _VERSION: Final = 7
 
@@ -56,6 +57,16 @@ class Query(NamedTuple):
 class Result(NamedTuple):
     """A row of a ListOffsets response without an error."""
 
+    timestamp: int
+    offset: int
+
+
+class ResponseRow(NamedTuple):
+    """A row of a ListOffsets response. `timestamp` and `offset` are valid only if there is no error."""
+
+    topic: str
+    partition: int
+    error_code: ErrorCode
     timestamp: int
     offset: int
 
@@ -105,10 +116,28 @@ class OffsetQueries:
         await asyncio.gather(*map(run_at, by_leader))
         return results
 
+    async def high_watermarks(
+        self, leader: int, partitions: Mapping[str, Sequence[int]]
+    ) -> dict[tuple[str, int], tuple[ErrorCode, int]]:
+        """Query another broker, and return an error code and the high watermark by topic name and partition.
+
+        The partitions must be distinct. If the broker does not respond, each gets LEADER_NOT_AVAILABLE.
+        """
+        queries = []
+        for topic, indexes in partitions.items():
+            queries += [Query(topic, index, LATEST) for index in indexes]
+        try:
+            async with asyncio.timeout(_HIGH_WATERMARK_TIMEOUT_S):
+                rows = await list_offsets(self._link_to(leader), queries)
+        except (PeerError, TimeoutError):
+            return {(query.topic, query.partition): (ErrorCode.LEADER_NOT_AVAILABLE, -1) for query in queries}
+        return {(row.topic, row.partition): (row.error_code, row.offset) for row in rows}
+
+    def _link_to(self, leader: int) -> BrokerLink:
+        return self._links.setdefault(leader, BrokerLink(leader, self._connect))
+
     async def _send(self, leader: int, queries: Sequence[Query]) -> dict[Query, Result]:
-        link = self._links.setdefault(leader, BrokerLink(leader, self._connect))
-        response = await link.request(ApiKey.LIST_OFFSETS, _VERSION, request_body(queries))
-        rows = (row for topic in response.topics for row in topic.partitions)
+        rows = await list_offsets(self._link_to(leader), queries)
         return {
             query: Result(row.timestamp, row.offset)
             for query, row in zip(queries, rows, strict=False)
@@ -142,6 +171,16 @@ async def _look_up(partition: Partition, timestamp: int, max_batches: int) -> Re
         await asyncio.sleep(0)
         return Result(*count)
     return Result(-1, partition.earliest_offset if timestamp == EARLIEST else partition.high_watermark)
+
+
+async def list_offsets(link: BrokerLink, queries: Iterable[Query]) -> list[ResponseRow]:
+    """Send one request, and return the rows of its response. The caller sets the timeout. Raises PeerError."""
+    response = await link.request(ApiKey.LIST_OFFSETS, _VERSION, request_body(queries))
+    return [
+        ResponseRow(topic.name, row.partition_index, ErrorCode(row.error_code), row.timestamp, row.offset)
+        for topic in response.topics
+        for row in topic.partitions
+    ]
 
 
 def request_body(queries: Iterable[tuple[str, int, int]]) -> dict[str, Any]:

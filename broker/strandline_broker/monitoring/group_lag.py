@@ -21,16 +21,15 @@ import asyncio
 import heapq
 import logging
 from collections import defaultdict
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
-from strandline_broker.coordinator.offset_queries import COUNT_FROM, LATEST, request_body
-from strandline_broker.errors import DecodeError, ErrorCode, KafkaError
+from strandline_broker.coordinator.broker_link import BrokerLink
+from strandline_broker.coordinator.offset_queries import COUNT_FROM, LATEST, Query, ResponseRow, list_offsets
+from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.monitoring.group_losses import passed_by_share_groups, topic_losses
 from strandline_broker.monitoring.share_progress import Progress, ShareProgress
 from strandline_broker.net.peers import PeerError
 from strandline_broker.replica.record_count import RecordCount, batch_limit
-from strandline_broker.wire import cold
-from strandline_broker.wire.apis import ApiKey
 from strandline_cluster.mirroring import MIRROR_SOURCE, is_copier_group_of
 
 if TYPE_CHECKING:
@@ -49,7 +48,6 @@ REQUEST_TIMEOUT_S: Final = 2.0
 """Timeout for querying a leader. After a timeout, its previous response is used."""
 _SLICE = 1_000  # committed offsets processed before yielding to the event loop, about a millisecond
 _PARTITIONS_PER_REQUEST = 1_000
-_VERSION = 7
 MAX_COUNTS: Final = 2_000
 """Committed offsets whose records are counted in one round. New and small lags come first, then the oldest counts."""
 MAX_TRACKED: Final = 100_000
@@ -209,7 +207,8 @@ class GroupLags:
             await self._count_here(positions)
             return
         wanted = [
-            (entry.topic, entry.partition, COUNT_FROM - self._counted[entry].start) for entry in positions
+            Query(entry.topic, entry.partition, COUNT_FROM - self._counted[entry].start)
+            for entry in positions
         ]
         for position, row in zip(
             positions, await self._list_offsets(leader, wanted, MAX_COUNTS), strict=False
@@ -271,29 +270,25 @@ class GroupLags:
         await asyncio.gather(*(self._fetch_ends(leader, sorted(subset)) for leader, subset in wanted.items()))
 
     async def _fetch_ends(self, leader: int, wanted: list[_Partition]) -> None:
-        rows = await self._list_offsets(leader, [(*key, LATEST) for key in wanted], _PARTITIONS_PER_REQUEST)
+        rows = await self._list_offsets(
+            leader, [Query(*key, LATEST) for key in wanted], _PARTITIONS_PER_REQUEST
+        )
         for partition, row in zip(wanted, rows, strict=False):
             if row.error_code is ErrorCode.NONE:
                 self._remote_ends[partition] = row.offset
 
-    async def _list_offsets(self, leader: int, wanted: list[tuple[str, int, int]], at_once: int) -> list[Any]:
-        """Return the response rows for (topic, partition, timestamp), in order, as far as the leader responds in time."""
-        rows: list[Any] = []
+    async def _list_offsets(self, leader: int, queries: list[Query], per_request: int) -> list[ResponseRow]:
+        """Return the response rows in the order of the queries, as far as the leader responds in time."""
+        rows: list[ResponseRow] = []
+        link = BrokerLink(leader, self._broker.replication.fetchers.connect)
         try:
             async with asyncio.timeout(REQUEST_TIMEOUT_S):
-                connection = await self._broker.replication.fetchers.connect(leader)
-                try:
-                    for start in range(0, len(wanted), at_once):
-                        request = cold.encode_request_body(
-                            ApiKey.LIST_OFFSETS, _VERSION, request_body(wanted[start : start + at_once])
-                        )
-                        body = await connection.request(ApiKey.LIST_OFFSETS, _VERSION, request)
-                        topics = cold.decode_response_body(ApiKey.LIST_OFFSETS, _VERSION, body).topics
-                        rows += (row for topic in topics for row in topic.partitions)
-                finally:
-                    connection.close()
-        except (PeerError, TimeoutError, DecodeError) as error:
+                for start in range(0, len(queries), per_request):
+                    rows += await list_offsets(link, queries[start : start + per_request])
+        except (PeerError, TimeoutError) as error:
             logger.debug("broker %d did not list its offsets: %r", leader, error)
+        finally:
+            link.close()
         return rows
 
 

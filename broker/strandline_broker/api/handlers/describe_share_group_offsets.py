@@ -157,7 +157,7 @@ async def _end_offsets(
         except KafkaError as error:
             ends[name, index] = error.code, UNSET
     for found in await asyncio.gather(
-        *(broker.groups.end_offsets.request(*item) for item in by_leader.items())
+        *(broker.groups.end_offsets.high_watermarks(*item) for item in by_leader.items())
     ):
         ends |= found
     return ends
