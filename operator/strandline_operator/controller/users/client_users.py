@@ -11,7 +11,7 @@ import hashlib
 import json
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, replace
-from typing import Final
+from typing import Any, Final
 
 from strandline_cluster.model import ANNOTATION_ACCEPT, MALFORMED, Cluster, ClusterState
 from strandline_cluster.reasons import Reason
@@ -47,6 +47,16 @@ class UserList:
         listed = tuple(sorted(names)[:MAX_NAMES])
         return cls(secret, listed, unnamed + len(names) - len(listed))
 
+    @classmethod
+    def from_object(cls, obj: Mapping[str, Any]) -> UserList:
+        """Read one list of the annotation. Raises `MALFORMED`."""
+        return cls(
+            secret=str(obj["secret"]),
+            names=tuple(map(str, obj["names"])),
+            unnamed=int(obj["unnamed"]),
+            incident=str(obj["incident"]),
+        )
+
     @property
     def count(self) -> int:
         """The number of users."""
@@ -60,28 +70,24 @@ class ClientUsers:
     seen: UserList = UserList()
     """The users in the Secret at the last pass."""
     lost: UserList = UserList()
+    """The users that disappeared with an earlier Secret, and that are still missing."""
 
     @classmethod
     def parse(cls, text: str) -> ClientUsers:
         """Read the annotation. An empty or malformed one lists no users."""
         try:
             parts = json.loads(text)
-            seen, lost = (
-                UserList(
-                    str(part["secret"]),
-                    tuple(map(str, part["names"])),
-                    int(part["unnamed"]),
-                    str(part["incident"]),
-                )
-                for part in (parts["seen"], parts["lost"])
-            )
+            seen = UserList.from_object(parts["seen"])
+            lost = UserList.from_object(parts["lost"])
         except MALFORMED:
             return cls()
         return cls(seen, lost)
 
     def to_annotation(self) -> str:
         """Return the annotation, which is empty for a cluster without such users."""
-        return json.dumps(asdict(self), separators=(",", ":")) if self.seen.count or self.lost.count else ""
+        if not self.seen.count and not self.lost.count:
+            return ""
+        return json.dumps(asdict(self), separators=(",", ":"))
 
 
 def next_client_users(state: ClusterState, cluster: Cluster, secret_data: Mapping[str, str]) -> ClientUsers:
@@ -90,19 +96,19 @@ def next_client_users(state: ClusterState, cluster: Cluster, secret_data: Mappin
     entries = entries_of(secret_data)
     secret = _digest(secret_data.get(SALT_SECRET, ""))
     logins = {entry.name for entry in entries.values()}
-    seen = UserList.of(
-        secret, {entry.name for key, entry in entries.items() if key.startswith(CLIENT_KEY_PREFIX)}
-    )
+    client_names = {entry.name for key, entry in entries.items() if key.startswith(CLIENT_KEY_PREFIX)}
+    seen = UserList.of(secret, client_names)
     lost = UserList() if is_accepted(cluster, recorded.lost.incident) else recorded.lost
     # Within one Secret, a user disappears only because a client has removed it.
     is_replaced = recorded.seen.secret != secret
     missing = set(recorded.seen.names) - logins
     if is_replaced and (missing or recorded.seen.unnamed):
-        both = UserList.of(
+        old_and_new = UserList.of(
             recorded.seen.secret, missing.union(lost.names), recorded.seen.unnamed + lost.unnamed
         )
         # The version makes the name unique, so that an earlier acceptance cannot hide this loss.
-        lost = replace(both, incident=f"lost-users-{_digest(state.uid + state.resource_version)}")
+        lost = replace(old_and_new, incident=f"lost-users-{_digest(state.uid + state.resource_version)}")
+    # A named user is back when it has a credential again. The unnamed ones are back only if their Secret is restored.
     lost = replace(
         lost,
         names=tuple(name for name in lost.names if name not in logins),
@@ -115,8 +121,11 @@ def describe_loss(cluster_name: str, lost: UserList) -> str:
     """Return the message of the Event and of the condition."""
     shown = lost.names[:_NAMES_IN_MESSAGE]
     names = ", ".join(shown)
-    if others := lost.count - len(shown):
-        names += f" and up to {others} more" if shown else f"up to {others} users"
+    other_count = lost.count - len(shown)
+    if not shown and other_count:
+        names = f"up to {other_count} users"
+    elif other_count:
+        names += f" and up to {other_count} more"
     return (
         f"the Secret {credentials_secret_name(cluster_name)} was deleted, so these users of Kafka clients cannot log in: "
         f"{names}. Restore the Secret from a backup, or create the users again. If that was a revocation, annotate the "

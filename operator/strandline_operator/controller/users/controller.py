@@ -98,7 +98,8 @@ class _WatchedNamespace(NamedTuple):
 
     store: ClusterStore
     view: ClusterView
-    following: asyncio.Task[None]
+    watch_task: asyncio.Task[None]
+    """The task that keeps `view` up to date."""
 
 
 class UserController:
@@ -128,10 +129,11 @@ class UserController:
         self._brokers: ClusterView | None = None
         self._group_obstacle: Problem | None = None
         self._dismiss = dismiss
-        self._others: dict[str, _WatchedNamespace] = {}
+        self._other_namespaces: dict[str, _WatchedNamespace] = {}
         # Whether the snapshot behind `_latest` was complete.
         self._knows_all_users = False
-        self._trusted: frozenset[str] = frozenset()
+        # The last known value of `spec.allowedNamespaces`.
+        self._trusted_namespaces: frozenset[str] = frozenset()
         # None until the Cluster's controller has reported the tenants.
         self._confinements: Mapping[str, Confinement] | None = None
         self._store = store
@@ -147,6 +149,7 @@ class UserController:
         self.view = ClusterView(store, cluster, kinds=(CLUSTER, USER, ACCESS_RULES), rng=rng)
         self.view.on_change(self._on_change)
         self._memory = AccessMemory(cluster)
+        # The most recent attempt to store the Users' plans.
         self._latest = Enforcement(store, cluster)
         # The last known recovery, or None before the ClusterState was first read.
         self._recovery: Recovery | None = None
@@ -159,9 +162,10 @@ class UserController:
         """Run a pass when the recovery in a view of the ClusterState changes, and report the differences of each hold."""
 
         def on_change(change: Change) -> None:
-            if isinstance(change.new, ClusterState):
-                self._announced_version = change.new.users_version
-            if isinstance(change.new, ClusterState) and change.new.recovery != self._recovery:
+            if not isinstance(change.new, ClusterState):
+                return
+            self._announced_version = change.new.users_version
+            if change.new.recovery != self._recovery:
                 self._recovery = change.new.recovery
                 self.request_pass()
 
@@ -188,8 +192,11 @@ class UserController:
     def objects(self) -> list[User]:
         """Return the Cluster's Users in all watched namespaces."""
         home = self.view.cluster.meta.namespace if self.view.cluster is not None else ""
-        views = (self.view, *(other.view for other in self._others.values()))
-        return [user for view in views for user in view.users() if not home or user.cluster_namespace == home]
+        views = (self.view, *(other.view for other in self._other_namespaces.values()))
+        users = [user for view in views for user in view.users()]
+        if not home:
+            return users
+        return [user for user in users if user.cluster_namespace == home]
 
     def confine(self, confinements: Mapping[str, Confinement]) -> None:
         """Set the tenants whose Users belong to the Cluster, by namespace."""
@@ -206,16 +213,14 @@ class UserController:
             return
         # `outsiders` may reject a User from a stale view. That changes only the status, which a pass must correct.
         is_rejected = isinstance(new, User) and is_rejected_as_outsider(new.status)
-        if (
-            change.substantial
-            or is_rejected
-            or (
-                isinstance(old, Cluster)
-                and isinstance(new, Cluster)
-                and self._connection_of(old) != self._connection_of(new)
-            )
-        ):
+        if change.substantial or is_rejected or self._changes_connection(change):
             self.request_pass()
+
+    def _changes_connection(self, change: Change) -> bool:
+        """Return whether a change of the Cluster affects how clients with a password connect."""
+        if not isinstance(change.old, Cluster) or not isinstance(change.new, Cluster):
+            return False
+        return self._connection_of(change.old) != self._connection_of(change.new)
 
     def _departs_from_plan(self, change: Change) -> bool:
         """Return whether a User's AccessRules were deleted or edited. The controller's own writes need no further pass."""
@@ -232,35 +237,37 @@ class UserController:
 
     async def _check_credentials(self) -> None:
         """Run a pass when the credentials Secret changes without an announcement. The operator may not watch Secrets."""
-        reader, name = self._passwords.secret_reader, credentials_secret_name(self._cluster)
+        reader = self._passwords.secret_reader
+        if reader is None:
+            return
+        name = credentials_secret_name(self._cluster)
+        # The last pair of differing versions that caused a pass. The same pair causes no second one.
         handled = None
-        while reader is not None:
+        while True:
             await asyncio.sleep(_CREDENTIALS_CHECK_S)
             cluster, announced = self.view.cluster, self._announced_version
-            if (
-                cluster is None
-                or not announced
-                or not any(plan.login for plan in self._latest.plans.values())
-            ):
+            if cluster is None or not announced:
                 continue
-            with contextlib.suppress(
-                StoreError
-            ):  # The next pass reads the Secret too, and reports the error.
+            if not any(plan.login for plan in self._latest.plans.values()):
+                continue  # No User has a credential.
+            try:
                 version = await reader.version(cluster.meta.namespace, name)
-                if version != announced and (version, announced) != handled:
-                    handled = version, announced
-                    self.request_pass()
+            except StoreError:
+                continue  # The next pass reads the Secret too, and reports the error.
+            if version != announced and (version, announced) != handled:
+                handled = version, announced
+                self.request_pass()
 
     async def run(self) -> None:
         """Reconcile the Users until cancelled. Never raises because of the store."""
-        following = asyncio.create_task(self.view.run())
-        checking = asyncio.create_task(self._check_credentials())
+        watch_task = asyncio.create_task(self.view.run())
+        check_task = asyncio.create_task(self._check_credentials())
         self.request_pass()
         try:
             await self._queue.run(self._reconcile)
         finally:
-            tasks = [following, checking, *(other.following for other in self._others.values())]
-            self._others.clear()
+            tasks = [watch_task, check_task, *(other.watch_task for other in self._other_namespaces.values())]
+            self._other_namespaces.clear()
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
@@ -268,7 +275,8 @@ class UserController:
     async def _reconcile(self, _: Key) -> Result:
         await self.view.wait_until(lambda view: view.follows(USER) and view.follows(CLUSTER))
         self._queue.drain(0)  # This pass covers the changes that arrived during the wait.
-        return Result(await self._pass(), RESYNC_S)
+        needs_retry = await self._pass()
+        return Result(retry=needs_retry, requeue_after_s=RESYNC_S)
 
     async def _pass(self) -> bool:
         """Reconcile all Users once. Return whether a retry is needed."""
@@ -280,29 +288,31 @@ class UserController:
         logins = await self._while_enforcing(self._logins(first, keys, cluster))
         # A User may have been changed or deleted while its password was read.
         latest = self._latest
-        current = {
+        unchanged_plans = {
             key: plan for key, plan in latest.plans.items() if _is_unchanged(first.plans.get(key), plan)
         }
-        await latest.store_credentials(
-            {
-                key: login.credential
-                for key, login in logins.items()
-                if key in current and may_issue_credential(current[key], key, latest.stored)
-            }
-        )
+        credentials = {
+            key: login.credential
+            for key, login in logins.items()
+            if key in unchanged_plans and may_issue_credential(unchanged_plans[key], key, latest.stored)
+        }
+        await latest.store_credentials(credentials)
+
         is_recovered = latest.recovery is not None and latest.recovery.phase is RecoveryPhase.DONE
         if self._knows_all_users and is_recovered:
             await self._passwords.keep_only(_password_holders(latest.plans.values()))
         problems = {key: login.problem for key, login in logins.items() if login.problem is not None}
         needs_retry = any(self._may_end_soon(problem, first.plans[key]) for key, problem in problems.items())
         problems = first.problems | problems | latest.problems
-        due = _due_reports(current)
+
+        due = _due_reports(unchanged_plans)
         reported = await self._while_enforcing(
-            for_each(due, lambda key: self._report(current[key], problems.get(key)))
+            for_each(due, lambda key: self._report(unchanged_plans[key], problems.get(key)))
         )
-        if len(due) < len(current) and all(reported.values()):
-            self.request_pass()
-        return needs_retry or latest.needs_retry or not all(reported.values())
+        are_all_reported = all(reported.values())
+        if len(due) < len(unchanged_plans) and are_all_reported:
+            self.request_pass()  # The next pass writes the statuses that exceeded this pass's limit.
+        return needs_retry or latest.needs_retry or not are_all_reported
 
     def _may_end_soon(self, problem: Problem, plan: Plan) -> bool:
         """Return whether a problem with a password is worth a retry before the next regular pass."""
@@ -314,29 +324,8 @@ class UserController:
         """Store revocations and ACLs. Return the Cluster, or None if it is missing or being deleted."""
         self._wake.clear()
         cluster = self.view.cluster
-        allowed = _allowed_namespaces(cluster)
-        confinements = self._confinements
-        if allowed is not None:
-            self._trusted = allowed
-        is_complete = allowed is not None
-        # During a recovery, the recorded tenants apply even if the restored Cluster has none.
-        is_recovering = self._recovery is not None and self._recovery.phase is not RecoveryPhase.DONE
-        if cluster is not None and not cluster.spec.get("tenants") and not is_recovering:
-            confinements = {}
-        awaits_tenants = confinements is None
-        if confinements is None:
-            confinements, is_complete = {}, False
-        await self._follow_others(self._trusted | confinements.keys())
-        views = {"": self.view} | {namespace: other.view for namespace, other in self._others.items()}
-        last = self.view.last_cluster
-        namespace = last.meta.namespace or None if last is not None and self._open_store is not None else None
-        self._group_obstacle = broker_obstacle(self._brokers) if self._brokers is not None else None
+        declared = await self._read_declared(cluster)
         awaits_leases = self._brokers is not None and not self._brokers.knows(LEASE)
-        declared = declared_users(views, namespace, all_namespaces=is_complete)._replace(
-            confinements=confinements,
-            group_obstacle=AWAITS_TENANTS if awaits_tenants else self._group_obstacle,
-            authorization=cluster.authorization if cluster is not None else None,
-        )
         self._knows_all_users = declared.is_complete
         if cluster is not None and cluster.meta.deletion_timestamp is not None:
             cluster = None
@@ -353,6 +342,42 @@ class UserController:
         await self._follow_hold(self._latest)
         return cluster
 
+    async def _read_declared(self, cluster: Cluster | None) -> Declared:
+        """Watch the namespaces that the Cluster accepts now, and return a snapshot of their Users."""
+        allowed = _allowed_namespaces(cluster)
+        if allowed is not None:
+            self._trusted_namespaces = allowed
+        known_confinements = self._known_confinements(cluster)
+        awaits_tenants = known_confinements is None
+        confinements = known_confinements if known_confinements is not None else {}
+        await self._follow_others(self._trusted_namespaces | confinements.keys())
+
+        views = {"": self.view}
+        views |= {namespace: other.view for namespace, other in self._other_namespaces.items()}
+        self._group_obstacle = broker_obstacle(self._brokers) if self._brokers is not None else None
+        knows_namespaces = allowed is not None and not awaits_tenants
+        declared = declared_users(views, self._cluster_namespace(), all_namespaces=knows_namespaces)
+        return declared._replace(
+            confinements=confinements,
+            group_obstacle=AWAITS_TENANTS if awaits_tenants else self._group_obstacle,
+            authorization=cluster.authorization if cluster is not None else None,
+        )
+
+    def _known_confinements(self, cluster: Cluster | None) -> Mapping[str, Confinement] | None:
+        """Return the tenants by namespace, or None if they are not known yet."""
+        # During a recovery, the recorded tenants apply even if the restored Cluster has none.
+        is_recovering = self._recovery is not None and self._recovery.phase is not RecoveryPhase.DONE
+        if cluster is not None and not cluster.spec.get("tenants") and not is_recovering:
+            return {}
+        return self._confinements
+
+    def _cluster_namespace(self) -> str | None:
+        """Return the Cluster's namespace, or None if it is unknown or the platform has no namespaces."""
+        cluster = self.view.last_cluster
+        if cluster is None or self._open_store is None:
+            return None
+        return cluster.meta.namespace or None
+
     async def _follow_hold(self, enforcement: Enforcement) -> None:
         """List the Users when a hold begins, because a watch may have missed the restore. Then report the differences."""
         recovery = enforcement.recovery
@@ -361,9 +386,12 @@ class UserController:
         elif self._hold is not None and self._hold.era == recovery.era:
             self._report_differences(recovery.era, enforcement.differences if self._knows_all_users else None)
         else:
-            while self._others:
-                self._others.popitem()[1].following.cancel()
-            if await self.view.refresh(CLUSTER) and await self.view.refresh(USER):
+            # The next pass watches the other namespaces again, and so starts with new lists.
+            while self._other_namespaces:
+                _, other = self._other_namespaces.popitem()
+                other.watch_task.cancel()
+            is_refreshed = await self.view.refresh(CLUSTER) and await self.view.refresh(USER)
+            if is_refreshed:
                 self._hold = UserHold(recovery.era)
             self._queue.add(Key(USER, "", self._cluster))
 
@@ -378,20 +406,22 @@ class UserController:
         """Watch the Users of exactly these other namespaces."""
         if self._open_store is None:
             return
-        for namespace in [name for name in self._others if name not in allowed]:
-            self._others.pop(namespace).following.cancel()
+        for namespace in [name for name in self._other_namespaces if name not in allowed]:
+            self._other_namespaces.pop(namespace).watch_task.cancel()
             self._dismiss(namespace)
-        added = sorted(name for name in allowed if name not in self._others)
+        added = sorted(name for name in allowed if name not in self._other_namespaces)
         for namespace in added:
             store = self._open_store(namespace)
             view = ClusterView(store, self._cluster, kinds=(USER,), rng=self._rng)
             view.on_change(self._on_change)
-            self._others[namespace] = _WatchedNamespace(store, view, asyncio.create_task(self._follow(view)))
+            self._other_namespaces[namespace] = _WatchedNamespace(
+                store, view, asyncio.create_task(self._follow(view))
+            )
         # Tenants are not awaited, because one that cannot be listed must not delay the revocations of others.
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_FIRST_LIST_TIMEOUT_S):
-                for namespace in self._trusted.intersection(added):
-                    await self._others[namespace].view.wait_until(lambda view: view.knows(USER))
+                for namespace in self._trusted_namespaces.intersection(added):
+                    await self._other_namespaces[namespace].view.wait_until(lambda view: view.knows(USER))
 
     async def _follow(self, view: ClusterView) -> None:
         async with in_background(view.run()) as running:
@@ -448,7 +478,8 @@ class UserController:
             if current is None:
                 return Login(None, connection)
             # Brokers may still accept logins, so a revoked or replaced password must not wait for the listener.
-            listener_problem, has_sha_256 = connection, SCRAM_SHA_256 in current.credentials
+            listener_problem = connection
+            has_sha_256 = SCRAM_SHA_256 in current.credentials
             connection = Connection("", "", obstacle=listener_problem, offers_sha_256=has_sha_256)
         user = dataclasses.replace(plan.user, username=plan.login or plan.user.username)
         try:
@@ -460,14 +491,16 @@ class UserController:
 
     async def _report(self, plan: Plan, problem: Problem | None) -> bool:
         """Write the status of a User. Return False if the write failed."""
-        user, problem = plan.user, plan.problem or problem or plan.group_problem
+        user = plan.user
+        # The status shows one problem, and a problem of the spec takes precedence.
+        problem = plan.problem or problem or plan.group_problem
         assert user is not None, "deleted Users have no status"
         is_transient = problem is not None and problem.reason is Reason.APPLYING
         if is_transient and user.status.get("observedGeneration") == user.meta.generation:
             return True  # one failed request does not make a working User unready
         location = password_location(self._passwords, user, has_problem=problem is not None)
         ready = f"{user.username} may log in; {location}" if user.has_password else "in effect"
-        other = self._others.get(user.meta.namespace)
+        other = self._other_namespaces.get(user.meta.namespace)
         store = other.store if other is not None else self._store
         try:
             await write_status(
@@ -516,11 +549,9 @@ def _allowed_namespaces(cluster: Cluster | None) -> frozenset[str] | None:
 def _is_unchanged(before: Plan | None, now: Plan) -> bool:
     if before is None or before.user is None or now.user is None:
         return False
-    return (before.user.uid, before.user.meta.generation, before.login) == (
-        now.user.uid,
-        now.user.meta.generation,
-        now.login,
-    )
+    is_same_user = before.user.uid == now.user.uid
+    is_same_spec = before.user.meta.generation == now.user.meta.generation
+    return is_same_user and is_same_spec and before.login == now.login
 
 
 def _due_reports(plans: Mapping[str, Plan]) -> list[str]:

@@ -47,7 +47,8 @@ def declared_groups(user: User) -> tuple[GroupDeclaration, ...]:
 
 def tenant_rejection(tenant: Tenant, group: GroupDeclaration) -> str:
     """Return why a tenant's User may not have a declaration, or an empty string."""
-    if rejection := tenancy.name_rejection(tenant, "the group name", group.name):
+    rejection = tenancy.name_rejection(tenant, "the group name", group.name)
+    if rejection:
         return rejection
     topic = group.config.get(DEAD_LETTER_TOPIC)
     return tenancy.name_rejection(tenant, "the dead-letter topic", topic) if topic else ""
@@ -57,7 +58,10 @@ def target_problem(tenants: Tenants, groups: Iterable[GroupDeclaration]) -> Prob
     """Return the problem if a group may not use its dead-letter topic. The topic need not exist yet."""
     for group in groups:
         topic = group.config.get(DEAD_LETTER_TOPIC)
-        if topic and (reason := dead_letters.unsuitability(tenants, group.name, topic, {})):
+        if not topic:
+            continue
+        reason = dead_letters.unsuitability(tenants, group.name, topic, {})
+        if reason:
             error = GROUP_CONFIGS[DEAD_LETTER_TOPIC].invalid_value(topic, reason)
             return Problem(Reason.INVALID_CONFIG, f"group {group.name}: {error}")
     return None

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import replace
-from typing import Final
+from typing import Final, NamedTuple
 
 from strandline_broker.security.authorizer import Authorizer
 from strandline_cluster.acl import WILDCARD, AclRule, Operation, ResourceType
@@ -34,14 +34,20 @@ MAX_GROUPS_OUTSIDE_TENANTS: Final = 500
 """Each limit has its own count. Neither counts the groups that Kafka clients have configured."""
 
 
+class _Holder(NamedTuple):
+    """The User that has a group."""
+
+    key: str
+    owner: str
+    """The User's name for messages, as in `Plan.owner`."""
+
+
 class _Assignment:
     """The groups that have been given to Users so far."""
 
     def __init__(self, tenants: Collection[str]) -> None:
         self._tenants = tenants
-        # By group id: the key of the User that has the group, and that User's `Plan.owner`.
-        self.keys: dict[str, str] = {}
-        self._owners: dict[str, str] = {}
+        self._holders: dict[str, _Holder] = {}  # By group id.
         # The number of groups by tenant. The empty string stands for all Users outside tenants.
         self._counts: Counter[str] = Counter()
 
@@ -51,17 +57,22 @@ class _Assignment:
 
     def give(self, group_id: str, key: str, owner: str) -> None:
         """Give a group to a User, unless another User has it."""
-        if group_id not in self.keys:
-            self.keys[group_id], self._owners[group_id] = key, owner
+        if group_id not in self._holders:
+            self._holders[group_id] = _Holder(key, owner)
             self._counts[self._tenant_of(key)] += 1
+
+    def is_held_by(self, group_id: str, key: str) -> bool:
+        """Return whether a User has been given a group."""
+        return group_id in self._holders and self._holders[group_id].key == key
 
     def obstacle(self, group_id: str, key: str) -> Problem | None:
         """Return why a User cannot have a group."""
-        if self.keys.get(group_id) == key:
+        if self.is_held_by(group_id, key):
             return None
-        if group_id in self.keys:
+        if group_id in self._holders:
+            owner = self._holders[group_id].owner
             message = (
-                f"User {self._owners[group_id]} already declares the group {group_id}, and its configs stay in effect; "
+                f"User {owner} already declares the group {group_id}, and its configs stay in effect; "
                 "remove the group from one of the two Users"
             )
             return Problem(Reason.RESOURCE_CONFLICT, message)
@@ -84,18 +95,23 @@ def assign_groups(plans: dict[str, Plan], stored: Stored, tenants: Collection[st
     # The Users whose spec is applied. The others are invalid, unreadable or deleted.
     applied = {key: plan.user for key, plan in plans.items() if plan.user and plan.problem is None}
     # Brokers choose by the name of the object, so the same order decides here.
-    for key, rules in sorted((stored.rules or {}).items(), key=lambda item: item[1].enforced.name):
+    stored_rules = stored.rules or {}
+    for key in sorted(stored_rules, key=lambda key: stored_rules[key].enforced.name):
+        rules = stored_rules[key]
         for group_id in _retained_groups(rules, plans.get(key)):
             assignment.give(group_id, key, rules.enforced.owner)
+    # The remaining groups go to the oldest Users.
     for key in sorted(applied, key=lambda key: _age(applied[key])):
-        plan, problems = plans[key], []
+        plan = plans[key]
+        problems = []
         for group in plan.groups:
-            if (problem := assignment.obstacle(group.name, key)) is not None:
+            problem = assignment.obstacle(group.name, key)
+            if problem is not None:
                 problems.append(problem)
             else:
                 assignment.give(group.name, key, plan.owner)
         if problems:
-            granted = tuple(group for group in plan.groups if assignment.keys.get(group.name) == key)
+            granted = tuple(group for group in plan.groups if assignment.is_held_by(group.name, key))
             plans[key] = replace(plan, groups=granted, group_problem=problems[0])
 
 
@@ -116,7 +132,7 @@ def report_missing_permissions(
     plans: dict[str, Plan], stored: Stored, other_rules: Iterable[AclRule], authorization: Authorization
 ) -> None:
     """Add a problem to each User that may not write its dead letters. `other_rules` are the ACLs of Kafka clients."""
-    writers = [key for key, plan in plans.items() if any(_target(group) for group in plan.groups)]
+    writers = [key for key, plan in plans.items() if any(_dead_letter_topic(group) for group in plan.groups)]
     if not writers:
         return
     authorizer = Authorizer(
@@ -129,7 +145,7 @@ def report_missing_permissions(
         plans[key] = replace(plans[key], group_problem=problem)
 
 
-def _target(group: GroupDeclaration) -> str:
+def _dead_letter_topic(group: GroupDeclaration) -> str:
     return group.config.get(DEAD_LETTER_TOPIC, "")
 
 
@@ -144,7 +160,7 @@ def _rules_of_users(plans: Mapping[str, Plan], stored: Stored) -> Iterator[AclRu
 
 def _permission_problem(authorizer: Authorizer, groups: Iterable[GroupDeclaration]) -> Problem | None:
     for group in groups:
-        topic = _target(group)
+        topic = _dead_letter_topic(group)
         if topic and not authorizer.allows(
             group.principal, WILDCARD, Operation.WRITE, ResourceType.TOPIC, topic
         ):
@@ -167,6 +183,7 @@ def next_groups(
     removed = [group for group in stored[key].enforced.groups if group.name not in planned]
     if not removed:
         return plan.groups
+    # The groups that some User is to have, and that its AccessRules do not hold yet.
     awaited: set[str] = set()
     for other_key, other_plan in plans.items():
         present = stored[other_key].enforced.groups if other_key in stored else ()
@@ -194,7 +211,8 @@ def remaining_restored_groups(
 
 def _may_keep(namespace: str, group: GroupDeclaration, declared: Declared) -> bool:
     """Return whether a namespace may keep a restored declaration."""
-    if (confinement := declared.confinements.get(namespace)) is not None:
+    confinement = declared.confinements.get(namespace)
+    if confinement is not None:
         return not group_declarations.tenant_rejection(confinement.tenant, group)
     is_trusted = namespace in declared.listed | declared.unlisted
     if is_trusted or not declared.has_all_namespaces:

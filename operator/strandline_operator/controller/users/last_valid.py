@@ -57,11 +57,10 @@ class LastValid(NamedTuple):
         An Allow rule becomes a placeholder, so that `allowEveryoneIfNoAclFound` does not open its resources.
         """
         principal = f"User:{self.username}"
-        rules = dict.fromkeys(
-            rule
-            if rule.permission is Permission.DENY and rule.principal == principal
-            else acl.placeholder(rule)
-            for rule in self.rules
-        )
+        rules = []
+        for rule in self.rules:
+            denies_this_user = rule.permission is Permission.DENY and rule.principal == principal
+            rules.append(rule if denies_this_user else acl.placeholder(rule))
+        distinct_rules = tuple(dict.fromkeys(rules))
         quotas = [quota for quota in self.quotas if quota.entity.user == self.username]
-        return LastValid(self.username, tuple(rules), tuple(quotas[:1]))
+        return LastValid(self.username, distinct_rules, tuple(quotas[:1]))

@@ -36,45 +36,64 @@ async def reject_outsiders(
 
     `labels` are those of the namespace, if known. Return False if an object changed concurrently. Raises StoreError.
     """
+    address = "/".join(reference)
     is_running = cluster is not None and cluster.meta.deletion_timestamp is None
+    running_cluster = cluster if is_running else None
     tenant = recorded_tenants(state).get(namespace) if is_running else None
 
     def problem(kind: str, fields: str) -> Problem:
-        if is_running and cluster is not None and tenant is None and is_requested(cluster, namespace, labels):
-            if obstacle := obstacle_of(cluster):
-                return Problem(Reason.TENANCY_SUSPENDED, obstacle)
-            if state is None or state.spread_over is None:
-                message = f"Cluster {'/'.join(reference)} accepts its tenants when its brokers have started"
-                return Problem(Reason.WAITING_FOR_BROKERS, message, listing=Listing.OWN_CONDITION)
-            message = (
-                f"the Cluster has not granted {namespace} its prefix; if this lasts, its conditions say why"
-            )
-            return Problem(Reason.NAMESPACE_NOT_ALLOWED, message, Effect.WAITING)
-        # The message does not reveal whether the Cluster exists.
-        message = (
-            f"no Cluster {'/'.join(reference)} accepts {kind}s from this namespace; check spec.clusterRef. If the Cluster "
-            f"or its namespace was deleted, keep this {kind} until the Cluster is applied again. If the Cluster exists, "
-            f"add {namespace} to the Cluster's {fields}"
-        )
-        return Problem(Reason.NAMESPACE_NOT_ALLOWED, message)
+        if (
+            running_cluster is not None
+            and tenant is None
+            and is_requested(running_cluster, namespace, labels)
+        ):
+            return _awaited_grant(running_cluster, state, address, namespace)
+        return _not_accepted(address, namespace, kind, fields)
 
-    if not (tenant and tenant.prefix) and (cluster is None or namespace not in cluster.allowed_namespaces):
+    # A tenant with an empty prefix has Topics, but no Users.
+    is_tenant_with_users = tenant is not None and bool(tenant.prefix)
+    accepts_users = is_tenant_with_users or (cluster is not None and namespace in cluster.allowed_namespaces)
+    if not accepts_users:
         await report_to_users(store, namespace, reference, problem(USER, _USER_FIELDS), now_ms)
     if tenant is not None:
         return True
-    has_brokers = (
-        is_running and cluster is not None and bool(cluster.status.get("replicas") or cluster.suspended)
+    has_brokers = running_cluster is not None and bool(
+        running_cluster.status.get("replicas") or running_cluster.suspended
     )
     return await _reject_topics(
-        store, "/".join(reference), problem(TOPIC, "spec.tenants"), now_ms, has_brokers=has_brokers
+        store, address, problem(TOPIC, "spec.tenants"), now_ms, has_brokers=has_brokers
     )
+
+
+def _awaited_grant(cluster: Cluster, state: ClusterState | None, address: str, namespace: str) -> Problem:
+    """Return why a namespace that the Cluster's spec asks for is not a tenant yet."""
+    obstacle = obstacle_of(cluster)
+    if obstacle:
+        return Problem(Reason.TENANCY_SUSPENDED, obstacle)
+    if state is None or state.spread_over is None:
+        message = f"Cluster {address} accepts its tenants when its brokers have started"
+        return Problem(Reason.WAITING_FOR_BROKERS, message, listing=Listing.OWN_CONDITION)
+    message = f"the Cluster has not granted {namespace} its prefix; if this lasts, its conditions say why"
+    return Problem(Reason.NAMESPACE_NOT_ALLOWED, message, Effect.WAITING)
+
+
+def _not_accepted(address: str, namespace: str, kind: str, fields: str) -> Problem:
+    """Return the rejection of an outsider. The message does not reveal whether the Cluster exists."""
+    message = (
+        f"no Cluster {address} accepts {kind}s from this namespace; check spec.clusterRef. If the Cluster "
+        f"or its namespace was deleted, keep this {kind} until the Cluster is applied again. If the Cluster exists, "
+        f"add {namespace} to the Cluster's {fields}"
+    )
+    return Problem(Reason.NAMESPACE_NOT_ALLOWED, message)
 
 
 async def _reject_topics(
     store: ClusterStore, address: str, problem: Problem, now_ms: int, *, has_brokers: bool
 ) -> bool:
+    """Write the problem to the Topics that refer to the Cluster `address`. Return False after a conflict."""
     is_done = True
-    for obj in (await store.list(TOPIC))[0]:
+    objects, _ = await store.list(TOPIC)
+    for obj in objects:
         with contextlib.suppress(NotFound, *MALFORMED):
             topic = Topic.from_object(obj)
             if topic.cluster != address:
@@ -98,7 +117,8 @@ async def report_to_users(
     store: ClusterStore, namespace: str, cluster: tuple[str, str], problem: Problem, now_ms: int
 ) -> None:
     """Write a problem into the status of the Users in `namespace` that refer to a Cluster. Raises StoreError."""
-    for obj in (await store.list(USER))[0]:
+    objects, _ = await store.list(USER)
+    for obj in objects:
         with contextlib.suppress(*MALFORMED):
             user = User.from_object(obj)
             belongs = (user.cluster_namespace or namespace, user.cluster) == cluster

@@ -29,13 +29,16 @@ def record_grants(world: World) -> list[Action]:
     state, text = world.state, tenancy.encode_tenants(world.tenancy.granted)
     if state is None or state.tenants == text:
         return []
-    path = pointer("metadata", "annotations")
-    operation: dict[str, Any] = {"op": "add", "path": path, "value": {ANNOTATION_TENANTS: text}}
-    test: tuple[str, Any] = (path, None)
+    operation: dict[str, Any]
+    test: tuple[str, Any]
     if state.has_annotations:
         path = pointer("metadata", "annotations", ANNOTATION_TENANTS)
         operation = {"op": "add", "path": path, "value": text} if text else {"op": "remove", "path": path}
         test = (path, state.tenants or None)
+    else:
+        path = pointer("metadata", "annotations")
+        operation = {"op": "add", "path": path, "value": {ANNOTATION_TENANTS: text}}
+        test = (path, None)
     return [Patch(CLUSTER_STATE, state.name, state.uid, (test,), (operation,))]
 
 
@@ -46,7 +49,8 @@ def record_owners(world: World, name: str) -> Iterator[Action]:
             continue
         if sets.head.owner is not None and world.recovery.is_held:
             continue
-        head, manager = sets.head, None if sets.deleting else world.owner(name)
+        head = sets.head
+        manager = None if sets.deleting else world.owner(name)
         wanted = tenancy.next_owner(world.tenancy, name, head.owner, manager, world.listed_tenants)
         if wanted == head.owner:
             continue
@@ -84,7 +88,9 @@ def qualify(action: Action, topic: Topic) -> Action:
     if not topic.is_foreign:
         return action
     namespace = topic.foreign_namespace
-    notices = tuple(replace(one, namespace=namespace) if one.kind == TOPIC else one for one in action.notices)
+    notices = tuple(
+        replace(notice, namespace=namespace) if notice.kind == TOPIC else notice for notice in action.notices
+    )
     if isinstance(action, Patch) and action.kind == TOPIC:
         return replace(action, namespace=namespace, notices=notices)
     return replace(action, notices=notices)
@@ -92,10 +98,15 @@ def qualify(action: Action, topic: Topic) -> Action:
 
 def confinements(world: World) -> dict[str, Confinement]:
     """Return the restrictions on each tenant's Users. A tenant with an empty prefix has no Users."""
-    tenants, authorization = world.tenancy.tenants, world.cluster and world.cluster.authorization
+    tenants = world.tenancy.tenants
+    authorization = world.cluster.authorization if world.cluster is not None else None
     super_users = authorization.super_users if authorization else frozenset()
-    owned = ((sets.topic_name, sets.head.owner) for sets in world.inventory.shared.values())
-    shared = tenancy.shared_topics(tenants, ((name, owner) for name, owner in owned if owner is not None))
+    owned_topics = (
+        (sets.topic_name, sets.head.owner)
+        for sets in world.inventory.shared.values()
+        if sets.head.owner is not None
+    )
+    shared = tenancy.shared_topics(tenants, owned_topics)
     return {
         name: Confinement(tenant, frozenset(shared.get(name, ())), super_users, world.tenancy.obstacle)
         for name, tenant in tenants.items()
@@ -118,14 +129,20 @@ def tenant_statuses(world: World) -> list[dict[str, Any]]:
 
 def unlisted(world: World) -> list[str]:
     """Describe the objects outside the Cluster's namespace that the operator needs and has not listed."""
-    lacks_namespaces = world.namespaces is None and tenancy.uses_selectors(world.cluster)
-    names = sorted(world.tenancy.tenants.keys() - world.listed_tenants)
-    return [*(["Namespaces"] if lacks_namespaces else []), *(f"the Topics of {name}" for name in names)]
+    descriptions = []
+    if world.namespaces is None and tenancy.uses_selectors(world.cluster):
+        descriptions.append("Namespaces")
+    unlisted_tenants = sorted(world.tenancy.tenants.keys() - world.listed_tenants)
+    descriptions += [f"the Topics of {name}" for name in unlisted_tenants]
+    return descriptions
 
 
 def exceeds_retention(world: World, name: str) -> bool:
     """Return whether a topic is served with a configuration that its tenant's retention limits would reject."""
-    if not world.tenancy.tenants or (sets := world.live_sets(name)) is None:
+    if not world.tenancy.tenants:
+        return False
+    sets = world.live_sets(name)
+    if sets is None:
         return False
     tenant = tenancy.tenant_of_topic(world.tenancy.tenants, name, sets.head.owner)
     if tenant is None or tenant.namespace not in world.listed_tenants:
@@ -135,30 +152,36 @@ def exceeds_retention(world: World, name: str) -> bool:
 
 def cluster_problems(world: World, over_retention: Collection[str]) -> Iterator[Problem]:
     """Yield the Cluster's problems with tenants. The Cluster stays ready."""
-    found = world.tenancy
-    rejected = [f"{name}: {reason}" for name, reason in sorted(found.rejected.items())]
-    unreadable = unlisted(world)
-    advice = "; if this lasts, grant it the permissions of its chart (with watchNamespace, set watchTenants)"
+    obstacle = world.tenancy.obstacle
     # Before any broker has registered, the version of the brokers is unknown. WaitingForBrokers covers that.
-    awaits_brokers = not world.leases and found.obstacle == tenancy.AWAITS_BROKERS
-    for reason, message in (
-        (Reason.TENANCY_SUSPENDED, "" if awaits_brokers else found.obstacle),
-        (Reason.TENANTS_REJECTED, rejected and f"these namespaces are not tenants. {_some(rejected, '. ')}"),
-        (
-            Reason.TENANTS_UNREADABLE,
-            unreadable and f"the operator has not listed {_some(unreadable, ', ')}{advice}",
-        ),
-        (
-            Reason.TENANT_LIMIT_EXCEEDED,
-            over_retention
-            and f"these topics keep records beyond their tenant's retention limit: {first_names(sorted(over_retention))}; "
-            "the limit applies once each has a Topic that is neither paused nor rejected",
-        ),
-    ):
-        if message:
-            yield Problem(reason, str(message), Effect.WARNING)
+    awaits_brokers = not world.leases and obstacle == tenancy.AWAITS_BROKERS
+    if obstacle and not awaits_brokers:
+        yield Problem(Reason.TENANCY_SUSPENDED, obstacle, Effect.WARNING)
+
+    rejected = [f"{name}: {reason}" for name, reason in sorted(world.tenancy.rejected.items())]
+    if rejected:
+        message = f"these namespaces are not tenants. {_join_first(rejected, '. ')}"
+        yield Problem(Reason.TENANTS_REJECTED, message, Effect.WARNING)
+
+    unreadable = unlisted(world)
+    if unreadable:
+        advice = (
+            "; if this lasts, grant it the permissions of its chart (with watchNamespace, set watchTenants)"
+        )
+        message = f"the operator has not listed {_join_first(unreadable, ', ')}{advice}"
+        yield Problem(Reason.TENANTS_UNREADABLE, message, Effect.WARNING)
+
+    if over_retention:
+        message = (
+            f"these topics keep records beyond their tenant's retention limit: {first_names(sorted(over_retention))}; "
+            "the limit applies once each has a Topic that is neither paused nor rejected"
+        )
+        yield Problem(Reason.TENANT_LIMIT_EXCEEDED, message, Effect.WARNING)
 
 
-def _some(items: list[str], separator: str) -> str:
-    more = len(items) - _NAMED_NAMESPACES
-    return separator.join([*items[:_NAMED_NAMESPACES], *([f"{more} more"] if more > 0 else [])])
+def _join_first(items: list[str], separator: str) -> str:
+    """Join the first items, and say how many more there are."""
+    shown = items[:_NAMED_NAMESPACES]
+    if len(items) > len(shown):
+        shown.append(f"{len(items) - len(shown)} more")
+    return separator.join(shown)

@@ -56,22 +56,23 @@ _ALPHABET: Final = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz01234567
 
 
 class Connection(NamedTuple):
-    """How clients with a password reach the brokers; `bootstrap` is empty while there is no address.
-
-    `tls_secret` names the listener's certificate. `ca_certificate` is the PEM text that verifies it, if that is known.
-    `needs_ca` is set if the operator issues the certificate. `offers_sha_256` is set if any listener offers SCRAM-SHA-256.
-    `obstacle` is set while the address or the CA is unknown. Client settings are then kept, but passwords still change.
-    `reserved_secrets` are the names of the Cluster's own Secrets, which need not exist yet.
-    """
+    """How clients with a password reach the brokers."""
 
     bootstrap: str
+    """Empty while there is no address."""
     security_protocol: str
     tls_secret: str = ""
+    """The name of the Secret with the listener's certificate."""
     ca_certificate: str = ""
+    """The PEM text that verifies that certificate, if it is known."""
     needs_ca: bool = False
+    """Whether the operator issues the certificate."""
     obstacle: Problem | None = None
+    """Set while the address or the CA is unknown. Client settings are then kept, but passwords still change."""
     offers_sha_256: bool = False
+    """Whether any listener offers SCRAM-SHA-256."""
     reserved_secrets: frozenset[str] = frozenset()
+    """The names of the Cluster's own Secrets, which need not exist yet."""
 
 
 class StoredPassword(NamedTuple):
@@ -83,7 +84,8 @@ class StoredPassword(NamedTuple):
     @property
     def source(self) -> SecretKey | None:
         """The source that the password was copied from, or None if the password is the User's own."""
-        name, _, key = self.settings.partition(_SOURCE_MARK)[2].partition("/")
+        _, _, reference = self.settings.partition(_SOURCE_MARK)
+        name, _, key = reference.partition("/")
         return SecretKey(name, key) if is_object_name(name) else None
 
 
@@ -154,13 +156,12 @@ class Passwords(Protocol):
 
 def client_settings(user: str, password: str, connection: Connection) -> dict[str, str]:
     """Return the client's settings, separately and as a properties file for Kafka's tools."""
-    quoted = [text.replace("\\", "\\\\").replace('"', '\\"') for text in (user, password)]
     module = "org.apache.kafka.common.security.scram.ScramLoginModule"
     settings = {
         "bootstrap.servers": connection.bootstrap,
         "security.protocol": connection.security_protocol,
         "sasl.mechanism": str(_MECHANISM),
-        "sasl.jaas.config": f'{module} required username="{quoted[0]}" password="{quoted[1]}";',
+        "sasl.jaas.config": f'{module} required username="{_as_jaas(user)}" password="{_as_jaas(password)}";',
     }
     properties = dict(settings)
     if connection.ca_certificate:
@@ -171,6 +172,11 @@ def client_settings(user: str, password: str, connection: Connection) -> dict[st
     return {"username": user, "password": password, **settings, "client.properties": "".join(lines)}
 
 
+def _as_jaas(text: str) -> str:
+    """Escape a value for a quoted string in a JAAS configuration."""
+    return text.replace("\\", "\\\\").replace('"', '\\"')
+
+
 def _as_property(text: str) -> str:
     """Escape a value for a Java properties file. The result is ASCII."""
     escaped = text.replace("\\", "\\\\").replace("\n", "\\n")
@@ -178,6 +184,7 @@ def _as_property(text: str) -> str:
 
 
 def _utf16(char: str) -> str:
+    """Return a character as the escapes of its UTF-16 code units."""
     units = char.encode("utf-16-be").hex()
     return "".join(f"\\u{units[at : at + 4]}" for at in range(0, len(units), 4))
 
@@ -241,27 +248,43 @@ async def _credential(
     stored: StoredPassword | None,
     current: UserEntry | None,
 ) -> UserEntry | None:
+    """Return the credential for the User's own password, and store a password or new client settings if necessary.
+
+    Nothing is stored while the connection has an obstacle. The result is then None if the User has no password.
+    """
     may_write = connection.obstacle is None
-    settings = _settings_id(user, connection) if may_write or stored is None else stored.settings
+    if stored is None:
+        if not may_write:
+            return None
+        return await _store_and_derive(passwords, user, connection, _generate_password(), None)
+
+    has_current_settings = not may_write or stored.settings == _settings_id(user, connection)
+    # The credential is reusable if it was derived from this version of the Secret, and that version stays.
     reusable = None
-    if stored is not None and current is not None and stored == (password_version(current), settings):
+    if current is not None and password_version(current) == stored.version and has_current_settings:
         if _has_all_keys(current, connection):
-            return await _derive(user, connection, stored.version, "", current)
+            return await _derive(user, connection, stored.version, "", current)  # No password is needed.
         reusable = current
-    password = await passwords.read(user) if stored is not None else ""
+
+    password = await passwords.read(user)
     if password:
         check_password(password)
         if current is not None and await _is_outdated_copy(password, current):
             if not may_write:
                 return current
             password = ""
-    if stored is None or not password or stored.settings != settings:
-        if not may_write:
-            return None
-        password = password or _generate_password()
-        reusable = None
-        stored = await _store(passwords, user, connection, password, stored)
-    return await _derive(user, connection, stored.version, password, reusable)
+    if password and has_current_settings:
+        return await _derive(user, connection, stored.version, password, reusable)
+    if not may_write:
+        return None
+    return await _store_and_derive(passwords, user, connection, password or _generate_password(), stored)
+
+
+async def _store_and_derive(
+    passwords: Passwords, user: User, connection: Connection, password: str, old: StoredPassword | None
+) -> UserEntry:
+    stored = await _store(passwords, user, connection, password, old)
+    return await _derive(user, connection, stored.version, password, reusable=None)
 
 
 def _generate_password() -> str:
@@ -335,6 +358,12 @@ async def _derive(
     return UserEntry(user.username, keys, credential_source(user, version))
 
 
+def _without_copy(version: str) -> str:
+    """Return the part of a supplied password's version that identifies the password (see `_SuppliedPassword`)."""
+    origin_and_resource_version, _, _ = version.rpartition("/")
+    return origin_and_resource_version
+
+
 class _SuppliedPassword:
     """One attempt to bring a User's credential and copy in line with its source.
 
@@ -355,8 +384,10 @@ class _SuppliedPassword:
         self._current = current
         name, key = user.password_source
         self._settings = f"{_settings_id(user, connection)}{_SOURCE_MARK}{name}/{key}"
+        # The metadata of the copy. None if there is no copy, or if it cannot be read.
         self._copy: StoredPassword | None = None
         self._may_write_copy = False
+        # Why the copy is not written. The credential follows the source regardless.
         self._copy_problem: Problem | None = None
 
     async def sync(self) -> Login:
@@ -404,12 +435,10 @@ class _SuppliedPassword:
         source = await self._reader.source(
             self._user.meta.namespace, self._reference, with_password=with_password
         )
-        if (
-            with_password
-            and source is not None
-            and not self._current_version().startswith(self._origin(source))
-        ):
-            self._current = None
+        if with_password and source is not None:
+            is_same_origin = self._current_version().startswith(self._origin(source))
+            if not is_same_origin:
+                self._current = None
         return source
 
     def _current_version(self) -> str:
@@ -428,7 +457,7 @@ class _SuppliedPassword:
 
     async def _login(self, source: Source) -> Login:
         version = self._version(source)
-        is_same_password = self._current_version().rpartition("/")[0] == version.rpartition("/")[0]
+        is_same_password = _without_copy(self._current_version()) == _without_copy(version)
         reusable = self._current if is_same_password else None
         credential = await _derive(self._user, self._connection, version, source.password, reusable)
         return Login(credential, self._copy_problem)

@@ -130,30 +130,31 @@ class StoredRules(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Stored:
-    """The stored credentials and AccessRules, by key. None means that the read failed.
-
-    `privileged` holds the principals that have Allow rules from Kafka clients. `seen_rules` holds the AccessRules that this
-    process has seen and has not removed, by the UID of their User. It has None for a User that needs none.
-    `confinements`, by namespace, limit what the status of a tenant's User can claim.
-    """
+    """What the cluster store holds for Users."""
 
     credentials: Mapping[str, UserEntry] | None
+    """By key. None if the read failed."""
     rules: Mapping[str, StoredRules] | None
+    """By key. None if the read failed."""
     privileged: Container[str] = frozenset()
+    """The principals that have Allow rules from Kafka clients."""
     seen_rules: Mapping[str, LastValid | None] = field(default_factory=dict)
+    """The AccessRules that this process has seen and has not removed, by User UID. None for a User that needs none."""
     confinements: Mapping[str, Confinement] = field(default_factory=dict)
+    """By namespace. They limit what the status of a tenant's User can claim."""
 
     def credential_of(self, key: str, uid: str) -> UserEntry | None:
         """Return the credential that was written for this User. Older operators did not record a UID."""
         entry = (self.credentials or {}).get(key)
-        if entry is None or entry.source.partition(" ")[2] not in ("", _digest(uid)):
+        if entry is None:
             return None
-        return entry
+        _, _, uid_digest = entry.source.partition(" ")  # See `credential_source`.
+        return entry if uid_digest in ("", _digest(uid)) else None
 
     def rules_of(self, key: str, uid: str) -> StoredRules | None:
         """Return the AccessRules that were written for this User."""
-        found = (self.rules or {}).get(key)
-        return found if found is not None and found.belongs_to(uid) else None
+        rules = (self.rules or {}).get(key)
+        return rules if rules is not None and rules.belongs_to(uid) else None
 
     def lost_rules_of(self, key: str, user: User) -> LastValid | None:
         """Return what a User's AccessRules held, if another writer has deleted them."""
@@ -161,31 +162,38 @@ class Stored:
             return None
         if user.uid in self.seen_rules:
             return self.seen_rules[user.uid]  # The status may lag behind a removal by this process.
-        copy, confinement = LastValid.from_status(user), self.confinements.get(owner_namespace(key))
+        copy = LastValid.from_status(user)
+        confinement = self.confinements.get(owner_namespace(key))
+        if copy is None or confinement is None:
+            return copy
         # The administrator of a tenant's namespace may be able to write the status.
-        return copy if copy is None or confinement is None else copy.within(confinement)
+        return copy.within(confinement)
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """The desired state of one User. `user` is None for a deleted User.
-
-    `login` is the username that may have a credential. `rules` is None if the stored ACLs and quota must stay.
-    `narrows` is set if the spec cannot be applied or read. `rules` are then the part of those stored rules that may stay.
-    `quotas` and `groups` are stored with `rules`. A `group_problem` does not keep the rest of the spec from being applied.
-    `last_valid` is the copy that the status of an invalid User keeps.
-    """
+    """The desired state of one User."""
 
     owner: str
+    """The User's name, or `<namespace>/<name>` outside the Cluster's namespace."""
     user: User | None = None
+    """None for a User that is deleted or cannot be read."""
     login: str | None = None
+    """The username that may have a credential."""
     rules: tuple[AclRule, ...] | None = ()
+    """None if the stored ACLs and quota must stay."""
     quotas: tuple[Quota, ...] = ()
+    """Stored together with `rules`."""
     problem: Problem | None = None
+    """Why the spec is not applied."""
     narrows: StoredRules | None = None
+    """Set if the spec cannot be applied or read. `rules` are then the part of these stored rules that may stay."""
     groups: tuple[GroupDeclaration, ...] = ()
+    """Stored together with `rules`."""
     group_problem: Problem | None = None
+    """A problem with `groups`, which does not keep the rest of the spec from being applied."""
     last_valid: LastValid | None = None
+    """The copy that the status of an invalid User keeps."""
 
 
 class Pending(NamedTuple):
@@ -201,7 +209,9 @@ class Pending(NamedTuple):
     def has_revoked_login(self, principal: str) -> bool:
         """Return whether a broker may still accept a revoked password for a principal."""
         name = principal.removeprefix("User:")
-        return not is_reserved(name) if self.logins is None else name in self.logins
+        if self.logins is None:
+            return not is_reserved(name)
+        return name in self.logins
 
 
 def key_of(owner: str) -> str:
@@ -248,27 +258,26 @@ def store_problem(what: str, error: StoreError) -> Problem:
 
 def access_rules(user: User) -> tuple[AclRule, ...]:
     """Return the rules of a User, whose `acls` have the shape of Strimzi's KafkaUser. Raises ValueError."""
-    found = []
-    for one in user.acls:
-        resource = one["resource"]
+    rules = []
+    for entry in user.acls:
+        resource = entry["resource"]
         kind = acl.ResourceType.parse(resource["type"])
-        prefixed = resource.get("patternType", "literal") == "prefix"
-        name = resource.get("name") or (acl.CLUSTER_NAME if kind is acl.ResourceType.CLUSTER else "")
-        found += [
-            acl.check_rule(
-                AclRule(
-                    kind,
-                    name,
-                    f"User:{user.username}",
-                    acl.Operation.parse(operation),
-                    acl.Permission.parse(one.get("type", "allow")),
-                    acl.PatternType.PREFIXED if prefixed else acl.PatternType.LITERAL,
-                    one.get("host", "*"),
-                )
+        is_prefixed = resource.get("patternType", "literal") == "prefix"
+        default_name = acl.CLUSTER_NAME if kind is acl.ResourceType.CLUSTER else ""
+        name = resource.get("name") or default_name
+        operations = entry.get("operations") or [entry["operation"]]
+        for operation in operations:
+            rule = AclRule(
+                kind,
+                name,
+                f"User:{user.username}",
+                acl.Operation.parse(operation),
+                acl.Permission.parse(entry.get("type", "allow")),
+                acl.PatternType.PREFIXED if is_prefixed else acl.PatternType.LITERAL,
+                entry.get("host", "*"),
             )
-            for operation in one.get("operations") or [one["operation"]]
-        ]
-    return tuple(dict.fromkeys(found))
+            rules.append(acl.check_rule(rule))
+    return tuple(dict.fromkeys(rules))
 
 
 def quotas(user: User) -> tuple[Quota, ...]:
@@ -285,7 +294,8 @@ def _plan_from_spec(owner: str, user: User, confinement: Confinement | None) -> 
         if user.access and (confinement is None or user.access != tenancy.ACCESS_TENANT):
             raise ValueError("access: Tenant is for Users in a tenant's namespace; use authorization.acls")
         if confinement is not None:
-            if (problem := _tenant_problem(confinement, user.username, rules, groups)) is not None:
+            problem = _tenant_problem(confinement, user.username, rules, groups)
+            if problem is not None:
                 return Plan(owner, user, problem=problem)
             if user.access:
                 # Rules for shared topics are dropped at the limit, so that no other tenant can make this User invalid.
@@ -339,6 +349,10 @@ def plan_user(owner: str, user: User, stored: Stored, confinement: Confinement |
 
 
 def _keep_last_valid(owner: str, user: User, stored: Stored, problem: Problem | None) -> Plan:
+    """Return the plan that keeps what the store has for a User, instead of applying its spec.
+
+    `problem` is why the spec is not applied. It is None if the caller only revokes deleted Users.
+    """
     key = key_of(owner)
     credential, rules = stored.credential_of(key, user.uid), stored.rules_of(key, user.uid)
     login = credential.name if credential is not None else None
@@ -346,7 +360,8 @@ def _keep_last_valid(owner: str, user: User, stored: Stored, problem: Problem | 
         login = None  # a rename reached the ACLs, so the old name's credential is already revoked
     if problem is None:
         return Plan(owner, user, login, rules=None if rules is not None else ())
-    if (lost := stored.lost_rules_of(key, user)) is not None:
+    lost = stored.lost_rules_of(key, user)
+    if lost is not None:
         return _restrict(owner, user, lost, problem)
     if rules is not None and rules.has_only_restrictions:
         return Plan(
@@ -410,31 +425,41 @@ def plan_users(declared: Declared, stored: Stored, *, revoke_only: bool = False)
     With `revoke_only`, existing Users keep what they have.
     """
     stored = replace(stored, confinements=declared.confinements)
-    plans = {
-        key_of(owner): _keep_last_valid(owner, user, stored, None)
-        if revoke_only
-        else plan_user(owner, user, stored, declared.confinements.get(owner.rpartition("/")[0]))
-        for owner, user in declared.users.items()
-    }
-    usernames = {
-        key: entry.name
-        for key, entry in (stored.credentials or {}).items()
-        if key.startswith(USER_KEY_PREFIX)
-    }
-    usernames |= {key: rules.username or "" for key, rules in (stored.rules or {}).items()}
+    plans = {}
+    for owner, user in declared.users.items():
+        if revoke_only:
+            plans[key_of(owner)] = _keep_last_valid(owner, user, stored, None)
+        else:
+            namespace, _, _ = owner.rpartition("/")
+            plans[key_of(owner)] = plan_user(owner, user, stored, declared.confinements.get(namespace))
+
+    usernames = _usernames_by_key(stored)
+    # The keys whose Users cannot be read. Their stored state stays, and their usernames are reserved.
     unknown = {key for key in usernames if key not in plans and _may_exist(key, declared, stored)}
     if not revoke_only:
         _check_groups(plans, stored, declared)
         _limit_users(plans, stored, declared.confinements)
         _resolve_conflicts(plans, stored, {usernames[key] for key in unknown})
-    for key in sorted(usernames.keys() - plans.keys() - unknown):
+
+    deleted = usernames.keys() - plans.keys() - unknown
+    for key in sorted(deleted):
         rules = (stored.rules or {}).get(key)
         plans[key] = Plan(rules.enforced.managed_by.removeprefix(MANAGED_BY) if rules is not None else key)
     for key in sorted(usernames.keys() | plans.keys()):
         confinement = declared.confinements.get(owner_namespace(key))
-        if confinement is not None and (confined := _confine(key, plans.get(key), stored, confinement)):
+        if confinement is None:
+            continue
+        confined = _confine(key, plans.get(key), stored, confinement)
+        if confined is not None:
             plans[key] = confined
     return plans
+
+
+def _usernames_by_key(stored: Stored) -> dict[str, str]:
+    """Return the username of each User that has a credential or AccessRules. The name in the AccessRules wins."""
+    credentials = stored.credentials or {}
+    usernames = {key: entry.name for key, entry in credentials.items() if key.startswith(USER_KEY_PREFIX)}
+    return usernames | {key: rules.username or "" for key, rules in (stored.rules or {}).items()}
 
 
 def _check_groups(plans: dict[str, Plan], stored: Stored, declared: Declared) -> None:
@@ -452,8 +477,10 @@ def _check_groups(plans: dict[str, Plan], stored: Stored, declared: Declared) ->
         problem = None if awaits_tenants else group_declarations.target_problem(tenants, plan.groups)
         if problem is None and is_stored:
             plans[key] = replace(plan, group_problem=declared.group_obstacle)
-        elif problem := problem or declared.group_obstacle:
+        elif problem is not None:
             plans[key] = _keep_last_valid(plan.owner, plan.user, stored, problem)
+        elif declared.group_obstacle is not None:
+            plans[key] = _keep_last_valid(plan.owner, plan.user, stored, declared.group_obstacle)
 
 
 def _limit_users(plans: dict[str, Plan], stored: Stored, confinements: Mapping[str, Confinement]) -> None:
@@ -481,12 +508,12 @@ def _limit_users(plans: dict[str, Plan], stored: Stored, confinements: Mapping[s
 
 def _was_in_effect(key: str, user: User, stored: Stored) -> bool:
     """Return whether the store has or had a User's objects. The status is no evidence, because a tenant may write it."""
-    found = (
+    traces = (
         stored.credential_of(key, user.uid),
         stored.rules_of(key, user.uid),
         stored.seen_rules.get(user.uid),
     )
-    return any(evidence is not None for evidence in found)
+    return any(evidence is not None for evidence in traces)
 
 
 def _confine(key: str, plan: Plan | None, stored: Stored, confinement: Confinement) -> Plan | None:
@@ -546,22 +573,29 @@ def _resolve_conflicts(plans: dict[str, Plan], stored: Stored, reserved: set[str
     users = {key: plan.user for key, plan in plans.items() if plan.user is not None}
     held = {key: _stored_usernames(key, user, stored) for key, user in users.items()}
 
-    def rank(key: str) -> tuple[object, ...]:
+    def rank(key: str) -> tuple[bool, bool, str, str]:
         user = users[key]
-        return *(name != user.username for name in held[key]), user.meta.creation_timestamp, user.uid
+        lacks_credential = held[key].of_credential != user.username
+        lacks_rules = held[key].of_rules != user.username
+        return lacks_credential, lacks_rules, user.meta.creation_timestamp, user.uid
 
     ranked = sorted(users, key=rank)
     while True:
+        # The usernames that invalid Users keep with their last valid state.
         retained = {
             name: users[key] for key in ranked if plans[key].problem is not None for name in held[key]
         }
+        valid_keys = [key for key in ranked if plans[key].problem is None]
         winners: dict[str, User] = {}
         losers: dict[str, Problem] = {}
-        for key in (key for key in ranked if plans[key].problem is None):
-            user, name = users[key], users[key].username
+        for key in valid_keys:
+            user = users[key]
+            name = user.username
             if name not in held[key] and (name in retained or name in reserved):
                 losers[key] = _conflict(user, retained.get(name))
-            elif winners.setdefault(name, user) is not user:
+            elif name not in winners:
+                winners[name] = user
+            elif winners[name] is not user:
                 losers[key] = _conflict(user, winners[name])
         if not losers:
             return
@@ -569,10 +603,20 @@ def _resolve_conflicts(plans: dict[str, Plan], stored: Stored, reserved: set[str
             plans[key] = _keep_last_valid(plans[key].owner, users[key], stored, problem)
 
 
-def _stored_usernames(key: str, user: User, stored: Stored) -> tuple[str | None, str | None]:
-    credential, rules = stored.credential_of(key, user.uid), stored.rules_of(key, user.uid)
-    acls = rules or stored.lost_rules_of(key, user)
-    return credential.name if credential is not None else None, acls.username if acls is not None else None
+class _StoredUsernames(NamedTuple):
+    """The usernames that the store has for one User. They differ during a rename."""
+
+    of_credential: str | None
+    of_rules: str | None
+
+
+def _stored_usernames(key: str, user: User, stored: Stored) -> _StoredUsernames:
+    credential = stored.credential_of(key, user.uid)
+    rules = stored.rules_of(key, user.uid) or stored.lost_rules_of(key, user)
+    return _StoredUsernames(
+        of_credential=credential.name if credential is not None else None,
+        of_rules=rules.username if rules is not None else None,
+    )
 
 
 def _conflict(user: User, holder: User | None) -> Problem:
@@ -596,11 +640,14 @@ def revoked_credentials(plans: Mapping[str, Plan], stored: Stored) -> dict[str, 
     revoked = {}
     for key, entry in credentials.items():
         plan = plans.get(key)
-        if plan is None or (plan.user is None and plan.narrows is not None):
-            continue
+        if plan is None:
+            continue  # The entry belongs to a Kafka client, or to a User that cannot be read.
+        if plan.user is None and plan.narrows is not None:
+            continue  # The User cannot be read, and only loses some of its rules.
         if plan.user is None or plan.login != entry.name or stored.credential_of(key, plan.user.uid) is None:
             revoked[key] = entry
-        if (shadowed := client_key(entry.name)) in credentials:
+        shadowed = client_key(entry.name)
+        if shadowed in credentials:
             revoked[shadowed] = credentials[shadowed]  # it would become valid when the User is deleted
     return revoked
 
@@ -609,12 +656,13 @@ def missing_rules(
     plans: Mapping[str, Plan], stored: Mapping[str, StoredRules]
 ) -> dict[str, tuple[AclRule, ...]]:
     """Return the planned rules that are not stored, by key."""
-    found = {}
+    missing_by_key = {}
     for key, plan in plans.items():
         present = set(stored[key].enforced.rules) if key in stored else set()
-        if missing := tuple(rule for rule in plan.rules or () if rule not in present):
-            found[key] = missing
-    return found
+        missing = tuple(rule for rule in plan.rules or () if rule not in present)
+        if missing:
+            missing_by_key[key] = missing
+    return missing_by_key
 
 
 def next_rules(plan: Plan, key: str, stored: StoredRules | None, pending: Pending) -> tuple[AclRule, ...]:
@@ -628,22 +676,19 @@ def next_rules(plan: Plan, key: str, stored: StoredRules | None, pending: Pendin
     if plan.narrows is not None:
         return plan.rules
     old = stored.enforced.rules if stored is not None else ()
-    granted = (
-        set(old)
-        if stored is not None and plan.user is not None and stored.belongs_to(plan.user.uid)
-        else set()
-    )
-    wanted = dict.fromkeys(
-        rule
-        if rule.permission is Permission.DENY
-        or rule in granted
-        or not pending.has_revoked_login(rule.principal)
-        else acl.placeholder(rule)
-        for rule in plan.rules
-    )
+    # The rules of a deleted User of the same name grant nothing to this one.
+    owns_old_rules = stored is not None and plan.user is not None and stored.belongs_to(plan.user.uid)
+    granted = set(old) if owns_old_rules else set()
+
+    def must_wait(rule: AclRule) -> bool:
+        is_new_grant = rule.permission is not Permission.DENY and rule not in granted
+        return is_new_grant and pending.has_revoked_login(rule.principal)
+
+    wanted = dict.fromkeys(acl.placeholder(rule) if must_wait(rule) else rule for rule in plan.rules)
     removed = [rule for rule in old if rule not in wanted]
     if not removed:
         return tuple(wanted)
+    # The rules of other Users that are not stored yet.
     awaited = [rule for other, rules in pending.rules.items() if other != key for rule in rules]
     principals = {rule.principal for rule in awaited}
     held = []
@@ -668,9 +713,9 @@ def _within_limit(
     return tuple(dict.fromkeys([*held, *by_priority]))[:MAX_RULES]
 
 
-def _overlap(one: AclRule, other: AclRule) -> bool:
+def _overlap(rule: AclRule, other: AclRule) -> bool:
     """Return whether some resource matches the patterns of both rules."""
-    return one.resource_type is other.resource_type and (_covers(one, other) or _covers(other, one))
+    return rule.resource_type is other.resource_type and (_covers(rule, other) or _covers(other, rule))
 
 
 def _covers(wide: AclRule, narrow: AclRule) -> bool:
@@ -692,9 +737,17 @@ def may_issue_credential(plan: Plan, key: str, stored: Stored) -> bool:
         return current.name == plan.login
     if stored.rules is None or any(entry.name == plan.login for entry in stored.credentials.values()):
         return False
-    principal, planned = f"User:{plan.login}", set(plan.rules or ())
-    return not missing_rules({key: plan}, stored.rules) and not any(
-        rule.principal == principal and rule.permission is Permission.ALLOW and rule not in planned
-        for rules in stored.rules.values()
-        for rule in rules.enforced.rules
-    )
+    if missing_rules({key: plan}, stored.rules):
+        return False
+    return not _has_unplanned_grant(plan, stored.rules)
+
+
+def _has_unplanned_grant(plan: Plan, stored: Mapping[str, StoredRules]) -> bool:
+    """Return whether any User's AccessRules allow the plan's username something that the plan does not."""
+    principal = f"User:{plan.login}"
+    planned = set(plan.rules or ())
+    for rules in stored.values():
+        for rule in rules.enforced.rules:
+            if rule.principal == principal and rule.permission is Permission.ALLOW and rule not in planned:
+                return True
+    return False

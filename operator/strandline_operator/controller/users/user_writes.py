@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Mapping
 from dataclasses import replace
 from typing import Any, Final, TypeVar
@@ -97,12 +98,12 @@ _Result = TypeVar("_Result")
 
 async def for_each(keys: Iterable[str], work: Callable[[str], Awaitable[_Result]]) -> dict[str, _Result]:
     """Run `work` for several Users at once, so that one slow request does not delay the other Users."""
-    queue = list(keys)[::-1]
+    queue = deque(keys)
     results: dict[str, _Result] = {}
 
     async def worker() -> None:
         while queue:
-            key = queue.pop()
+            key = queue.popleft()
             results[key] = await work(key)
 
     async with asyncio.TaskGroup() as group:
@@ -156,10 +157,14 @@ class Enforcement:
         self._state: Object | None = None
         # The data of the credentials Secret, as it was read.
         self._secret: Mapping[str, str] | None = None
+        # These two are by key, and None until they have been read.
         self._credentials: dict[str, UserEntry] | None = None
         self._rules: dict[str, StoredRules] | None = None
+        # The value for `Pending.logins`.
         self._revoked_logins: frozenset[str] | None = None
+        # Whether the operator lacks the permission to read the credentials Secret.
         self._credentials_denied = False
+        # The value for `Stored.privileged`.
         self._privileged: set[str] = set()
         # The AccessRules that belong to no User: those of Kafka clients, and restored group configs.
         self._other_rules: list[StoredRules] = []
@@ -179,7 +184,7 @@ class Enforcement:
         self, declared: Declared, *, revoke_only: bool = False, hold: UserHold | None = None
     ) -> None:
         """Remove revoked credentials and write ACLs. With `revoke_only`, change nothing of Users that exist."""
-        unreadable, unlisted = await asyncio.gather(self._read_credentials(), self._list_rules())
+        read_problem, list_problem = await asyncio.gather(self._read_credentials(), self._list_rules())
         # This read follows the list, so rules that a broker has written back are never planned without their hold.
         await self._read_recovery()
         # If the recovery is unknown, a User may be missing only because a backup was restored.
@@ -195,20 +200,29 @@ class Enforcement:
                 return
             self.differences = tuple(hold.restrict(plans, self._rules, declared.listed))
         self.plans = plans
-        unsettled = unreadable or await self._revoke_credentials()
-        if unsettled is not None:
+        credentials_problem = read_problem
+        if credentials_problem is None:
+            credentials_problem = await self._revoke_credentials()
+        if credentials_problem is not None:
             self.problems |= {
-                key: unsettled for key, plan in self.plans.items() if plan.user and plan.user.has_password
+                key: credentials_problem
+                for key, plan in self.plans.items()
+                if plan.user and plan.user.has_password
             }
-        if unlisted is not None:
-            self.problems |= dict.fromkeys(self.plans, unlisted)
+        if list_problem is not None:
+            self.problems |= dict.fromkeys(self.plans, list_problem)
             return
         async with in_background(self._write_all_rules(declared)) as writing:
             await asyncio.wait((writing,), timeout=_WRITE_GRACE_S)
-            if await is_done_before(writing, self._changed):
+            is_finished = await is_done_before(writing, self._changed)
+            if is_finished:
                 self.problems |= writing.result()
             else:
                 self.needs_retry = True
+        self._report_waiting_users()
+
+    def _report_waiting_users(self) -> None:
+        """Give a problem to each User whose credential or rules still wait for another write."""
         for key, plan in self.plans.items():
             waits_for_login = (
                 plan.user is not None
@@ -241,7 +255,8 @@ class Enforcement:
         except StoreError as error:
             self._failed("the ClusterState", error)
             return
-        if users.lost.incident not in ("", ClientUsers.parse(state.client_users).lost.incident):
+        reported_incident = ClientUsers.parse(state.client_users).lost.incident
+        if users.lost.incident and users.lost.incident != reported_incident:
             message = describe_loss(self._cluster, users.lost)
             self.notices.append(
                 Notice(CLUSTER, self._cluster, Reason.ACCESS_LOST.value, message, warning=True)
@@ -258,6 +273,7 @@ class Enforcement:
             self._state, self.recovery = state, ClusterState.from_object(state).recovery
 
     def _failed(self, what: str, error: StoreError) -> Problem:
+        """Log a failed request, ask for a retry, and return the problem for the Users that it concerns."""
         logger.warning(
             "Cluster %s: a request for %s failed and will be retried: %s", self._cluster, what, error
         )
@@ -271,13 +287,11 @@ class Enforcement:
             self._secret = await read_credentials(self._store, self._cluster)
             self._credentials = entries_of(self._secret)
         except StoreError as error:
-            # An installation may deny the operator all Secrets, so this is no reason to retry or to log.
             self._credentials_denied = isinstance(error, Unavailable) and error.denied
-            return (
-                store_problem(_CREDENTIALS, error)
-                if self._credentials_denied
-                else self._failed(_CREDENTIALS, error)
-            )
+            if self._credentials_denied:
+                # An installation may deny the operator all Secrets, so this is no reason to retry or to log.
+                return store_problem(_CREDENTIALS, error)
+            return self._failed(_CREDENTIALS, error)
         return None
 
     async def _revoke_credentials(self) -> Problem | None:
@@ -330,8 +344,9 @@ class Enforcement:
         """Write credentials in one request. If the store rejects it, split the batch to isolate the cause."""
         if not batch:
             return
-        taken: list[str] = []
-        reduced: list[str] = []
+        # `decide` runs again after a conflict, so each call overwrites these two.
+        taken: list[str] = []  # The keys whose username belongs to another entry.
+        reduced: list[str] = []  # The keys that get no SCRAM-SHA-256 keys, for lack of room.
 
         def decide(entries: Mapping[str, UserEntry]) -> dict[str, UserEntry]:
             # A Kafka client may have created a user of the same name since the plan was made.
@@ -355,8 +370,9 @@ class Enforcement:
             self.problems |= dict.fromkeys(batch, problem)
             return
         items = list(batch.items())
-        await self._put(dict(items[: len(items) // 2]))
-        await self._put(dict(items[len(items) // 2 :]))
+        middle = len(items) // 2
+        await self._put(dict(items[:middle]))
+        await self._put(dict(items[middle:]))
 
     # -- ACLs and quotas --
 
@@ -368,17 +384,21 @@ class Enforcement:
         self._rules = {}
         for obj in objects:
             enforced = AccessRules.fail_closed(obj)
-            if enforced.cluster == self._cluster and enforced.managed_by.startswith(MANAGED_BY):
-                self._rules[key_of(enforced.managed_by.removeprefix(MANAGED_BY))] = StoredRules(obj, enforced)
-            elif enforced.cluster == self._cluster:
+            if enforced.cluster != self._cluster:
+                continue
+            if enforced.managed_by.startswith(MANAGED_BY):
+                owner = enforced.managed_by.removeprefix(MANAGED_BY)
+                self._rules[key_of(owner)] = StoredRules(obj, enforced)
+            else:
                 self._other_rules.append(StoredRules(obj, enforced))
                 self._privileged.update(
-                    one.principal for one in enforced.rules if one.permission is Permission.ALLOW
+                    rule.principal for rule in enforced.rules if rule.permission is Permission.ALLOW
                 )
         return None
 
     async def _write_all_rules(self, declared: Declared) -> dict[str, Problem]:
         failed = await self._write_rules(skip=())
+        # The second round writes the rules that had to wait for a write of the first.
         failed |= await self._write_rules(skip=failed)
         await self._release_restored_groups(declared)
         return dict.fromkeys(self._groups_dropped, _GROUPS_DROPPED) | failed
@@ -493,7 +513,8 @@ class Enforcement:
         if not old.enforced.groups:
             return
         declared = {group.name for rules in (self._rules or {}).values() for group in rules.enforced.groups}
-        if ended := [group.name for group in old.enforced.groups if group.name not in declared]:
+        ended = [group.name for group in old.enforced.groups if group.name not in declared]
+        if ended:
             message = (
                 f"User {old.enforced.owner} no longer declares the configs of {first_names(ended)}; unless clients have "
                 "stored configs for these groups, their workers may get aborted records, and failed records are dropped"

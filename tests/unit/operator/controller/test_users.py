@@ -190,7 +190,7 @@ def test_nothing_is_removed_because_a_namespace_cannot_be_read(monkeypatch: pyte
         async def begin_anew(allowed: Any) -> None:
             """As the next operator does, and not in the middle of a pass."""
             monkeypatch.setattr(b.keeper, "_follow_others", follow)
-            b.keeper._others.pop("apps").following.cancel()
+            b.keeper._other_namespaces.pop("apps").watch_task.cancel()
             await follow(allowed)
 
         b.keeper._open_store = lambda _: cast(Any, Away())
