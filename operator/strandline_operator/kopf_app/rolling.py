@@ -407,7 +407,7 @@ def next_restart(
     use_eviction = not other_disrupted_ids
     # A bad change must stop at one broker, so a batch needs an updated broker that is ready.
     is_proven = any(broker.ready and _revision(broker.pod) == revision for broker in pods)
-    peers = []
+    peers: list[BrokerPod] = []
     if is_proven and not awaited_ids:
         peers = [broker for broker in candidates if broker.broker_id in expected]
     others = companions(first, peers, partitions, live, max_batch_size - 1)

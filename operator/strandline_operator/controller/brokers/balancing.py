@@ -44,7 +44,9 @@ def needs_relief(world: World) -> bool:
             continue
         # After any Rebalance, the finding is outdated until a whole window has been measured.
         pause_ms = window_ms * (_PAUSE_WINDOWS if rebalance.is_for_overload else 1)
-        if not rebalance.ended or world.now_ms < parse_time_ms(rebalance.status["completionTime"]) + pause_ms:
+        if not rebalance.ended:
+            return False
+        if world.now_ms < parse_time_ms(rebalance.status["completionTime"]) + pause_ms:
             return False
     return True
 
@@ -69,12 +71,14 @@ def measured_sizes(world: World) -> Sizes:
         return sizes
     stored, local = {}, {}
     for sets in world.sets:
-        for slice_ in () if sets.deleting else sets.slices:
+        if sets.deleting:
+            continue
+        for slice_ in sets.slices:
             for number, state in enumerate(slice_.partitions, slice_.first_partition):
                 key = sets.topic_name, number
-                typical = sum(measurements.typical_bytes.get(b, 0) for b in state.replicas) // max(
-                    1, len(state.replicas)
-                )
+                # Brokers report only their largest replicas. Any other replica counts as typical for its brokers.
+                typical_sizes = [measurements.typical_bytes.get(broker_id, 0) for broker_id in state.replicas]
+                typical = sum(typical_sizes) // max(1, len(typical_sizes))
                 stored[key] = measurements.largest.get((sets.topic_id, number), typical)
                 local[key] = sizes.local[key] if sizes.tiered.get(key) else stored[key]
     return replace(sizes, stored=stored, local=local)
@@ -82,11 +86,12 @@ def measured_sizes(world: World) -> Sizes:
 
 def hot_partitions(world: World) -> Iterator[Problem]:
     """Yield HotPartition if single partitions overload their leaders."""
-    names = sorted(
-        f"{sets.topic_name}-{number}"
-        for topic_id, number in world.measurements.hot
-        if (sets := world.inventory.by_id.get(topic_id)) is not None and not sets.deleting
-    )
+    names = []
+    for topic_id, number in world.measurements.hot:
+        sets = world.inventory.by_id.get(topic_id)
+        if sets is not None and not sets.deleting:
+            names.append(f"{sets.topic_name}-{number}")
+    names.sort()
     if names:
         subject = f"partition {names[0]} uses" if len(names) == 1 else f"each of {first_names(names)} uses"
         message = (

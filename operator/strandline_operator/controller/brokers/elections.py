@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import replace
+from operator import itemgetter
 
 from strandline_cluster import transitions
 from strandline_cluster.internal_topics import CONSUMER_OFFSETS, INTERNAL_TOPICS, SHARE_GROUP_STATE
@@ -105,10 +106,14 @@ class Elections:
             new = transitions.advance_reassignment(state, live=live, min_isr=minimum)
         if new is state:
             new = self._reassigner.advance(sets, number, state)
-        if new is state and state.leader != state.replicas[0] and self.returned < self._world.returning:
-            if not transitions.is_moving(state):
-                new = transitions.elect(state, live=live, min_isr=minimum, prefer_first=True).state
-            self.returned += new is not state
+        if new is not state:
+            return new
+
+        may_return = state.leader != state.replicas[0] and self.returned < self._world.returning
+        if may_return and not transitions.is_moving(state):
+            new = transitions.elect(state, live=live, min_isr=minimum, prefer_first=True).state
+            if new is not state:
+                self.returned += 1
         return new
 
 
@@ -119,28 +124,18 @@ def decide_urgent(world: World, examined: Iterable[TopicSets]) -> list[Patch]:
     A write that the store has rejected does not block the others.
     """
     live = world.live_by_id
-    waiting = []
-    for sets in examined:
-        for slice_ in sets.slices:
-            if Key(PARTITION_SET, "", slice_.name) in world.rejected_writes:
-                continue
-            affected = [state for state, _ in slice_.groups if not _needs_no_election(live, state)]
-            if affected:
-                is_led = all(state.leader in live for state in affected)
-                urgency = (sets.deleting, sets.topic_name not in INTERNAL_TOPICS, is_led)
-                rank = (*urgency, sets.topic_name, slice_.slice_index)
-                waiting.append((rank, slice_))
     patches: list[Patch] = []
     # Thousands of partitions share a few states and configs, so each distinct election is computed once.
     decided: dict[object, dict[PartitionState, transitions.Election | None]] = {}
-    for _, slice_ in sorted(waiting, key=lambda found: found[0]):
-        alike = decided.setdefault((frozenset(slice_.config.items()), loss_incident(slice_, live)), {})
+    for slice_ in _urgent_slices(world, examined):
+        slice_inputs = (frozenset(slice_.config.items()), loss_incident(slice_, live))
+        election_by_state = decided.setdefault(slice_inputs, {})
         elections = {}
         for number, state in enumerate(slice_.partitions, slice_.first_partition):
-            if state not in alike:
-                found = None if _needs_no_election(live, state) else _elect(world, slice_, state)
-                alike[state] = found if found is not None and found.state is not state else None
-            if (election := alike[state]) is not None:
+            if state not in election_by_state:
+                election_by_state[state] = _changing_election(world, slice_, state)
+            election = election_by_state[state]
+            if election is not None:
                 elections[number] = election
         if elections:
             changed = {number: election.state for number, election in elections.items()}
@@ -148,6 +143,33 @@ def decide_urgent(world: World, examined: Iterable[TopicSets]) -> list[Patch]:
             if len(patches) == ELECTION_BATCH_SIZE:
                 break
     return patches
+
+
+def _urgent_slices(world: World, examined: Iterable[TopicSets]) -> list[PartitionSet]:
+    """Return the slices that may need an election, in the order that `decide_urgent` describes."""
+    live = world.live_by_id
+    ranked = []
+    for sets in examined:
+        for slice_ in sets.slices:
+            if Key(PARTITION_SET, "", slice_.name) in world.rejected_writes:
+                continue
+            affected = [state for state, _ in slice_.groups if not _needs_no_election(live, state)]
+            if affected:
+                is_user_topic = sets.topic_name not in INTERNAL_TOPICS
+                has_leaders = all(state.leader in live for state in affected)
+                rank = (sets.deleting, is_user_topic, has_leaders, sets.topic_name, slice_.slice_index)
+                ranked.append((rank, slice_))
+    return [slice_ for _, slice_ in sorted(ranked, key=itemgetter(0))]
+
+
+def _changing_election(
+    world: World, slice_: PartitionSet, state: PartitionState
+) -> transitions.Election | None:
+    """Return a partition's election, or None if the partition stays as it is."""
+    if _needs_no_election(world.live_by_id, state):
+        return None
+    election = _elect(world, slice_, state)
+    return election if election.state is not state else None
 
 
 def has_non_preferred_leader(sets: TopicSets) -> bool:
@@ -188,18 +210,19 @@ def _elect(world: World, slice_: PartitionSet, state: PartitionState) -> transit
     """Elect among the live brokers, but take no role from a broker that is still awaited."""
     live = world.live_by_id
     awaited = world.awaited.intersection(ref.broker_id for ref in (*state.isr, *state.elr))
-    if state.leader in world.awaited or (
-        awaited and not any(transitions.RULES.generation_matches(ref, live) for ref in state.isr)
-    ):
+    if state.leader in world.awaited:
         return transitions.Election(state, transitions.ElectionResult.UNCHANGED)
+    if awaited and not any(transitions.RULES.generation_matches(ref, live) for ref in state.isr):
+        # No in-sync replica is alive, but an awaited broker may still bring the records back.
+        return transitions.Election(state, transitions.ElectionResult.UNCHANGED)
+    # After a suspension, a missing in-sync replica is more likely slow than lost.
+    is_unclean_configured = slice_.unclean_leader_election and not world.suspension.brokers
     decide = transitions.elect if awaited else transitions.react
     return decide(
         state,
         live=live,
         min_isr=slice_.min_insync_replicas,
-        # After a suspension, a missing in-sync replica is more likely slow than lost.
-        unclean_allowed=(slice_.unclean_leader_election and not world.suspension.brokers)
-        or _is_loss_accepted(world, slice_, state),
+        unclean_allowed=is_unclean_configured or _is_loss_accepted(world, slice_, state),
         flush_replicated=world.cluster is not None and world.cluster.flush_replicated,
         # This applies even if the Cluster shows no bucket. A broker without one reports at once that it has nothing to
         # restore. Share groups cannot continue without their state, so lost start offsets come from the bucket too.
@@ -224,36 +247,32 @@ def _notices(slice_: PartitionSet, elections: Mapping[int, transitions.Election]
     for number, election in elections.items():
         groups.setdefault((election.outcome, election.state.leader), []).append(number)
     for (outcome, leader), numbers in groups.items():
-        named = f"{slice_.topic_name}-{numbers[0]}"
+        subject = f"{slice_.topic_name}-{numbers[0]}"
         if len(numbers) > 1:
-            named = f"partitions {_list_numbers(numbers)} of {slice_.topic_name}"
+            subject = f"partitions {_list_numbers(numbers)} of {slice_.topic_name}"
         text = {
-            transitions.ElectionResult.OFFLINE: f"no leader for {named}: no in-sync replica is alive",
-            transitions.ElectionResult.ELIGIBLE: f"broker {leader} leads {named}: an eligible former in-sync replica",
+            transitions.ElectionResult.OFFLINE: f"no leader for {subject}: no in-sync replica is alive",
+            transitions.ElectionResult.ELIGIBLE: f"broker {leader} leads {subject}: an eligible former in-sync replica",
             transitions.ElectionResult.POSSIBLE_LOSS: (
-                f"broker {leader} leads {named} with a log that may have lost acknowledged records (flush Replicated, "
+                f"broker {leader} leads {subject} with a log that may have lost acknowledged records (flush Replicated, "
                 "min.insync.replicas 1)"
             ),
             transitions.ElectionResult.UNCLEAN: (
-                f"broker {leader} leads {named} without having been in sync: acknowledged records may be lost "
+                f"broker {leader} leads {subject} without having been in sync: acknowledged records may be lost "
                 "(unclean.leader.election.enable)"
             ),
-            transitions.ElectionResult.RESTORED: f"broker {leader} leads {named}, whose records are in the bucket",
+            transitions.ElectionResult.RESTORED: f"broker {leader} leads {subject}, whose records are in the bucket",
         }.get(outcome)
-        if text is not None:
-            warning = outcome not in (
-                transitions.ElectionResult.ELIGIBLE,
-                transitions.ElectionResult.RESTORED,
-            )
-            is_loss = outcome in (
-                transitions.ElectionResult.POSSIBLE_LOSS,
-                transitions.ElectionResult.UNCLEAN,
-            )
-            if is_loss and slice_.topic_name == CONSUMER_OFFSETS:
-                text += (
-                    ". Lost group offsets are not loaded from the bucket; check them with: strandline groups"
-                )
-            yield Notice(PARTITION_SET, slice_.name, f"Election{outcome}", text, warning=warning)
+        if text is None:
+            continue
+        may_lose_records = outcome in (
+            transitions.ElectionResult.POSSIBLE_LOSS,
+            transitions.ElectionResult.UNCLEAN,
+        )
+        if may_lose_records and slice_.topic_name == CONSUMER_OFFSETS:
+            text += ". Lost group offsets are not loaded from the bucket; check them with: strandline groups"
+        warning = may_lose_records or outcome == transitions.ElectionResult.OFFLINE
+        yield Notice(PARTITION_SET, slice_.name, f"Election{outcome}", text, warning=warning)
 
 
 def _list_numbers(numbers: list[int]) -> str:

@@ -25,7 +25,10 @@ _SLOW_SHARE: Final = 0.1
 
 @dataclass(slots=True)
 class _Seen:
+    """The last version of a Lease that this process has seen."""
+
     lease: BrokerLease
+    # When that version was first seen. The deadline is one duration later, so extensions move this time forward.
     changed_at: float
     # The total extension of the deadline by `discount_gap` since the Lease last changed.
     granted_s: float = 0.0
@@ -60,8 +63,8 @@ class LivenessTracker:
         for lease in changed:
             self._seen[lease.broker_id] = _Seen(lease, now)
         for broker_id, lease in current.items():
-            if self._ended.get(broker_id, lease.incarnation) != lease.incarnation:
-                del self._ended[broker_id]
+            if broker_id in self._ended and self._ended[broker_id] != lease.incarnation:
+                del self._ended[broker_id]  # A new process has taken the Lease.
 
     def process_ended(self, broker_id: int, incarnation: str | None = None) -> None:
         """Mark a broker as down until a new incarnation appears. With `incarnation`, a successor is not affected."""
@@ -83,7 +86,8 @@ class LivenessTracker:
         self._record_response(now)
         self._list_started_at = None
         for seen in self._seen.values():
-            seen.expired |= started_at >= seen.changed_at + seen.duration_s
+            if started_at >= seen.changed_at + seen.duration_s:
+                seen.expired = True
 
     def list_failed(self) -> None:
         """Record that the list failed. The caller calls `reset_deadlines` when the store is available again."""
@@ -144,10 +148,9 @@ class LivenessTracker:
 
     def _has_changed(self, lease: BrokerLease) -> bool:
         seen = self._seen.get(lease.broker_id)
-        return seen is None or (seen.lease.uid, seen.lease.resource_version) != (
-            lease.uid,
-            lease.resource_version,
-        )
+        if seen is None:
+            return True
+        return seen.lease.uid != lease.uid or seen.lease.resource_version != lease.resource_version
 
     def _record_response(self, now: float) -> None:
         """Record a response.

@@ -34,12 +34,15 @@ class LoadReport(NamedTuple):
 
     load: float
     led: Mapping[PartitionId, float]
+    """The load of the busiest replicas that the broker leads."""
     followed: Mapping[PartitionId, float]
-    """The load of the busiest replicas, by their role."""
+    """The load of the busiest replicas that the broker follows."""
     replicas: int
+    """The number of all replicas."""
     size_bytes: int
-    """The number and the size of all replicas."""
+    """The size of all replicas."""
     largest: Mapping[PartitionId, int]
+    """The sizes of the largest replicas."""
     room_bytes: int | None
     """What the volume accepts before producers are throttled, if known."""
 
@@ -47,7 +50,8 @@ class LoadReport(NamedTuple):
 def parse_load_report(document: Any) -> LoadReport | None:
     """Parse the load in a response to `/v1/tiers`, if it has one. Raises ValueError if it is malformed."""
     try:
-        if (body := document.get("load")) is None:
+        body = document.get("load")
+        if body is None:
             return None
         busiest, room = body["busiest"][:_MAX_REPLICAS], document.get("roomBytes")
         return LoadReport(
@@ -98,6 +102,8 @@ class Measurements:
 
 
 class _Round(NamedTuple):
+    """The findings of one round of polls."""
+
     at: float
     overloaded: frozenset[int]
     hot: frozenset[PartitionId]
@@ -113,6 +119,7 @@ class LoadHistory:
         self._stable_since = 0.0
         self._rounds: deque[_Round] = deque()
         self._measured_at = 0.0
+        # The average loads: of each partition on its leader and on a follower, and of each broker besides those.
         self._leader: dict[PartitionId, float] = {}
         self._follower: dict[PartitionId, float] = {}
         self._other: dict[int, float] = {}
@@ -159,15 +166,23 @@ class LoadHistory:
             for key, load in loads.items()
             if load >= BUSY_LOAD
         }
-        other = {
-            broker_id: report.load
-            - sum(leader[key] for key in report.led if key in busy)
-            - sum(follower[key] for key in report.followed if key in busy)
-            for broker_id, report in reports.items()
-        }
+        other = {}
+        for broker_id, report in reports.items():
+            as_leader = sum(leader[key] for key in report.led if key in busy)
+            as_follower = sum(follower[key] for key in report.followed if key in busy)
+            other[broker_id] = report.load - as_leader - as_follower
         blended = _blend(self._other, other, weight)
         self._other = {broker_id: blended.get(broker_id, 0.0) for broker_id in reports}
-        is_full = now - self._stable_since >= window_s and len(self._rounds) > 1
+
+        # A partition that was reported stays hot across moves and restarts, until its load falls.
+        lasting_hot = frozenset(
+            key for key in self.measurements.hot if self._leader.get(key, 0.0) >= HOT_LOAD
+        )
+        lasting_overloaded: frozenset[int] = frozenset()
+        is_window_full = now - self._stable_since >= window_s and len(self._rounds) > 1
+        if is_window_full:
+            lasting_hot |= _lasting([past.hot for past in self._rounds])
+            lasting_overloaded = _lasting([past.overloaded for past in self._rounds])
         self.measurements = Measurements(
             partitions={
                 key: PartitionLoad(self._leader.get(key, 0.0), self._follower.get(key, 0.0)) for key in busy
@@ -175,10 +190,8 @@ class LoadHistory:
             other=self._other,
             largest=_largest_replicas(reports),
             typical_bytes={broker_id: _typical_bytes(report) for broker_id, report in reports.items()},
-            overloaded=_lasting([found.overloaded for found in self._rounds]) if is_full else frozenset(),
-            # A partition that was reported stays hot across moves and restarts, until its load falls.
-            hot=frozenset(key for key in self.measurements.hot if self._leader.get(key, 0.0) >= HOT_LOAD)
-            | (_lasting([found.hot for found in self._rounds]) if is_full else frozenset()),
+            overloaded=lasting_overloaded,
+            hot=lasting_hot,
         )
 
 
@@ -191,7 +204,8 @@ def _blend(average: Mapping[_Key, float], sample: Mapping[_Key, float], weight: 
 
 
 def _lasting(findings: Sequence[frozenset[_Key]]) -> frozenset[_Key]:
-    counts = Counter(key for found in findings for key in found)
+    """Return the findings of the latest round that most rounds share."""
+    counts = Counter(key for of_round in findings for key in of_round)
     return frozenset(key for key in findings[-1] if counts[key] >= _LASTING_SHARE * len(findings))
 
 
@@ -202,11 +216,15 @@ def _find_overloaded(reports: Mapping[int, LoadReport]) -> Iterator[int]:
         hottest = max(report.led.values(), default=0.0)
         is_incurable = hottest >= HOT_LOAD and report.load - hottest <= _BESIDE_HOT_LOAD
         has_excess_load = report.load > max(OVERLOAD, OVERLOAD_RATIO * average_load) and not is_incurable
-        has_excess_data = report.room_bytes is not None and report.size_bytes > max(
-            OVERLOAD * (report.size_bytes + report.room_bytes), OVERLOAD_RATIO * average_bytes
-        )
-        if has_excess_load or has_excess_data:
+        if has_excess_load or _has_excess_data(report, average_bytes):
             yield broker_id
+
+
+def _has_excess_data(report: LoadReport, average_bytes: float) -> bool:
+    if report.room_bytes is None:
+        return False
+    capacity_bytes = report.size_bytes + report.room_bytes
+    return report.size_bytes > max(OVERLOAD * capacity_bytes, OVERLOAD_RATIO * average_bytes)
 
 
 def _largest_replicas(reports: Mapping[int, LoadReport]) -> dict[PartitionId, int]:

@@ -21,7 +21,7 @@ import math
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from operator import itemgetter
+from operator import attrgetter
 from typing import Final, NamedTuple
 from uuid import UUID
 
@@ -48,7 +48,7 @@ LIMIT_PERCENT: Final = 10
 _MIN_AVERAGE_BYTES: Final = 1 << 30
 # The limit for balancing rounds over all brokers. Two or three are usual.
 _ROUNDS_MAX: Final = 20
-_NAMED: Final = 5
+_MAX_NAMED_TOPICS: Final = 5
 # Once started, balancing continues until every broker is this close to the average.
 _AIM_PERCENT: Final = 5
 _EPSILON: Final = 1e-9
@@ -85,16 +85,16 @@ _STAGES: Final = (_Stage(0.5, 1.5), _Stage(0, 1.5), _Stage(0, 0.75), _Stage(-mat
 
 @dataclass(frozen=True, slots=True)
 class Sizes:
-    """Known byte counts by (topic, partition) or by broker. Entries are missing until brokers report them.
-
-    `local` is what a new replica copies from another broker. `stored` is the long-term size on a volume, of the largest
-    replica. `tiered` is the size in the bucket. `free` is how many bytes of new replicas a broker's volume admits.
-    """
+    """Known byte counts by (topic, partition) or by broker. Entries are missing until brokers report them."""
 
     local: Mapping[tuple[str, int], int]
+    """What a new replica copies from another broker."""
     stored: Mapping[tuple[str, int], int]
+    """The long-term size of the largest replica on a volume."""
     tiered: Mapping[tuple[str, int], int]
+    """The size in the bucket."""
     free: Mapping[int, int]
+    """How many bytes of new replicas a broker's volume admits."""
 
 
 NO_SIZES: Final = Sizes({}, {}, {}, {})
@@ -120,47 +120,50 @@ NO_LOADS: Final = Loads({}, {})
 
 @dataclass(frozen=True, slots=True)
 class Objective:
-    """The goal of a plan.
-
-    `brokers` are alive and not leaving, and may hold replicas. The `cordoned` ones get no new replicas, and `emptied`
-    brokers must end with none. `spread` also moves partitions for balance and off shared machines.
-
-    With `has_new_brokers`, replicas are evened out before the load is, because a new broker would otherwise get its share
-    of the load in a few replicas. `max_moves` is a limit below `MOVES_MAX`.
-
-    The topics in `floors` give up replicas that no remaining broker can take, down to the number given for their id.
-    """
+    """The goal of a plan."""
 
     brokers: tuple[BrokerIdentity, ...]
+    """The brokers that are alive and not leaving, and so may hold replicas."""
     emptied: frozenset[int] = frozenset()
+    """The brokers that must end without replicas."""
     cordoned: frozenset[int] = frozenset()
+    """The brokers that get no new replicas."""
     spread: bool = True
+    """Whether partitions also move for balance and off shared machines."""
     has_new_brokers: bool = False
+    """Whether to even out replicas before load. A new broker would otherwise get its share of load in a few replicas."""
     max_moves: int | None = None
+    """A limit below `MOVES_MAX`."""
     floors: Mapping[UUID, int] = field(default_factory=dict)
+    """By topic id. These topics give up replicas that no remaining broker can take, down to the given number."""
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """The moves, most urgent first, and their cost. If there are `rejections` (messages for users), nothing may move.
-
-    `later` counts the moves left for the next plan. `to_copy` and `in_bucket` are bytes of the new replicas, and
-    `move_bytes` is each move's part of `to_copy`. A `spread` is the largest deviation of a broker from the average, in
-    percent of bytes or of replicas. `shared_nodes` counts the partitions that end with two replicas on one machine.
-    `load` has each broker's load before and after the moves, if it was measured.
-    """
+    """The moves and their cost. A *spread* is a broker's largest deviation from the average bytes or replicas."""
 
     moves: tuple[Move, ...]
+    """The most urgent first."""
     to_copy: int
+    """The bytes that the new replicas copy from other brokers."""
     in_bucket: int
+    """The bytes of the new replicas that are in the bucket."""
     spread_before: int
+    """In percent."""
     spread_after: int
+    """In percent."""
     rejections: tuple[str, ...]
+    """Messages for users. If there are any, nothing may move."""
     shared_nodes: int
+    """The number of partitions that end with two replicas on one machine."""
     remark: str
+    """A summary for users."""
     later: int = 0
+    """The number of moves that are left for the next plan."""
     move_bytes: tuple[int, ...] = ()
+    """Each move's part of `to_copy`."""
     load: Mapping[int, tuple[float, float]] = field(default_factory=dict)
+    """Each broker's load before and after the moves, if it was measured."""
 
 
 def plan(
@@ -180,10 +183,20 @@ def plan(
     spread_before, load_before = draft.spread(), draft.load.copy()
     draft.change_factors(factors or {})
     draft.empty()
-    if rejections := tuple(draft.rejections()):
+    rejections = tuple(draft.rejections())
+    if rejections:
         draft.return_to({})
         remark = "0 moves: it cannot be done"
-        return Plan((), 0, 0, spread_before, spread_before, rejections, draft.shared_nodes(), remark)
+        return Plan(
+            moves=(),
+            to_copy=0,
+            in_bucket=0,
+            spread_before=spread_before,
+            spread_after=spread_before,
+            rejections=rejections,
+            shared_nodes=draft.shared_nodes(),
+            remark=remark,
+        )
     if objective.spread:
         draft.separate()
         draft.balance()
@@ -191,16 +204,14 @@ def plan(
         draft.relieve(draft.moved, may_copy=False, margin=_LOAD_AIM)
     later = draft.cut()
     draft.order(among_all=objective.spread and not later)
-    added = [
-        (partition, len(set(partition.after).difference(partition.before, partition.in_sync)))
-        for partition in draft.moved
-    ]
-    measured = sorted(loads.other and {*loads.other, *(broker.broker_id for broker in objective.brokers)})
-    move_bytes = tuple(partition.copied * count for partition, count in added)
+    measured_ids: list[int] = []
+    if loads.other:
+        measured_ids = sorted({*loads.other, *(broker.broker_id for broker in objective.brokers)})
+    move_bytes = tuple(partition.copied * partition.new_replica_count for partition in draft.moved)
     return Plan(
         moves=tuple(partition.move() for partition in draft.moved),
         to_copy=sum(move_bytes),
-        in_bucket=sum(partition.tiered * count for partition, count in added),
+        in_bucket=sum(partition.tiered * partition.new_replica_count for partition in draft.moved),
         spread_before=spread_before,
         spread_after=draft.spread(),
         rejections=(),
@@ -208,19 +219,17 @@ def plan(
         remark=_remark(objective, len(draft.moved), later, spread_before, draft.spread()),
         later=later,
         move_bytes=move_bytes,
-        load={b: (max(0.0, load_before[b]), max(0.0, draft.load[b])) for b in measured},
+        load={b: (max(0.0, load_before[b]), max(0.0, draft.load[b])) for b in measured_ids},
     )
 
 
 def _remark(objective: Objective, moves: int, later: int, before: int, after: int) -> str:
     if later:
         return f"the first {moves} of {moves + later} moves; the next plan has more of them"
+    if not objective.spread and moves:
+        return plural(moves, "move")
     if not objective.spread:
-        return (
-            plural(moves, "move")
-            if moves
-            else f"0 moves: nothing is on {name_brokers(sorted(objective.emptied))}"
-        )
+        return f"0 moves: nothing is on {name_brokers(sorted(objective.emptied))}"
     if moves:
         return f"{plural(moves, 'move')}; imbalance is {before} % before and {after} % after them"
     text = f"0 moves: imbalance is {after} %, limit {LIMIT_PERCENT} %"
@@ -229,22 +238,35 @@ def _remark(objective: Objective, moves: int, later: int, before: int, after: in
 
 @dataclass(slots=True, eq=False)
 class _Partition:
-    """A partition in a draft. It may move for balance if `free`, and has load if `busy`. Only a move has a `reason`."""
+    """A partition in a draft."""
 
     topic: str
     number: int
     topic_id: UUID
     in_sync: tuple[int, ...]
     before: tuple[int, ...]
+    """The replicas without this plan. The first one is the preferred leader."""
     after: tuple[int, ...]
+    """The replicas with the moves so far."""
     stored: int
+    """The bytes of one replica on a volume."""
     copied: int
+    """The bytes that a new replica copies from another broker."""
     tiered: int
+    """The bytes in the bucket."""
     free: bool
+    """Whether the partition may move for balance."""
     load: PartitionLoad
     busy: bool
+    """Whether the partition has a measured load."""
     overrides_factor: int = 0
     reason: str = ""
+    """Why the partition moves. Empty if it does not."""
+
+    @property
+    def new_replica_count(self) -> int:
+        """The number of replicas that the move must fill."""
+        return len(set(self.after).difference(self.before, self.in_sync))
 
     @property
     def is_hot(self) -> bool:
@@ -255,6 +277,15 @@ class _Partition:
 
     def move(self) -> Move:
         return Move(self.topic, self.number, self.before, self.after, self.reason)
+
+
+class _Candidate(NamedTuple):
+    """A possible move of a replica or a leadership to the broker `target`."""
+
+    gain: float
+    """The relief in load, less the charges for the move."""
+    partition: _Partition
+    target: int
 
 
 class _Draft:
@@ -268,11 +299,15 @@ class _Draft:
         self._emptied = objective.emptied
         self._brokers = tuple(sorted(b for b in objective.brokers if b.broker_id not in objective.emptied))
         self._remaining = tuple(broker.broker_id for broker in self._brokers)
+        # The brokers that accept new replicas.
         self._targets = tuple(b for b in self._remaining if b not in objective.cordoned)
         self._domains = Domains(objective.brokers)
+        # The bytes that each remaining broker still admits. A negative value is a shortage.
         self._room: dict[int, float] = {b: sizes.free.get(b, math.inf) for b in self._remaining}
         self._counts = Load()
+        # The bytes on each broker.
         self._stored: Counter[int] = Counter()
+        # The number of replicas by broker and topic.
         self._held: Counter[tuple[int, str]] = Counter()
         self._slices = SliceShares() if uses_groups(len(self._remaining)) else None
         self.load = defaultdict(float, {b: _quantize(load) for b, load in loads.other.items()})
@@ -286,10 +321,12 @@ class _Draft:
         count = max(1, len(self._remaining))
         self._per_byte = count / max(self._stored.total(), count * _MIN_AVERAGE_BYTES)
         self._per_replica = count / max(self._counts.replicas.total(), 1)
+        # By topic, the first partition with a replica that no remaining broker can take.
         self._unplaceable: dict[str, _Partition] = {}
+        # By topic, a new replication factor that exceeds the number of remaining brokers.
         self._excessive: dict[str, int] = {}
         # The replicas and reasons of the moved partitions at the moment when the plan became full.
-        self._first: dict[_Partition, tuple[tuple[int, ...], str]] = {}
+        self._moves_when_full: dict[_Partition, tuple[tuple[int, ...], str]] = {}
         self.moved: list[_Partition] = []
         """Partitions that move, in the order in which the steps found them."""
 
@@ -362,11 +399,10 @@ class _Draft:
         if not self._emptied:
             return
         count = len(self._remaining)
-        wanted = {
-            topic: len(partition.after) for topic, partition in self._unplaceable.items()
-        } | self._excessive
-        named = sorted(wanted)
-        for topic in named[:_NAMED]:
+        wanted = {topic: len(partition.after) for topic, partition in self._unplaceable.items()}
+        wanted |= self._excessive
+        topics = sorted(wanted)
+        for topic in topics[:_MAX_NAMED_TOPICS]:
             if wanted[topic] > count:
                 remain = "1 broker remains" if count == 1 else f"{count} brokers remain"
                 yield (
@@ -374,16 +410,20 @@ class _Draft:
                     "keep more brokers"
                 )
             else:
-                cordoned = name_brokers(b for b in self._remaining if b not in self._targets)
+                cordoned = name_brokers(
+                    broker_id for broker_id in self._remaining if broker_id not in self._targets
+                )
                 yield (
                     f"topic {topic} has a replica that no broker may take while {cordoned} take no new ones: remove them "
                     "from spec.cordonedBrokers, or keep more brokers"
                 )
-        if len(named) > _NAMED:
-            yield f"the same applies to {plural(len(named) - _NAMED, 'more topic')}"
-        lacking = {b: -int(room) for b, room in self._room.items() if room < 0}
+        if len(topics) > _MAX_NAMED_TOPICS:
+            yield f"the same applies to {plural(len(topics) - _MAX_NAMED_TOPICS, 'more topic')}"
+        lacking = {broker_id: -int(room) for broker_id, room in self._room.items() if room < 0}
         if lacking and self.moved:
-            where = ", ".join(f"broker {b} lacks {size(missing)}" for b, missing in sorted(lacking.items()))
+            where = ", ".join(
+                f"broker {broker_id} lacks {size(missing)}" for broker_id, missing in sorted(lacking.items())
+            )
             yield (
                 f"the volumes of the brokers that remain lack {size(sum(lacking.values()))} for what is on "
                 f"{name_brokers(sorted(self._emptied))} ({where}): enlarge them, shorten retention, or keep more brokers"
@@ -402,22 +442,16 @@ class _Draft:
                 targets = [b for b in self._targets if b not in others and self._room[b] >= partition.stored]
                 target = self._best(partition, targets, others) if targets else source
                 if sharing(target) < sharing(source):
-                    on_node = sharing(source)[0] > 0
-                    where = (
-                        f"machine {self._domains.node(source)}"
-                        if on_node
-                        else f"rack {self._domains.rack(source)}"
-                    )
-                    self._move(partition, source, target, f"two copies on {where}")
+                    shares_node = sharing(source)[0] > 0
+                    machine = f"machine {self._domains.node(source)}"
+                    rack = f"rack {self._domains.rack(source)}"
+                    self._move(partition, source, target, f"two copies on {machine if shares_node else rack}")
 
     def _is_crowded(self, replicas: Sequence[int], nodes: int, racks: int) -> bool:
         """Return whether the replicas could be spread better over this many machines and racks."""
         used_nodes = [self._domains.node(b) for b in replicas]
         used_racks = [self._domains.rack(b) for b in replicas]
-        return any(
-            len(set(used)) < min(len(used), count) or max(map(used.count, used)) > -(-len(used) // count)
-            for used, count in ((used_nodes, nodes), (used_racks, racks))
-        )
+        return _is_uneven(used_nodes, nodes) or _is_uneven(used_racks, racks)
 
     def balance(self) -> None:
         """Relieve and even out in turns, because a move of one kind can make room for a move of the other."""
@@ -440,6 +474,7 @@ class _Draft:
         if not movable:
             return
         limit, aim = self._load_above_average(margin), self._load_above_average(_LOAD_AIM)
+        # The movable partitions on each broker. The inner dict is a set that keeps its order.
         held: dict[int, dict[_Partition, None]] = defaultdict(dict)
         for partition in movable:
             for broker_id in partition.after:
@@ -454,7 +489,8 @@ class _Draft:
                 while self.load[source] > aim and self._hand_over_leadership(source, held[source]):
                     moved = True
             if not moved and may_copy:
-                moved = any([self._hand_over_replica(source, held) for source in sources])  # noqa: C419 - one move each
+                for source in sources:
+                    moved |= self._hand_over_replica(source, held)
             if not moved:
                 return
 
@@ -470,19 +506,20 @@ class _Draft:
 
     def _hand_over_leadership(self, source: int, held: Iterable[_Partition]) -> bool:
         """Make the best change of a preferred leader away from a broker. Return whether there was one."""
-        candidates = (
-            (
-                self._relief(partition, source, b, partition.load.leader - partition.load.follower),
-                partition,
-                b,
-            )
-            for partition in held
-            if partition.after[0] == source
-            for b in sorted(partition.after[1:])
-            if b in self._room and (b in partition.in_sync or b not in partition.before)
-        )
-        best = max(candidates, key=itemgetter(0), default=None)
-        if best is None or best[0] < BUSY_LOAD / 2:
+        candidates = []
+        for partition in held:
+            if partition.after[0] != source:
+                continue
+            load = partition.load.leader - partition.load.follower
+            for target in sorted(partition.after[1:]):
+                # An existing replica that is out of sync cannot take over.
+                can_lead = target in partition.in_sync or target not in partition.before
+                if target in self._room and can_lead:
+                    candidates.append(
+                        _Candidate(self._relief(partition, source, target, load), partition, target)
+                    )
+        best = max(candidates, key=attrgetter("gain"), default=None)
+        if best is None or best.gain < BUSY_LOAD / 2:
             return False
         _, partition, target = best
         self._put(partition, (target, *(b for b in partition.after if b != target)))
@@ -503,10 +540,10 @@ class _Draft:
                 ):
                     relief = self._relief(partition, source, target, partition.load_on(source))
                     charge = _CHARGE_PER_REPLICA + _CHARGE_PER_BYTE * partition.copied
-                    candidates.append((relief - charge, partition, target))
+                    candidates.append(_Candidate(relief - charge, partition, target))
                     break
-        best = max(candidates, key=itemgetter(0), default=None)
-        if best is None or best[0] <= 0:
+        best = max(candidates, key=attrgetter("gain"), default=None)
+        if best is None or best.gain <= 0:
             return False
         _, partition, target = best
         self._move(partition, source, target, _RELIEF)
@@ -644,10 +681,10 @@ class _Draft:
         A final placement may be good only together with later moves, so successive plans could otherwise cycle.
         """
         self._forget_returned()
-        found = len(self.moved)
-        if found > self._max_moves:
-            self.return_to(self._first)
-        return found - len(self.moved)
+        move_count = len(self.moved)
+        if move_count > self._max_moves:
+            self.return_to(self._moves_when_full)
+        return move_count - len(self.moved)
 
     def return_to(self, places: Mapping[_Partition, tuple[tuple[int, ...], str]]) -> None:
         """Undo all moves, then apply these replicas and reasons."""
@@ -709,13 +746,16 @@ class _Draft:
         self._record_move(partition, reason)
 
     def _record_move(self, partition: _Partition, reason: str) -> None:
-        if not partition.reason:
-            if len(self.moved) == self._max_moves and not self._first:
-                self._forget_returned()
-            if len(self.moved) == self._max_moves and not self._first:
-                self._first = {moved: (moved.after, moved.reason) for moved in self.moved}
-            partition.reason = reason
-            self.moved.append(partition)
+        """Count a partition as moved. If the plan becomes full, remember its state for `cut`."""
+        if partition.reason:
+            return
+        if len(self.moved) == self._max_moves and not self._moves_when_full:
+            # Partitions that are back on their brokers are no moves, so the plan may not be full after all.
+            self._forget_returned()
+            if len(self.moved) == self._max_moves:
+                self._moves_when_full = {moved: (moved.after, moved.reason) for moved in self.moved}
+        partition.reason = reason
+        self.moved.append(partition)
 
     def _put(self, partition: _Partition, replicas: tuple[int, ...]) -> None:
         self._count(partition, -1)
@@ -731,6 +771,14 @@ class _Draft:
             self._held[broker_id, partition.topic] += sign
             if partition.busy:
                 self.load[broker_id] += sign * partition.load_on(broker_id)
+
+
+def _is_uneven(used: Sequence[object], domain_count: int) -> bool:
+    """Return whether replicas could be spread better. `used` has the machine or the rack of each replica."""
+    if len(set(used)) < min(len(used), domain_count):
+        return True  # A machine or rack is unused although two replicas share another one.
+    most_in_one = max(map(used.count, used))
+    return most_in_one > math.ceil(len(used) / domain_count)
 
 
 def _quantize(load: float) -> float:

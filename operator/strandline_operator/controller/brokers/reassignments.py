@@ -12,7 +12,9 @@ and only to leave a broker that is being emptied.
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
+from enum import IntEnum
 from functools import cached_property
+from typing import NamedTuple
 from uuid import UUID
 
 from strandline_cluster import placement, transitions
@@ -23,6 +25,22 @@ from strandline_operator.controller.status.conditions import Problem
 from strandline_operator.controller.topics.default_replicas import grown_factor
 from strandline_operator.controller.topics.slices import Placer
 from strandline_operator.controller.world import TopicSets, World
+
+
+class Urgency(IntEnum):
+    """Orders what partitions wait for. A status reports the lowest value."""
+
+    NEEDS_ATTENTION = 0
+    """A broker is down or lacks room."""
+    COPYING = 1
+    AWAITS_SLOT = 2
+
+
+class Blocker(NamedTuple):
+    """What a partition waits for. The `description` is empty if it only waits for a free slot."""
+
+    urgency: Urgency
+    description: str
 
 
 class Reassigner:
@@ -110,6 +128,7 @@ class Reassigner:
 
     @cached_property
     def _free_slots(self) -> int:
+        """The number of copies that may still start in this pass. `_start` counts it down."""
         groups = (group for sets in self._examined for slice_ in sets.slices for group in slice_.groups)
         copied = sum(count for state, count in groups if is_copied(state, self._world))
         # A copy that waits for room occupies no slot, because it would block the moves to other brokers.
@@ -166,17 +185,19 @@ def progress(world: World, sets: TopicSets, factor: int | None) -> Problem:
     message = f"moving {moving} of {sets.partition_count} partitions"
     if waiting:
         message += f", {waiting} wait for their turn (at most {max_moving(world)} at once)"
-    # A broker that is down or lacks room comes first, because it needs a user's attention.
-    _, first = min(blockers, key=lambda found: found[0], default=(2, ""))
-    if first:
-        message += f"; waiting for {first}"
+    most_urgent = min(blockers, key=lambda candidate: candidate.urgency, default=None)
+    if most_urgent is not None and most_urgent.description:
+        message += f"; waiting for {most_urgent.description}"
     return Problem(Reason.REASSIGNING, message, Effect.CHANGING if has_factor else Effect.WAITING)
 
 
 def factor_overrides(sets: TopicSets, factor: int) -> list[Problem]:
     """Return a note if Kafka clients have given some partitions another number of replicas than `spec.replicas`."""
     count = sum(
-        alike for slice_ in sets.slices for state, alike in slice_.groups if state.overrides_factor == factor
+        partition_count
+        for slice_ in sets.slices
+        for state, partition_count in slice_.groups
+        if state.overrides_factor == factor
     )
     if not count:
         return []
@@ -187,17 +208,20 @@ def factor_overrides(sets: TopicSets, factor: int) -> list[Problem]:
     return [Problem(Reason.REPLICAS_OVERRIDDEN, message)]
 
 
-def blocker(world: World, partition: str, state: PartitionState) -> tuple[int, str]:
-    """Return a rank and a description of what a partition waits for: 0 needs attention, 1 is copying, 2 a free slot."""
+def blocker(world: World, partition: str, state: PartitionState) -> Blocker:
+    """Return what the reassignment of a partition waits for. `partition` is its name, such as `orders-3`."""
     if state.leader not in world.live_by_id:
-        return 0, f"a leader of {partition}"
+        return Blocker(Urgency.NEEDS_ATTENTION, f"a leader of {partition}")
     missing = [broker_id for broker_id in state.adding if broker_id not in state.isr_ids]
     missing += [broker_id for broker_id in state.target if broker_id not in state.replicas]
     for broker_id in missing:
         if broker_id not in world.live_by_id:
-            return 0, f"broker {broker_id}, which is down, on {partition}"
-    if (shortage := world.without_room.get(partition)) is not None:
-        return 0, f"room for {partition}, because {shortage.cause}"
+            return Blocker(Urgency.NEEDS_ATTENTION, f"broker {broker_id}, which is down, on {partition}")
+    shortage = world.without_room.get(partition)
+    if shortage is not None:
+        return Blocker(Urgency.NEEDS_ATTENTION, f"room for {partition}, because {shortage.cause}")
     if not transitions.is_moving(state):
-        return 2, ""
-    return 1, f"broker {missing[0]} on {partition}" if missing else f"enough in-sync replicas of {partition}"
+        return Blocker(Urgency.AWAITS_SLOT, "")
+    if missing:
+        return Blocker(Urgency.COPYING, f"broker {missing[0]} on {partition}")
+    return Blocker(Urgency.COPYING, f"enough in-sync replicas of {partition}")

@@ -107,6 +107,7 @@ class Rebalances:
             for rebalance in self._all
             if not rebalance.ended and rebalance.meta.deletion_timestamp is None
         ]
+        # The Rebalance for the operator's own goal comes first, and then the oldest.
         for rebalance in sorted(unfinished, key=lambda rebalance: not self._is_intended(rebalance)):
             try:
                 current = self._reconcile(rebalance, current)
@@ -115,11 +116,8 @@ class Rebalances:
                 self._decision.statuses += _failure_writes(rebalance, error, self._world)
         for rebalance in self._all:
             # `kubectl wait` ignores the conditions of an earlier generation.
-            if (
-                rebalance.ended
-                and rebalance.status.get("observedGeneration", rebalance.meta.generation)
-                != rebalance.meta.generation
-            ):
+            generation = rebalance.meta.generation
+            if rebalance.ended and rebalance.status.get("observedGeneration", generation) != generation:
                 self._report(rebalance)
         if self._intent is not None and not any(map(self._is_intended, unfinished)):
             self._create(self._intent)
@@ -129,18 +127,10 @@ class Rebalances:
 
     def _reconcile(self, rebalance: Rebalance, current: Rebalance | None) -> Rebalance | None:
         """Advance one Rebalance. `current` and the result are the running Rebalance before and after this one."""
-        if _is_automatic(rebalance) and rebalance.leaving and not self._has_current_brokers(rebalance):
-            self._end(rebalance, "Cancelled", "the set of brokers to empty has changed")
-        elif rebalance.is_for_overload and self._intent is not None:
-            self._end(rebalance, "Cancelled", "the set of brokers has changed")
-        elif rebalance.is_for_overload and not balancing.is_enabled(self._world):
-            self._end(rebalance, "Cancelled", "spec.rebalance of the Cluster is no longer Continuous")
-        elif rebalance.is_for_overload and rebalance.plan is None and not self._world.measurements.other:
-            # A new controller has no loads yet, and a plan by counts would undo the balancing by load.
-            self._end(rebalance, "Cancelled", "the brokers' loads are no longer known")
-        elif rebalance.mode is RebalanceMode.CANCEL and not (
-            self._is_intended(rebalance) and rebalance.leaving
-        ):
+        obsolete_because = self._why_obsolete(rebalance)
+        if obsolete_because:
+            self._end(rebalance, "Cancelled", obsolete_because)
+        elif rebalance.mode is RebalanceMode.CANCEL and not self._is_required(rebalance):
             self._cancel(rebalance)
         elif rebalance.plan is None:
             if self._decision.unplanned is None and self._world.settled:
@@ -153,18 +143,42 @@ class Rebalances:
             self._report(rebalance, phase="Planned", message=f"waits until {current.name} is done")
         return current
 
+    def _why_obsolete(self, rebalance: Rebalance) -> str:
+        """Return why the operator cancels a Rebalance that it has created, or an empty string."""
+        if _is_automatic(rebalance) and rebalance.leaving and not self._has_current_brokers(rebalance):
+            return "the set of brokers to empty has changed"
+        if not rebalance.is_for_overload:
+            return ""
+        if self._intent is not None:
+            return "the set of brokers has changed"
+        if not balancing.is_enabled(self._world):
+            return "spec.rebalance of the Cluster is no longer Continuous"
+        if rebalance.plan is None and not self._world.measurements.other:
+            # A new controller has no loads yet, and a plan by counts would undo the balancing by load.
+            return "the brokers' loads are no longer known"
+        return ""
+
+    def _is_required(self, rebalance: Rebalance) -> bool:
+        """Return whether a Rebalance empties brokers for the operator's goal. A user cannot cancel such a Rebalance."""
+        return self._is_intended(rebalance) and bool(rebalance.leaving)
+
     def _is_intended(self, rebalance: Rebalance) -> bool:
+        """Return whether a Rebalance serves the operator's present goal (see `Intent`)."""
         if self._intent is None or not _is_automatic(rebalance) or rebalance.is_for_overload:
             return False
-        return self._has_current_brokers(rebalance) if self._intent else not rebalance.leaving
+        has_brokers_to_empty = bool(self._intent)
+        if has_brokers_to_empty:
+            return self._has_current_brokers(rebalance)
+        return not rebalance.leaving
 
     def _has_current_brokers(self, rebalance: Rebalance) -> bool:
         """Return whether a Rebalance covers all brokers to empty, and none that is wanted again. Some may be gone."""
         assert self._world.cluster is not None
-        done = rebalance.leaving - self._world.emptied
-        return self._world.emptied <= rebalance.leaving and all(
-            b >= self._world.cluster.replicas for b in done
-        )
+        if not self._world.emptied <= rebalance.leaving:
+            return False
+        replicas = self._world.cluster.replicas
+        no_longer_emptied = rebalance.leaving - self._world.emptied
+        return all(broker_id >= replicas for broker_id in no_longer_emptied)
 
     def _create(self, intent: Intent, cause: Mapping[str, str] | None = None) -> None:
         automatic = [rebalance for rebalance in self._all if _is_automatic(rebalance)]
@@ -179,47 +193,44 @@ class Rebalances:
             **(cause or {}),
         }
         taken = {rebalance.name for rebalance in self._all}  # A user may have chosen the same name.
-        while (name := f"{self._world.cluster_name}-{number}") in taken:
+        while f"{self._world.cluster_name}-{number}" in taken:
             number += 1
+        name = f"{self._world.cluster_name}-{number}"
         self._decision.actions.append(Create(REBALANCE, new_object(REBALANCE, name, spec, labels=labels)))
         ended = [rebalance for rebalance in automatic if rebalance.ended]
-        self._decision.actions += (
-            Delete(REBALANCE, rebalance.name, rebalance.uid) for rebalance in ended[: 1 - HISTORY_LIMIT]
-        )
+        kept_count = HISTORY_LIMIT - 1  # The new Rebalance takes the last place.
+        for rebalance in ended[:-kept_count]:
+            self._decision.actions.append(Delete(REBALANCE, rebalance.name, rebalance.uid))
 
     def _execute(self, rebalance: Rebalance) -> None:
         """Choose the moves that start now, and report the progress."""
         assert rebalance.plan is not None
         goals: dict[tuple[str, int], tuple[int, ...]] = {}
-        begun, waiting = rebalance.begun, None
+        # The indexes of the moves that have not started, and of all moves that are not finished.
+        unstarted: list[int] = []
         unfinished: list[int] = []
-        all_begun = True
         due = self._due(rebalance)
         states = self._states(rebalance.plan)
         free_slots = self._pace(rebalance) - self._count_copied(rebalance.plan, states)
         for index, (move, state) in enumerate(zip(rebalance.plan, states, strict=True)):
             if state is None or not self._concerns(rebalance, move, state):
-                begun = index + 1 if all_begun else begun
                 continue
             if transitions.target_of(state) != move.after and index >= rebalance.begun:
                 # A move that cannot start takes no slot, because it would block all later moves.
                 if len(goals) < free_slots and index < due and can_begin(state, move.after, self._world):
                     goals[move.topic, move.partition] = move.after
-                waiting = waiting or (move, state)
+                unstarted.append(index)
                 unfinished.append(index)
-                all_begun = False
             elif transitions.is_reassigning(state):
-                waiting = waiting or (move, state)
                 unfinished.append(index)
-            if all_begun:
-                begun = index + 1
         self._decision.goals = goals
+
+        # The number of moves at the start of the plan that need not be started again.
+        begun = unstarted[0] if unstarted else len(rebalance.plan)
         moved = len(rebalance.plan) - len(unfinished)
         if unfinished:
             message = f"{moved} of {len(rebalance.plan)} partitions are in place"
-            if waiting is not None:
-                _, what = blocker(self._world, f"{waiting[0].topic}-{waiting[0].partition}", waiting[1])
-                message += f"; waiting for {what}" if what else ""
+            message += self._describe_wait(rebalance.plan[unfinished[0]], states[unfinished[0]])
             message += f"; {remaining_work(rebalance, unfinished)}"
             self._report(rebalance, phase="Running", message=message, begun=begun, moved=moved)
         elif self._may_end(rebalance):
@@ -228,6 +239,12 @@ class Rebalances:
                 f"{plural(moved, 'partition')} in place" if rebalance.plan else rebalance.status["message"]
             )
             self._end(rebalance, "Done", message, begun=begun, moved=moved)
+
+    def _describe_wait(self, move: Move, state: PartitionState | None) -> str:
+        """Return the part of the status message that says what an unfinished move waits for."""
+        assert state is not None, "an unfinished move has a partition"
+        description = blocker(self._world, f"{move.topic}-{move.partition}", state).description
+        return f"; waiting for {description}" if description else ""
 
     def _count_copied(self, plan: Sequence[Move], states: Sequence[PartitionState | None]) -> int:
         """Return how many moves of a plan occupy a slot. A copy that waits for room occupies none."""
@@ -272,30 +289,31 @@ class Rebalances:
     def _states(self, plan: Sequence[Move]) -> list[PartitionState | None]:
         """Return the partition of each move, or None if it no longer exists."""
         topics = {name: self._world.live_sets(name) for name in {move.topic for move in plan}}
-        return [
-            sets.partition(move.partition) if (sets := topics[move.topic]) is not None else None
-            for move in plan
-        ]
+        states = []
+        for move in plan:
+            sets = topics[move.topic]
+            states.append(sets.partition(move.partition) if sets is not None else None)
+        return states
 
     def _may_end(self, rebalance: Rebalance) -> bool:
         """Return whether a Rebalance may end. Its brokers must be in `spreadOver` first, so this requests that write."""
         state = self._world.state
         assert state is not None
         used = frozenset(rebalance.status.get("brokers") or ())
-        if (
-            not _is_automatic(rebalance)
-            or rebalance.leaving
-            or rebalance.is_for_overload
-            or rebalance.status.get("later")
-            or state.spread_over is None
-        ):
+        is_for_new_brokers = (
+            _is_automatic(rebalance) and not rebalance.leaving and not rebalance.is_for_overload
+        )
+        if not is_for_new_brokers or state.spread_over is None:
             return True
+        if rebalance.status.get("later"):
+            return True  # The brokers stay new, so that another Rebalance makes the remaining moves.
         spread_over = (state.spread_over | used) - self._world.emptied
         if spread_over == state.spread_over:
             return True
-        if not any(
+        is_state_written = any(
             isinstance(action, Patch) and action.kind == CLUSTER_STATE for action in self._decision.actions
-        ):
+        )
+        if not is_state_written:
             self._decision.actions.append(change_state(state, replace(state, spread_over=spread_over)))
         return False
 
@@ -304,12 +322,10 @@ class Rebalances:
         goals = {}
         plan = rebalance.plan or ()
         for move, state in zip(plan, self._states(plan), strict=True):
-            if (
-                state is not None
-                and transitions.target_of(state) == move.after
-                and not set(state.adding).issubset(state.isr_ids)
-                and self._world.closed.isdisjoint(move.before)
-            ):
+            if state is None or transitions.target_of(state) != move.after:
+                continue
+            is_copying = not set(state.adding).issubset(state.isr_ids)
+            if is_copying and self._world.closed.isdisjoint(move.before):
                 goals[move.topic, move.partition] = move.before
         self._decision.goals = {**self._decision.goals, **goals}
         if not goals and self._may_end(rebalance):
@@ -337,13 +353,14 @@ def _status_writes(
     changed = {key: value for key, value in columns.items() if rebalance.status.get(key) != value}
     if not changed:
         return
-    flips = failure is not None or not changed.keys() <= {"message", "moved"}
+    is_only_progress = changed.keys() <= {"message", "moved"}
+    flips = failure is not None or not is_only_progress
     changed["conditions"] = _rebalance_conditions(
         rebalance, {**rebalance.status, **columns}, world.now_ms, failure
     )
-    operations: list[dict[str, Any]] = (
-        [{"op": "add", "path": "/status", "value": {}}] if not rebalance.status else []
-    )
+    operations: list[dict[str, Any]] = []
+    if not rebalance.status:
+        operations.append({"op": "add", "path": "/status", "value": {}})
     operations += ({"op": "add", "path": f"/status/{key}", "value": value} for key, value in changed.items())
     tests = (("/metadata/resourceVersion", rebalance.resource_version),)
     patch = Patch(

@@ -37,7 +37,7 @@ from strandline_cluster.suspension import suspension_of
 from strandline_cluster.validation.quantity import format_time
 from strandline_operator.controller.actions import Action, Create, Delete, Patch
 from strandline_operator.controller.brokers.balancing import hot_partitions
-from strandline_operator.controller.brokers.reassignments import blocker
+from strandline_operator.controller.brokers.reassignments import Urgency, blocker
 from strandline_operator.controller.brokers.rebalances import (
     Intent,
     Rebalances,
@@ -78,8 +78,12 @@ def member_count(state: ClusterState | None, wanted: int, running: int) -> int:
         wanted = max(wanted, newest.replicas)
     running = max(running, suspension_of(state).brokers)
     brokers = {*range(running), *(state.leaving if state is not None else ())}
-    needed = max((broker_id for broker_id in brokers if not may_remove(state, broker_id)), default=-1) + 1
-    return max(needed, min([wanted, *(broker_id for broker_id in brokers if broker_id >= needed)]))
+    staying_ids = [broker_id for broker_id in brokers if not may_remove(state, broker_id)]
+    needed = max(staying_ids, default=-1) + 1
+    # The brokers from `needed` on are being removed. The cluster may grow only up to the first of them.
+    removed_ids = [broker_id for broker_id in brokers if broker_id >= needed]
+    allowed = min([wanted, *removed_ids])
+    return max(needed, allowed)
 
 
 _REBALANCES_AWAITED = Problem(Reason.REBALANCING, "the operator is listing the Rebalances", Effect.CHANGING)
@@ -113,7 +117,11 @@ def decide_scaling(world: World, *, has_lost_partitions: bool = False) -> Scalin
         return decision
     intent = _intent(world, assigned)
     current = Rebalances(world, intent, decision).decide()
-    if intent is not None and current is None and any(isinstance(one, Create) for one in decision.actions):
+    if (
+        intent is not None
+        and current is None
+        and any(isinstance(action, Create) for action in decision.actions)
+    ):
         decision.problems.append(_REBALANCE_DUE)  # `Reconciling` must stay True until the Rebalance exists.
     decision.problems += shared_machines(world, rebalancing=current is not None)
     decision.problems += hot_partitions(world)
@@ -130,19 +138,27 @@ class _Assignments:
     @cached_property
     def by_goals(self) -> frozenset[int]:
         """The brokers with replicas of visible topics after all running reassignments."""
-        return frozenset(b for state in self._states(deleting=False) for b in transitions.target_of(state))
+        return frozenset(
+            broker_id for state in self._states(deleting=False) for broker_id in transitions.target_of(state)
+        )
 
     @cached_property
     def by_topics(self) -> frozenset[int]:
         """The brokers with current or target replicas of visible topics."""
         return frozenset(
-            b for state in self._states(deleting=False) for b in (*state.replicas, *state.target)
+            broker_id
+            for state in self._states(deleting=False)
+            for broker_id in (*state.replicas, *state.target)
         )
 
     @cached_property
     def by_deleted(self) -> frozenset[int]:
         """The brokers with replicas of deleted topics that can still be undeleted."""
-        return frozenset(b for state in self._states(deleting=True) for b in (*state.replicas, *state.target))
+        return frozenset(
+            broker_id
+            for state in self._states(deleting=True)
+            for broker_id in (*state.replicas, *state.target)
+        )
 
     def __contains__(self, broker_id: int) -> bool:
         return broker_id in self.by_topics or broker_id in self.by_deleted
@@ -169,16 +185,18 @@ def _decide_leaving(
     higher_are_removable = may_remove_any
     for broker_id, entry in sorted(leaving.items(), reverse=True):
         if broker_id not in state.leaving:
+            # The broker starts to leave with this write.
             higher_are_removable = False
         elif entry.removing:
-            if world.present is not None and broker_id not in world.present | world.alive:
-                if broker_id in world.leases:
-                    lease = world.leases[broker_id]
-                    yield Delete(LEASE, lease.name, lease.uid)
-                else:
-                    del leaving[broker_id]
+            # Once the broker's process is gone, its Lease is deleted, and after that its entry.
+            is_gone = world.present is not None and broker_id not in world.present | world.alive
+            if is_gone and broker_id in world.leases:
+                lease = world.leases[broker_id]
+                yield Delete(LEASE, lease.name, lease.uid)
+            elif is_gone:
+                del leaving[broker_id]
         elif broker_id < wanted:
-            del leaving[broker_id]
+            del leaving[broker_id]  # `spec.replicas` has risen again.
         else:
             if broker_id not in assigned and _is_down(world, broker_id):
                 yield from _retire(world, broker_id, entry)
@@ -205,16 +223,17 @@ def _initially_spread_over(world: World) -> frozenset[int]:
     all brokers count as new, so that the operator's Rebalance separates the replicas.
     """
     racks = {broker.rack for broker in world.usable}
-    if is_restored(world.state) and 1 < len(racks) < len(world.usable):
+    some_share_a_rack = len(racks) < len(world.usable)
+    if is_restored(world.state) and len(racks) > 1 and some_share_a_rack:
         return frozenset()
     return frozenset(broker.broker_id for broker in world.usable)
 
 
 def _serves_nothing(world: World, broker_id: int, entry: Leaving) -> bool:
     """Return whether a broker will serve nothing: it has retired, or it never had a Lease and is not running."""
-    return _has_retired(world, broker_id, entry) or (
-        broker_id not in world.leases and _is_down(world, broker_id)
-    )
+    if _has_retired(world, broker_id, entry):
+        return True
+    return broker_id not in world.leases and _is_down(world, broker_id)
 
 
 def _is_down(world: World, broker_id: int) -> bool:
@@ -260,6 +279,7 @@ def _drop_deleted_replicas(world: World) -> Iterator[Action]:
 
 
 def _intent(world: World, assigned: _Assignments) -> Intent | None:
+    """Return the goal for which the operator needs a Rebalance, or None if it needs none."""
     assert world.cluster is not None
     if world.emptied and world.emptied & assigned.by_goals:
         return world.emptied
@@ -274,7 +294,7 @@ def _leaving_problems(world: World, assigned: _Assignments, current: Rebalance |
     if current is not None:
         yield _progress(current)
         return
-    waiting = [b for b in leaving if not may_remove(world.state, b)]
+    waiting = [broker_id for broker_id in leaving if not may_remove(world.state, broker_id)]
     if world.emptied and world.emptied & assigned.by_deleted:
         yield _hidden_progress(world, sorted(world.emptied & assigned.by_deleted))
     elif waiting:
@@ -286,7 +306,7 @@ def _leaving_problems(world: World, assigned: _Assignments, current: Rebalance |
 
 def _hidden_progress(world: World, brokers: Sequence[int]) -> Problem:
     """Report the partitions of deleted topics that are still on brokers that are being emptied, and what blocks them."""
-    left = [
+    remaining = [
         (sets, f"{sets.topic_name}-{number}", state)
         for sets in world.sets
         if sets.deleting and sets.topic_id not in world.purged
@@ -294,17 +314,19 @@ def _hidden_progress(world: World, brokers: Sequence[int]) -> Problem:
         for number, state in enumerate(slice_.partitions, slice_.first_partition)
         if not world.emptied.isdisjoint((*state.replicas, *state.target))
     ]
-    until = format_time(max(sets.purge_at_ms for sets, _, _ in left))
+    until = format_time(max(sets.purge_at_ms for sets, _, _ in remaining))
     if world.format_version < FORMAT_5:
         message = (
             f"the last copies of deleted topics are on {name_brokers(brokers)} until {until}; they move when every "
             "broker has been upgraded, or when they are undeleted (strandline.io/undelete)"
         )
         return Problem(Reason.REBALANCING, message)
-    message = f"emptying {name_brokers(brokers)}: partitions of deleted topics left to move: {len(left)}"
-    rank, cause = min(blocker(world, name, state) for _, name, state in left)
-    if cause:
-        message += f"; waiting for {cause}" + (f", at most until the purge at {until}" if rank == 0 else "")
+    message = f"emptying {name_brokers(brokers)}: partitions of deleted topics left to move: {len(remaining)}"
+    most_urgent = min(blocker(world, name, state) for _, name, state in remaining)
+    if most_urgent.description:
+        message += f"; waiting for {most_urgent.description}"
+        if most_urgent.urgency is Urgency.NEEDS_ATTENTION:
+            message += f", at most until the purge at {until}"
     return Problem(Reason.REBALANCING, message)
 
 

@@ -14,13 +14,15 @@ def shared_machines(world: World, *, rebalancing: bool) -> Iterator[Problem]:
     """Yield MachinesShared if the failure of one machine would lose two replicas of a partition."""
     # A broker that is down counts on its last machine, so a restart does not change the result.
     known = {broker_id: lease.identity for broker_id, lease in world.leases.items()} | dict(world.live_by_id)
-    machine_of = {broker_id: one.node or str(broker_id) for broker_id, one in sorted(known.items())}
+    machine_of = {broker_id: broker.node or str(broker_id) for broker_id, broker in sorted(known.items())}
     if world.cluster is None or len(set(machine_of.values())) == len(machine_of):
         return
     topics = dict(_affected_topics(world, machine_of))
     if not topics:
         return
-    staying = {b: machine for b, machine in machine_of.items() if b < world.cluster.replicas}
+    staying = {
+        broker_id: machine for broker_id, machine in machine_of.items() if broker_id < world.cluster.replicas
+    }
     available = {machine for broker_id, machine in staying.items() if broker_id not in world.closed}
     if max(topics.values()) > len(available):
         advice = _shortage_advice(world, staying, available)
@@ -37,8 +39,11 @@ def _affected_topics(world: World, machine_of: Mapping[int, str]) -> Iterator[tu
     for sets in world.sets:
         if sets.deleting:
             continue
-        for replicas in (target_of(state) for slice_ in sets.slices for state, _ in slice_.groups):
-            if len({machine_of.get(broker_id, broker_id) for broker_id in replicas}) < len(replicas):
+        placements = (target_of(state) for slice_ in sets.slices for state, _ in slice_.groups)
+        for replicas in placements:
+            # An unknown broker counts as a machine of its own.
+            machines = {machine_of.get(broker_id, broker_id) for broker_id in replicas}
+            if len(machines) < len(replicas):
                 yield sets.topic_name, len(replicas)
                 break
 

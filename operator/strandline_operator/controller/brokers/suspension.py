@@ -91,7 +91,7 @@ def decide_suspension(world: World) -> SuspensionOutcome:
     cluster, state, old = world.cluster, world.state, world.suspension
     if cluster is None or state is None or cluster.meta.deletion_timestamp is not None:
         return SuspensionOutcome()
-    new = _advance(world, cluster.suspended, is_frozen=is_paused(cluster.meta))
+    new = _advance(world, cluster.suspended, is_cluster_paused=is_paused(cluster.meta))
     is_timed = new.phase not in (SuspensionPhase.AWAKE, SuspensionPhase.SUSPENDED)
     outcome = SuspensionOutcome(wake_at_ms=world.now_ms + _POLL_INTERVAL_MS if is_timed else None)
     if new != old:
@@ -101,8 +101,8 @@ def decide_suspension(world: World) -> SuspensionOutcome:
     return outcome
 
 
-def _advance(world: World, is_wanted: bool, *, is_frozen: bool) -> Suspension:
-    """Return the next state. If `is_frozen`, no broker may be stopped or started."""
+def _advance(world: World, is_wanted: bool, *, is_cluster_paused: bool) -> Suspension:
+    """Return the next state. If `is_cluster_paused`, no broker may be stopped or started."""
     old = world.suspension
     if old.phase == SuspensionPhase.STOPPING:
         if not world.alive:
@@ -112,20 +112,28 @@ def _advance(world: World, is_wanted: bool, *, is_frozen: bool) -> Suspension:
             return _enter(world, SuspensionPhase.WAKING)
         return old
     if old.phase == SuspensionPhase.SUSPENDED:
-        if is_wanted or is_frozen:
+        if is_wanted or is_cluster_paused:
             # The controller may learn of a process's end before it sees the release of the Lease.
             held = {lease.incarnation for lease in world.leases.values() if lease.held}
             return old._replace(
                 killed=tuple(incarnation for incarnation in old.killed if incarnation in held)
             )
         return _enter(world, SuspensionPhase.WAKING, brokers=_brokers_with_data(world))
-    if is_wanted and not is_frozen:
+    if is_wanted and not is_cluster_paused:
         return _flush(world)
     if old.phase == SuspensionPhase.FLUSHING and old.brokers:
         return _enter(world, SuspensionPhase.WAKING)
     if not old.phase:
         return old
-    woke_at_ms = old.woke_at_ms or (world.now_ms if world.live and old.stopped_at_ms else 0)
+    return _wake(world)
+
+
+def _wake(world: World) -> Suspension:
+    """Follow a wake until all brokers run or the wait has ended. A cancelled flush ends at once."""
+    old = world.suspension
+    woke_at_ms = old.woke_at_ms  # Zero until the first broker has woken.
+    if not woke_at_ms and world.live and old.stopped_at_ms:
+        woke_at_ms = world.now_ms
     is_over = bool(woke_at_ms) and (
         not _missing_brokers(world) or _has_passed(world, woke_at_ms, WAKE_TIMEOUT_MS)
     )
@@ -146,7 +154,7 @@ def _flush(world: World) -> Suspension:
     if old.phase != SuspensionPhase.FLUSHING:
         earlier = flush_of(world.state).id
         return _enter(world, SuspensionPhase.FLUSHING, earlier_flush=earlier, blocked_at_ms=0, pending=0)
-    slices = (part for sets in world.sets for part in sets.slices)
+    slices = (slice_ for sets in world.sets for slice_ in sets.slices)
     status = flush_status(world.cluster, world.state, world.leases, slices)
     if status is not None and status.is_complete and status.flush.id != old.earlier_flush:
         return _stop(world, "")
@@ -157,6 +165,7 @@ def _flush(world: World) -> Suspension:
         return _stop(world, reasons)
     if status is None or not status.problems:
         return old._replace(blocked_at_ms=0, pending=0)
+    # The flush reports problems. It gets more time for as long as each period lowers what is pending.
     if old.blocked_at_ms and not _has_passed(world, old.blocked_at_ms, FLUSH_BLOCKED_TIMEOUT_MS):
         return old
     if old.blocked_at_ms and status.pending >= old.pending:
@@ -165,11 +174,13 @@ def _flush(world: World) -> Suspension:
 
 
 def _stop(world: World, unflushed: str) -> Suspension:
+    """Enter Stopping. `unflushed` says why the bucket may lack records, and is empty if there is no such reason."""
     old, now_ms = world.suspension, world.now_ms
     stopped_at_ms, carried_ms = old.stopped_at_ms, old.carried_ms
     if old.woke_at_ms or not stopped_at_ms or world.live:
         awake_ms = now_ms - (old.woke_at_ms or now_ms)
-        stopped_at_ms, carried_ms = now_ms, max(0, old.retention_delay_ms(now_ms) - awake_ms)
+        stopped_at_ms = now_ms
+        carried_ms = max(0, old.retention_delay_ms(now_ms) - awake_ms)
     return Suspension(
         SuspensionPhase.STOPPING,
         now_ms,
@@ -185,13 +196,15 @@ def _enter(world: World, phase: SuspensionPhase, **changes: Any) -> Suspension:
 
 
 def _has_passed(world: World, start_ms: int, duration_ms: int) -> bool:
+    """Return whether a period is over. A `start_ms` of zero means that it has not begun."""
     return bool(start_ms) and world.now_ms >= start_ms + duration_ms
 
 
 def _brokers_with_data(world: World) -> int:
     """Return the highest id of a broker with a Lease or a replica, plus one. A restored cluster has no Leases yet."""
-    states = (state for sets in world.sets for part in sets.slices for state, _ in part.groups)
-    return 1 + max((0, *world.leases, *(broker_id for state in states for broker_id in state.replicas)))
+    states = (state for sets in world.sets for slice_ in sets.slices for state, _ in slice_.groups)
+    replica_ids = (broker_id for state in states for broker_id in state.replicas)
+    return 1 + max((0, *world.leases, *replica_ids))
 
 
 def _missing_brokers(world: World) -> frozenset[int]:
@@ -246,7 +259,8 @@ def _notices(world: World, new: Suspension) -> tuple[Notice, ...]:
         return notice(Reason.WAKING, "starting the brokers")
     if new.phase or world.suspension.phase != SuspensionPhase.WAKING:
         return ()
-    if missing := sorted(_missing_brokers(world)):
+    missing = sorted(_missing_brokers(world))
+    if missing:
         message = f"{name_brokers(missing)} did not wake within {WAKE_TIMEOUT_MS // 60_000} minutes of the first broker"
         return notice("WakeIncomplete", message, warning=True)
     return notice("Awake", "the brokers are running again")
@@ -307,7 +321,7 @@ def topic_problems(world: World, problems: Sequence[Problem]) -> list[Problem]:
     if world.suspension.is_stopped:
         message = f"Cluster {world.cluster_name} is suspended; its brokers apply this Topic when they wake"
         return _instead_of_expected(Problem(Reason.SUSPENDED, message), problems)
-    is_unready = any(_is_expected(one) and one.effect.is_unready for one in problems)
+    is_unready = any(_is_expected(problem) and problem.effect.is_unready for problem in problems)
     if is_unready and world.suspension.brokers and not world.settled:
         return _instead_of_expected(
             Problem(Reason.WAKING, f"Cluster {world.cluster_name} is waking"), problems

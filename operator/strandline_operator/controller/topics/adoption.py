@@ -36,7 +36,9 @@ def current_replicas(sets: TopicSets) -> int:
     """
     states = [state for slice_ in sets.slices for state, _ in slice_.groups]
     regular = [len(target_of(state)) for state in states if not state.overrides_factor]
-    return max(regular or [state.overrides_factor for state in states])
+    if regular:
+        return max(regular)
+    return max(state.overrides_factor for state in states)
 
 
 def adoption_patch(
@@ -49,7 +51,7 @@ def adoption_patch(
     if not topic.declares_replicas and not may_omit_replicas(sets.head.default_factor, config):
         added["replicas"] = replicas
     # One partition is the schema's default, and a topic can never shrink to it.
-    if topic.partitions == 1 < sets.partition_count:
+    if topic.partitions == 1 and sets.partition_count > 1:
         added["partitions"] = sets.partition_count
     operations: list[Operation] = [_add(("spec", field), value) for field, value in added.items()]
     if config:
@@ -107,7 +109,10 @@ def kept_retention_problems(topic: Topic, sets: TopicSets, defaults: Mapping[str
 
 
 def _add_entries(path: tuple[str, ...], entries: dict[str, str], *, exists: bool) -> list[Operation]:
-    return [_add((*path, key), value) for key, value in entries.items()] if exists else [_add(path, entries)]
+    """Return the operations that add entries to the map at `path`, or that create the map unless it `exists`."""
+    if not exists:
+        return [_add(path, entries)]
+    return [_add((*path, key), value) for key, value in entries.items()]
 
 
 def _add(path: tuple[str, ...], value: Any) -> Operation:

@@ -66,7 +66,9 @@ def target_of_topic(world: World, sets: TopicSets) -> DefaultFactor | None:
     if default is None:
         return None
     topic = world.owner(sets.topic_name)
-    return None if topic is not None and topic.declares_replicas else default
+    if topic is not None and topic.declares_replicas:
+        return None
+    return default
 
 
 def nominal_replicas(world: World, topic: Topic, sets: TopicSets | None) -> int:
@@ -86,8 +88,9 @@ def size_new_topic(world: World, topic: Topic, config: Mapping[str, str], assign
         return Sizing(topic.replicas)
     own_minimum = min_insync_replicas(topic.config)
     if assignment:
-        assigned = len(assignment[min(assignment)])
-        return Sizing(max(min(assigned, world.cluster.replicas), own_minimum))
+        first_partition = min(assignment)
+        factor = min(len(assignment[first_partition]), world.cluster.replicas)
+        return Sizing(max(factor, own_minimum))
     default = cluster_default(world).capped(max(world.cluster.replicas, own_minimum))
     return _size_for_target(world, default, min(_required_brokers(topic, config), default.replicas))
 
@@ -155,17 +158,19 @@ def grown_factor(world: World, sets: TopicSets, state: PartitionState) -> int | 
     if is_busy or state.overrides_factor or not world.settled or target_of_topic(world, sets) is None:
         return None
     possible = {*state.replicas, *(broker.broker_id for broker in world.usable)}
-    return min(stored.replicas, len(possible)) if len(possible) > len(state.replicas) else None
+    if len(possible) <= len(state.replicas):
+        return None
+    return min(stored.replicas, len(possible))
 
 
 def reachable_targets(world: World) -> dict[UUID, int]:
     """Return, by topic id, the targets for which enough brokers accept replicas."""
-    targets = ((sets.topic_id, target_of_topic(world, sets)) for sets in world.sets)
-    return {
-        topic_id: default.replicas
-        for topic_id, default in targets
-        if default is not None and default.replicas <= len(world.usable)
-    }
+    targets = {}
+    for sets in world.sets:
+        default = target_of_topic(world, sets)
+        if default is not None and default.replicas <= len(world.usable):
+            targets[sets.topic_id] = default.replicas
+    return targets
 
 
 def expected_replicas(world: World, sets: TopicSets) -> int:
@@ -178,10 +183,11 @@ def expected_replicas(world: World, sets: TopicSets) -> int:
         return 0
     if sets.topic_name in internal_topics.INTERNAL_TOPICS:
         target = internal_topics.configured_factor(cluster.config, sets.topic_name)
-    elif (default := target_of_topic(world, sets)) is not None:
-        target = default.replicas
     else:
-        return 0
+        default = target_of_topic(world, sets)
+        if default is None:
+            return 0
+        target = default.replicas
     drained = sum(broker_id < cluster.replicas for broker_id in cluster.drained)
     return min(target, cluster.replicas - drained)
 
@@ -209,7 +215,10 @@ def reduction_notices(
     world: World, sets: TopicSets, changed: Collection[PartitionState]
 ) -> tuple[Notice, ...]:
     """Return an Event if `changed` holds the first partition of a topic that gives up a replica for a leaving broker."""
-    if sets.deleting or (default := target_of_topic(world, sets)) is None:
+    if sets.deleting:
+        return ()
+    default = target_of_topic(world, sets)
+    if default is None:
         return ()
     before = min(len(target_of(state)) for slice_ in sets.slices for state, _ in slice_.groups)
     after = min(len(target_of(state)) for state in changed)

@@ -32,19 +32,23 @@ def _is_full(world: World, broker_id: int) -> bool:
 
 
 def _filler_of(world: World, broker_id: int) -> TopicSets | None:
+    """Return the topic with the most local bytes on a broker, if it is clearly the cause and cannot be offloaded."""
     local_bytes: dict[UUID, int] = {}
     for sets in world.sets:
         if sets.topic_name in INTERNAL_TOPICS or sets.topic_id in world.purged:
             continue
-        if (count := _local_bytes(world, sets, broker_id)) is None:
+        byte_count = _local_bytes(world, sets, broker_id)
+        if byte_count is None:
             return None  # The unknown topic may be the cause.
-        local_bytes[sets.topic_id] = count
+        local_bytes[sets.topic_id] = byte_count
     if not any(local_bytes.values()):
         return None
     topics = world.inventory.by_id
     largest = topics[max(local_bytes, key=local_bytes.__getitem__)]
     of_other_tenants = sum(
-        count for topic_id, count in local_bytes.items() if topics[topic_id].namespace != largest.namespace
+        byte_count
+        for topic_id, byte_count in local_bytes.items()
+        if topics[topic_id].namespace != largest.namespace
     )
     is_shared = of_other_tenants > _MAX_SHARE_OF_OTHER_TENANTS * sum(local_bytes.values())
     return None if is_shared or _can_be_offloaded(world, largest) else largest
@@ -53,14 +57,18 @@ def _filler_of(world: World, broker_id: int) -> TopicSets | None:
 def _local_bytes(world: World, sets: TopicSets, broker_id: int) -> int | None:
     """Return a topic's local bytes on one broker, or None if they are unknown."""
     replicas = sum(
-        alike for slice_ in sets.slices for state, alike in slice_.groups if broker_id in state.replicas
+        partition_count
+        for slice_ in sets.slices
+        for state, partition_count in slice_.groups
+        if broker_id in state.replicas
     )
     if not replicas:
         return 0
-    if (known := world.tiers.get(sets.topic_id)) is None:
+    report = world.tiers.get(sets.topic_id)
+    if report is None:
         return None
-    count = known.unprotected if _can_be_offloaded(world, sets) else known.size
-    return None if count is None else count * replicas // sets.partition_count
+    byte_count = report.unprotected if _can_be_offloaded(world, sets) else report.size
+    return None if byte_count is None else byte_count * replicas // sets.partition_count
 
 
 def _can_be_offloaded(world: World, sets: TopicSets) -> bool:

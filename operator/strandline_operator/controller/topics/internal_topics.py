@@ -14,6 +14,7 @@ records, so `lost_topics` reports the loss, and no empty topic is created.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from uuid import UUID
@@ -38,12 +39,14 @@ from strandline_operator.controller.world import TopicSets, World
 
 @dataclass(slots=True)
 class InternalOutcome:
-    """The writes, the problems, the partition counts by name, and the target replication factors by id."""
+    """The decision about all internal topics."""
 
     actions: list[Action] = field(default_factory=list)
     problems: list[Problem] = field(default_factory=list)
     partition_counts: dict[str, int] = field(default_factory=dict)
+    """What the Cluster's status records, by topic name."""
     factors: dict[UUID, int] = field(default_factory=dict)
+    """The replication factors to move to, by topic id."""
 
 
 def decide_internal(world: World, placer: Placer) -> InternalOutcome:
@@ -61,9 +64,8 @@ def decide_internal(world: World, placer: Placer) -> InternalOutcome:
         wanted = [internal_topics.consumer_offsets(config, brokers=cluster.replicas)]
         if TRANSACTION_STATE in recorded or (world.state is not None and world.state.uses_transactions):
             wanted.append(internal_topics.transaction_state(config, brokers=cluster.replicas))
-        is_known = (
-            SHARE_GROUP_STATE in recorded or world.live_sets(SHARE_GROUP_STATE) is not None
-        )  # or restored
+        # A restored topic exists before the status records it.
+        is_known = SHARE_GROUP_STATE in recorded or world.live_sets(SHARE_GROUP_STATE) is not None
         if is_known or (world.state is not None and world.state.uses_share_groups):
             wanted.append(internal_topics.share_group_state(config, brokers=cluster.replicas))
     except InvalidTopicConfig:
@@ -74,13 +76,15 @@ def decide_internal(world: World, placer: Placer) -> InternalOutcome:
 
 
 def _decide_one(world: World, wanted: InternalTopic, placer: Placer, outcome: InternalOutcome) -> None:
-    sets, recorded = world.live_sets(wanted.name), outcome.partition_counts.get(wanted.name, 0)
-    present = {slice_.slice_index: slice_ for slice_ in sets.slices} if sets is not None else {}
-    stored = sets.partition_count if sets is not None else 0
+    """Add the writes and problems of one internal topic to `outcome`."""
     if find_loss(world, wanted.name) is not None:
         return
-    if sets is not None and (0 in present or recorded):
-        outcome.partition_counts[wanted.name] = stored
+    sets = world.live_sets(wanted.name)
+    present = {slice_.slice_index: slice_ for slice_ in sets.slices} if sets is not None else {}
+    # Slice 0 is created last.
+    is_created = 0 in present or bool(outcome.partition_counts.get(wanted.name))
+    if sets is not None and is_created:
+        outcome.partition_counts[wanted.name] = sets.partition_count
         outcome.actions += _reconfigure(sets, wanted)
         outcome.factors |= _factors(world, sets, wanted)
     elif world.settled and len(world.usable) >= wanted.required_brokers:
@@ -97,7 +101,11 @@ def _factors(world: World, sets: TopicSets, wanted: InternalTopic) -> Mapping[UU
     if not world.settled or (factor < wanted.replication_factor and not world.gathered):
         return {}
     factors = [len(transitions.target_of(state)) for slice_ in sets.slices for state, _ in slice_.groups]
-    return {sets.topic_id: factor} if min(factors) < factor >= max(factors) else {}
+    some_partition_grows = min(factors) < factor
+    some_partition_shrinks = max(factors) > factor
+    if some_partition_grows and not some_partition_shrinks:
+        return {sets.topic_id: factor}
+    return {}
 
 
 def _open_brokers(world: World) -> int:
@@ -126,11 +134,12 @@ def _create(
     assert world.cluster is not None
     topic_id = derive_topic_id(world.cluster.uid, wanted.name)
     actions: list[Action] = []
-    for slice_index in reversed(range(-(-wanted.partitions // SLICE_SIZE))):
+    slice_count = math.ceil(wanted.partitions / SLICE_SIZE)
+    for slice_index in reversed(range(slice_count)):
         if slice_index in present:
             continue
         if slice_index == 0 and actions:
-            break
+            break  # Slice 0 waits for a later pass, in which the others are stored.
         size = min(SLICE_SIZE, wanted.partitions - slice_index * SLICE_SIZE)
         states = placer.place(size, _available_factor(world, wanted))
         actions.append(create_slice(world, wanted.name, topic_id, slice_index, wanted.config, states))

@@ -38,6 +38,7 @@ from strandline_cluster.model import (
 )
 from strandline_cluster.placement import ANNOTATION_REPLICA_ASSIGNMENT, parse_assignment
 from strandline_cluster.reasons import Effect, Reason
+from strandline_cluster.store import Operation
 from strandline_cluster.tenancy import Tenant, Usage
 from strandline_cluster.validation.quantity import format_time, parse_duration_ms
 from strandline_operator.controller.actions import Action, Delete, Notice, Patch, Priority, permit_during_hold
@@ -91,9 +92,13 @@ def decide_topic(world: World, topic: Topic, placer: Placer) -> Outcome:
     if topic.topic_name in internal_topics.INTERNAL_TOPICS:
         _reject_internal(topic, outcome)
         return outcome
-    if (problem := admission_problem(world, topic)) is not None:
+    rejection = admission_problem(world, topic)
+    if rejection is not None:
         # A rejected Topic manages no records, so its finalizer must not block the deletion of its namespace.
-        return Outcome([*release_only(topic)] or [*remove_superseded(topic)], [problem])
+        actions = list(release_only(topic))
+        if not actions:
+            actions = list(remove_superseded(topic))
+        return Outcome(actions, [rejection])
     owner = world.owner(topic.topic_name)
     if topic.deleting:
         return _decide_deletion(world, topic, is_owner=owner is topic)
@@ -103,36 +108,56 @@ def decide_topic(world: World, topic: Topic, placer: Placer) -> Outcome:
         message = f"there is no Cluster {topic.cluster} in this namespace; create it, or delete this Topic"
         outcome.problems.append(allow_late_cluster(Problem(Reason.CLUSTER_NOT_FOUND, message), topic))
         return outcome
-    if (lost := lost_topics.topic_problem(world, topic)) is not None:
-        return Outcome(problems=[lost])
+    loss = lost_topics.topic_problem(world, topic)
+    if loss is not None:
+        return Outcome(problems=[loss])
     sets = world.live_sets(topic.topic_name)
-    if sets is not None and (postponed := _postpone_adoption(world, topic, sets)) is not None:
-        return postponed
-    if (preparation := prepare(world, topic, sets)) is not None:
-        outcome.actions.append(preparation)
-        outcome.problems.append(_creating())
-        return outcome
-    if sets is not None and (replacement := [*delete_replaced(world, topic, sets)]):
-        return Outcome(replacement, [_creating()])
+    preliminary = _decide_preliminaries(world, topic, sets)
+    if preliminary is not None:
+        return preliminary
+    return _apply_spec(world, topic, sets, placer)
+
+
+def _decide_preliminaries(world: World, topic: Topic, served: TopicSets | None) -> Outcome | None:
+    """Return the step that must be stored before the Topic's spec is applied, or None if there is none."""
+    if served is not None:
+        postponed = _postpone_adoption(world, topic, served)
+        if postponed is not None:
+            return postponed
+    preparation = prepare(world, topic, served)
+    if preparation is not None:
+        return Outcome([preparation], [_creating()])
+    if served is not None:
+        deletions = list(delete_replaced(world, topic, served))
+        if deletions:
+            return Outcome(deletions, [_creating()])
+    return None
+
+
+def _apply_spec(world: World, topic: Topic, sets: TopicSets | None, placer: Placer) -> Outcome:
+    """Create, undelete or update the topic that a Topic manages. `sets` is None if the topic does not exist."""
+    outcome = Outcome()
     outcome.actions += ownership.remove_client_label(topic)
-    if sets is not None and not topic.declares_replicas:
+    if sets is None:
+        config = desired_config(world, topic, None, outcome.problems)
+        _create_or_undelete(world, topic, config, outcome, placer)
+        return outcome
+
+    if not topic.declares_replicas:
         topic = replace(topic, replicas=current_replicas(sets))
     config = desired_config(world, topic, sets, outcome.problems)
-    if sets is not None and config is not None:
+    if config is not None:
         outcome.retention = decide_retention(world, topic, sets, config, placer.volume_fillers)
         outcome.problems += outcome.retention.problems
         config = outcome.retention.config
-    if sets is None:
-        _create_or_undelete(world, topic, config, outcome, placer)
-    else:
-        _update(world, topic, sets, config, outcome, placer)
-        outcome.actions += mark_replacement(world, topic, sets)
-        outcome.problems += undelete_problems(world, topic, sets)
-        outcome.problems += kept_retention_problems(topic, sets, world.topic_defaults)
-        outcome.problems += default_replicas.minimum_problems(topic, sets)
-        outcome.actions += default_replicas.forget_target(topic, sets)
-        if not topic.declares_replicas:
-            outcome.factor = None
+    _update(world, topic, sets, config, outcome, placer)
+    outcome.actions += mark_replacement(world, topic, sets)
+    outcome.problems += undelete_problems(world, topic, sets)
+    outcome.problems += kept_retention_problems(topic, sets, world.topic_defaults)
+    outcome.problems += default_replicas.minimum_problems(topic, sets)
+    outcome.actions += default_replicas.forget_target(topic, sets)
+    if not topic.declares_replicas:
+        outcome.factor = None
     return outcome
 
 
@@ -143,7 +168,8 @@ def _postpone_adoption(world: World, topic: Topic, served: TopicSets) -> Outcome
     """
     if TOPIC_FINALIZER in topic.meta.finalizers:
         return None
-    if marks := [*mark_replacement(world, topic, served)]:
+    marks = list(mark_replacement(world, topic, served))
+    if marks:
         return Outcome(marks, [_creating()])
     if awaits_replacement(world, topic, served):
         return Outcome([*delete_replaced(world, topic, served)], undelete_problems(world, topic, served))
@@ -196,18 +222,24 @@ def prepare(world: World, topic: Topic, served: TopicSets | None) -> Patch | Non
     """
     is_new = TOPIC_FINALIZER not in topic.meta.finalizers
     patch = add_finalizer(topic) if is_new else Patch(TOPIC, topic.name, topic.uid, (), ())
-    existing = undelete_target(world, topic) if served is None else served if is_new else None
-    if existing is not None:
+    adopted = None
+    if served is None:
+        adopted = undelete_target(world, topic)
+    elif is_new:
+        adopted = served
+    operations: list[Operation] = []
+    if adopted is not None:
         tiering = cluster_settings.has_tiering(world)
-        if operations := adoption_patch(topic, existing, world.topic_defaults, tiering=tiering):
-            message = f"topic {topic.topic_name} keeps the settings that the Topic omits; they were added to its spec"
-            return replace(
-                patch,
-                tests=(("/metadata/resourceVersion", topic.resource_version),),
-                operations=(*patch.operations, *operations),
-                notices=(Notice(TOPIC, topic.name, "Adopted", message),),
-            )
-    return patch if is_new else None
+        operations = adoption_patch(topic, adopted, world.topic_defaults, tiering=tiering)
+    if not operations:
+        return patch if is_new else None
+    message = f"topic {topic.topic_name} keeps the settings that the Topic omits; they were added to its spec"
+    return replace(
+        patch,
+        tests=(("/metadata/resourceVersion", topic.resource_version),),
+        operations=(*patch.operations, *operations),
+        notices=(Notice(TOPIC, topic.name, "Adopted", message),),
+    )
 
 
 def _reject_internal(topic: Topic, outcome: Outcome) -> None:
@@ -238,37 +270,52 @@ def _update(
                 f"set spec.partitions to {sets.partition_count}",
             )
         )
-    complete = [slice_.slice_index for slice_ in sets.slices] == list(range(len(sets.slices)))
-    grow = wanted > sets.partition_count or not complete
-    if grow and not world.settled:
+    # Slices are missing while an earlier growth is unfinished.
+    has_all_slices = [slice_.slice_index for slice_ in sets.slices] == list(range(len(sets.slices)))
+    should_grow = wanted > sets.partition_count or not has_all_slices
+    if should_grow and not world.settled:
         outcome.problems.append(_waiting_for_brokers(world))
-        grow = False
-    has_target = default_replicas.target_of_topic(world, sets) is not None
-    if not has_target and _needs_brokers(sets, topic.replicas):
-        if not world.settled:
-            outcome.problems.append(_waiting_for_brokers(world))
-        elif _enough_brokers(world, topic.replicas, outcome.problems) and _has_room_for_replicas(
-            placer, sets, topic.replicas, outcome.problems
-        ):
-            outcome.factor = topic.replicas
-    elif not has_target:
-        outcome.factor = topic.replicas
-    factor = outcome.factor if outcome.factor is not None else replication_factor(sets.head)
-    where = _chosen_replicas(topic, outcome.problems) if grow else None
-    sizing = default_replicas.size_new_partitions(world, topic, sets, factor, where or {})
-    if grow:
+        should_grow = False
+    if default_replicas.target_of_topic(world, sets) is None:
+        outcome.factor = _reachable_factor(world, topic, sets, placer, outcome.problems)
+
+    if should_grow:
+        factor = outcome.factor if outcome.factor is not None else replication_factor(sets.head)
+        assignment = _chosen_replicas(topic, outcome.problems)
+        sizing = default_replicas.size_new_partitions(world, topic, sets, factor, assignment or {})
+        added = Usage(0, wanted - sets.partition_count)
         # Growth that has started is finished regardless of the cluster's limit.
-        more = Usage(0, wanted - sets.partition_count)
-        counted = sizing.counted_replicas if complete else None
-        grow = _has_room(placer, _tenant_of(world, topic), more, counted, outcome.problems)
-    if grow and _can_place(world, sizing, outcome.problems):
-        present = {slice_.slice_index: slice_ for slice_ in sets.slices}
-        chosen = config if config is not None else dict(sets.head.config)
-        if where is not None:
-            outcome.actions += place(world, topic, sets.topic_id, present, chosen, sizing, placer, where)
-            outcome.problems.append(_creating())
-    elif config is not None:
+        counted = sizing.counted_replicas if has_all_slices else None
+        is_reserved = _reserve_partitions(placer, _tenant_of(world, topic), added, counted, outcome.problems)
+        if is_reserved and _can_place(world, sizing, outcome.problems):
+            if assignment is not None:
+                present = {slice_.slice_index: slice_ for slice_ in sets.slices}
+                slice_config = config if config is not None else dict(sets.head.config)
+                outcome.actions += place(
+                    world, topic, sets.topic_id, present, slice_config, sizing, placer, assignment
+                )
+                outcome.problems.append(_creating())
+            return  # A change of the config waits for the next decision.
+    if config is not None:
         outcome.actions += _reconfigure(topic, sets, config)
+
+
+def _reachable_factor(
+    world: World, topic: Topic, sets: TopicSets, placer: Placer, problems: list[Problem]
+) -> int | None:
+    """Return `spec.replicas`, and reserve capacity for it.
+
+    If the change must wait, add the reason to `problems` and return None.
+    """
+    if not _needs_brokers(sets, topic.replicas):
+        return topic.replicas
+    if not world.settled:
+        problems.append(_waiting_for_brokers(world))
+        return None
+    if not _enough_brokers(world, topic.replicas, problems):
+        return None
+    is_reserved = _reserve_replicas(placer, sets, topic.replicas, problems)
+    return topic.replicas if is_reserved else None
 
 
 def _needs_brokers(sets: TopicSets, factor: int) -> bool:
@@ -305,58 +352,74 @@ def _creation_problem(world: World, topic: Topic, topic_id: UUID) -> Problem | N
 
 def _reconfigure(topic: Topic, sets: TopicSets, config: dict[str, str]) -> Iterator[Action]:
     for slice_ in sets.slices:
-        if slice_.config != config:
-            losses = "; ".join(config_losses(slice_.config, config)) if slice_ is sets.head else ""
-            notice = Notice(
-                TOPIC, topic.name, "ProtectionReduced", f"topic {sets.topic_name}: {losses}", warning=True
-            )
-            yield patch_slice(
-                slice_, transitions.change_config(slice_, config), notices=(notice,) if losses else ()
-            )
+        if slice_.config == config:
+            continue
+        # Only the first slice reports losses, so that the topic gets one Event.
+        losses = "; ".join(config_losses(slice_.config, config)) if slice_ is sets.head else ""
+        notices: tuple[Notice, ...] = ()
+        if losses:
+            message = f"topic {sets.topic_name}: {losses}"
+            notices = (Notice(TOPIC, topic.name, "ProtectionReduced", message, warning=True),)
+        yield patch_slice(slice_, transitions.change_config(slice_, config), notices=notices)
 
 
 def _create_or_undelete(
     world: World, topic: Topic, config: dict[str, str] | None, outcome: Outcome, placer: Placer
 ) -> None:
-    waiting = undelete_target(world, topic)
-    if waiting is not None:
-        more = Usage(1, waiting.partition_count)
-        if not _has_room(placer, _tenant_of(world, topic), more, None, outcome.problems, is_undelete=True):
-            return
-        notice = Notice(
-            TOPIC, topic.name, "Undeleted", f"topic {topic.topic_name} is back with its id and records"
-        )
-        for slice_ in waiting.slices:
-            if not slice_.deleting:
-                continue
-            notices = (notice,) if slice_ is waiting.head else ()
-            outcome.actions.append(patch_slice(slice_, transitions.unmark_deleting(slice_), notices=notices))
-        outcome.problems.append(_creating())
+    """Undelete the topic that a Topic requests, or else create a new one. `config` is None if it is invalid."""
+    deleted = undelete_target(world, topic)
+    if deleted is not None:
+        _undelete(world, topic, deleted, outcome, placer)
         return
     rejection = undelete_problems(world, topic, None)
     if rejection:
         # A new topic would take the name of the requested one.
         outcome.problems += rejection
         return
-    if config is None:
+    if config is not None:
+        _create(world, topic, config, outcome, placer)
+
+
+def _undelete(world: World, topic: Topic, deleted: TopicSets, outcome: Outcome, placer: Placer) -> None:
+    added = Usage(1, deleted.partition_count)
+    is_reserved = _reserve_partitions(
+        placer, _tenant_of(world, topic), added, None, outcome.problems, is_undelete=True
+    )
+    if not is_reserved:
         return
+    notice = Notice(
+        TOPIC, topic.name, "Undeleted", f"topic {topic.topic_name} is back with its id and records"
+    )
+    for slice_ in deleted.slices:
+        if not slice_.deleting:
+            continue
+        notices = (notice,) if slice_ is deleted.head else ()
+        outcome.actions.append(patch_slice(slice_, transitions.unmark_deleting(slice_), notices=notices))
+    outcome.problems.append(_creating())
+
+
+def _create(world: World, topic: Topic, config: dict[str, str], outcome: Outcome, placer: Placer) -> None:
     if not world.settled:
         outcome.problems.append(_waiting_for_brokers(world))
         return
-    where = _chosen_replicas(topic, outcome.problems)
-    sizing = default_replicas.size_new_topic(world, topic, config, where or {})
+    assignment = _chosen_replicas(topic, outcome.problems)
+    sizing = default_replicas.size_new_topic(world, topic, config, assignment or {})
     if not _can_place(world, sizing, outcome.problems):
         return
     topic_id = derive_topic_id(topic.uid, topic.topic_name)
-    if (problem := _creation_problem(world, topic, topic_id)) is not None:
+    problem = _creation_problem(world, topic, topic_id)
+    if problem is not None:
         outcome.problems.append(problem)
         return
-    more = Usage(1, topic.partitions)
-    if where is None or not _has_room(
-        placer, _tenant_of(world, topic), more, sizing.counted_replicas, outcome.problems
-    ):
+    if assignment is None:
+        return  # The assignment is invalid, which `_chosen_replicas` has reported.
+    added = Usage(1, topic.partitions)
+    is_reserved = _reserve_partitions(
+        placer, _tenant_of(world, topic), added, sizing.counted_replicas, outcome.problems
+    )
+    if not is_reserved:
         return
-    outcome.actions += place(world, topic, topic_id, {}, config, sizing, placer, where)
+    outcome.actions += place(world, topic, topic_id, {}, config, sizing, placer, assignment)
     outcome.problems.append(_creating())
 
 
@@ -365,10 +428,14 @@ def desired_config(
 ) -> dict[str, str] | None:
     """Return the config that a Topic's slices should have. If it cannot apply, add to `problems` and return None."""
     config = _effective_config(world, topic, sets, problems)
-    if config is not None and sets is not None and (held := retention_problem(world, topic, sets, config)):
-        problems.append(held)
+    if config is None:
         return None
-    return _with_mirror_settings(world, config, sets, problems) if config is not None else None
+    if sets is not None:
+        problem = retention_problem(world, topic, sets, config)
+        if problem is not None:
+            problems.append(problem)
+            return None
+    return _with_mirror_settings(world, config, sets, problems)
 
 
 def _effective_config(
@@ -395,20 +462,25 @@ def _effective_config(
         return None
     # A cluster-wide default above the factor is allowed, because the effective value never exceeds the replica count.
     needed = int(own.get("min.insync.replicas", "1"))
-    if needed > (replicas := default_replicas.nominal_replicas(world, topic, sets)):
+    replicas = default_replicas.nominal_replicas(world, topic, sets)
+    if needed > replicas:
         advice = f"spec.replicas {replicas}; lower it to that"
         if not topic.declares_replicas:
             advice = f"the replication factor {replicas}; lower it to that, or set spec.replicas"
         message = f"spec.config: min.insync.replicas is {needed}, and {advice}"
         problems.append(Problem(Reason.INVALID_CONFIG, message))
         return None
-    if (tenant := _tenant_of(world, topic)) is None:
-        return {**defaults, **own}
+    config = {**defaults, **own}
+    tenant = _tenant_of(world, topic)
+    if tenant is None:
+        return config
     rejection = tenancy.retention_rejection(tenant, own, allow_unlimited=topic.is_generated)
-    if rejection := rejection or tenancy.policy_rejection(tenant, {**defaults, **own}):
+    if not rejection:
+        rejection = tenancy.policy_rejection(tenant, config)
+    if rejection:
         problems.append(Problem(Reason.TENANT_LIMIT_EXCEEDED, f"spec.config: {rejection}"))
         return None
-    return tenancy.cap_retention(tenant, {**defaults, **own})
+    return tenancy.cap_retention(tenant, config)
 
 
 def _with_mirror_settings(
@@ -419,11 +491,13 @@ def _with_mirror_settings(
     If the config contradicts them, add the reason to `problems` and return None.
     """
     stored: dict[str, str] = {}
-    for slice_ in sets.slices if sets is not None else ():
-        stored |= mirror_settings(slice_.config)
-    if sets is None and not world.settled:
-        return config  # nothing is created before the brokers have announced their format versions
-    if rejection := mirror_rejection(config, stored if sets is not None else None, world.format_version):
+    if sets is not None:
+        for slice_ in sets.slices:
+            stored |= mirror_settings(slice_.config)
+    elif not world.settled:
+        return config  # Nothing is created before the brokers have announced their format versions.
+    rejection = mirror_rejection(config, stored if sets is not None else None, world.format_version)
+    if rejection:
         problems.append(Problem(Reason.INVALID_CONFIG, f"spec.config: {rejection}"))
         return None
     others = {name: text for name, text in config.items() if name not in MIRROR_SETTINGS}
@@ -448,6 +522,7 @@ def _can_place(world: World, sizing: default_replicas.Sizing, problems: list[Pro
 
 
 def _enough_brokers(world: World, factor: int, problems: list[Problem]) -> bool:
+    """Return whether `factor` brokers accept replicas. If not, add the reason to `problems`."""
     usable = world.usable
     if len(usable) >= factor:
         return True
@@ -464,28 +539,35 @@ def _enough_brokers(world: World, factor: int, problems: list[Problem]) -> bool:
     return False
 
 
-def _has_room(
+def _reserve_partitions(
     placer: Placer,
     tenant: Tenant | None,
-    more: Usage,
+    added: Usage,
     factor: int | None,
     problems: list[Problem],
     *,
     is_undelete: bool = False,
 ) -> bool:
-    """Reserve capacity within the tenant's limits and, if `factor` is given, within the cluster's."""
-    if tenant is not None and (rejection := placer.tenant_rejection(tenant, more, is_undelete=is_undelete)):
-        problems.append(Problem(Reason.TENANT_LIMIT_EXCEEDED, rejection))
-        return False
-    if factor is not None and (rejection := placer.room.take(more.partitions, factor)):
-        problems.append(Problem(Reason.TOO_MANY_PARTITIONS, rejection))
-        return False
+    """Reserve capacity within the tenant's limits and, if `factor` is given, within the cluster's.
+
+    Return whether the capacity is available. If not, add the reason to `problems`.
+    """
     if tenant is not None:
-        placer.count_for(tenant, more)
+        rejection = placer.tenant_rejection(tenant, added, is_undelete=is_undelete)
+        if rejection:
+            problems.append(Problem(Reason.TENANT_LIMIT_EXCEEDED, rejection))
+            return False
+    if factor is not None:
+        shortage = placer.room.take(added.partitions, factor)
+        if shortage:
+            problems.append(Problem(Reason.TOO_MANY_PARTITIONS, shortage))
+            return False
+    if tenant is not None:
+        placer.count_for(tenant, added)
     return True
 
 
-def _has_room_for_replicas(placer: Placer, sets: TopicSets, factor: int, problems: list[Problem]) -> bool:
+def _reserve_replicas(placer: Placer, sets: TopicSets, factor: int, problems: list[Problem]) -> bool:
     """Reserve capacity for the replicas that the existing partitions lack. Return whether it is available."""
     missing = sum(
         len(slice_.partitions) * max(0, factor - replication_factor(slice_)) for slice_ in sets.slices
@@ -530,12 +612,24 @@ def _decide_deletion(world: World, topic: Topic, *, is_owner: bool) -> Outcome:
             "again, or re-apply it with deletionPolicy Delete and delete it to purge it"
         )
         outcome.actions.append(_release(topic, Notice(TOPIC, topic.name, "Retained", message)))
-    elif (heir := ownership.heir_of(world, topic)) is not None:
+    else:
+        return _decide_delete_policy(world, topic, sets)
+    return outcome
+
+
+def _decide_delete_policy(world: World, topic: Topic, sets: TopicSets) -> Outcome:
+    """Hide the topic of a deleted Topic with deletionPolicy Delete, unless an heir declares it (see `ownership`)."""
+    outcome = Outcome(problems=[Problem(Reason.DELETING, "being deleted")])
+    heir = ownership.heir_of(world, topic)
+    if heir is not None:
         message = f"topic {topic.topic_name} stays despite deletionPolicy Delete, because the Topic {heir.name} declares it"
         outcome.actions.append(_release(topic, Notice(TOPIC, topic.name, "HandedOver", message)))
-    elif topic.is_foreign and topic.foreign_namespace not in world.listed_tenants:
-        pass  # The heir may be among the Topics that are not listed yet.
-    elif (deadline_ms := ownership.heir_deadline_ms(topic)) is None:
+        return outcome
+    if topic.is_foreign and topic.foreign_namespace not in world.listed_tenants:
+        return outcome  # The heir may be among the Topics that are not listed yet.
+
+    deadline_ms = ownership.heir_deadline_ms(topic)
+    if deadline_ms is None:
         # An heir precedes the deletion here, and a watch delivers the changes of one namespace in order.
         outcome.actions += _mark_deleted(world, topic, sets)
     elif world.now_ms < deadline_ms:
@@ -610,14 +704,7 @@ def decide_purges(world: World, examined: Iterable[TopicSets], placer: Placer) -
     actions: list[Action] = []
     for sets in examined:
         if sets.topic_id in world.purged:
-            for slice_ in sets.slices:
-                message = f"topic {sets.topic_name} ({sets.topic_id}) is purged"
-                notices = (
-                    (Notice(PARTITION_SET, slice_.name, "Purged", message),) if slice_ is sets.head else ()
-                )
-                deletion = Delete(PARTITION_SET, slice_.name, slice_.uid, notices=notices)
-                # The purge is already recorded, so a hold can no longer save the records.
-                actions.append(permit_during_hold(deletion))
+            actions += _delete_purged(sets)
     if world.recovery.is_held:
         return actions, False
     due = sorted(
@@ -628,7 +715,9 @@ def decide_purges(world: World, examined: Iterable[TopicSets], placer: Placer) -
         and not world.may_be_undeleted(sets)
         and not _is_being_undeleted(world, sets)
     )
-    early = _longest_deleted(world) if world.full_brokers and not due and world.state is not None else None
+    early = None
+    if world.full_brokers and not due and world.state is not None:
+        early = _longest_deleted(world)
     reasons: tuple[Notice, ...] = ()
     if early is not None:
         due = [(early.topic_name, early.topic_id)]
@@ -637,7 +726,8 @@ def decide_purges(world: World, examined: Iterable[TopicSets], placer: Placer) -
             f"{format_time(early.deleted_at_ms)}, is purged now instead of after {format_time(early.purge_at_ms)}"
         )
         reasons = (Notice(CLUSTER, world.cluster_name, "ErasedToMakeRoom", message, warning=True),)
-    if displaced := _displaced(world, placer, {topic_id for _, topic_id in due}):
+    displaced = _displaced(world, placer, {topic_id for _, topic_id in due})
+    if displaced:
         due += [(sets.topic_name, sets.topic_id) for sets in displaced]
         names = first_names([sets.topic_name for sets in displaced])
         message = f"deleted topics exceed the limit on hidden partitions; these are purged early: {names}"
@@ -647,27 +737,40 @@ def decide_purges(world: World, examined: Iterable[TopicSets], placer: Placer) -
     return actions, early is not None
 
 
+def _delete_purged(sets: TopicSets) -> Iterator[Action]:
+    """Delete the slices of a topic whose purge the ClusterState has recorded."""
+    message = f"topic {sets.topic_name} ({sets.topic_id}) is purged"
+    for slice_ in sets.slices:
+        notices = (Notice(PARTITION_SET, slice_.name, "Purged", message),) if slice_ is sets.head else ()
+        deletion = Delete(PARTITION_SET, slice_.name, slice_.uid, notices=notices)
+        # The purge is already recorded, so a hold can no longer save the records.
+        yield permit_during_hold(deletion)
+
+
 def _displaced(world: World, placer: Placer, due: set[UUID]) -> list[TopicSets]:
     """Return the deleted topics that must make room for this pass's new partitions (design section 6.3)."""
     if not placer.new_partitions:
         return []
     deleted = world.inventory.deleted
     hidden = [deleted[topic_id] for topic_id in deleted.keys() - due - world.purged]
-    held: Counter[str] = Counter()
+    hidden_by_namespace: Counter[str] = Counter()
     for sets in hidden:
-        held[sets.namespace] += sets.partition_count
-    partitions, replicas = held.total(), sum(sets.replica_count for sets in hidden)
+        hidden_by_namespace[sets.namespace] += sets.partition_count
+    partitions, replicas = hidden_by_namespace.total(), sum(sets.replica_count for sets in hidden)
     if placer.room.fits_hidden(partitions, replicas):
         return []
     # Two partitions are purged for each new one, so an excess shrinks gradually instead of all at once.
     floor = partitions - 2 * placer.new_partitions
     displaced = []
-    for sets in sorted(hidden, key=lambda one: (-held[one.namespace], one.deleted_at_ms, one.topic_id)):
+    # The namespace with the most hidden partitions loses its topics first, beginning with the earliest deleted.
+    hidden.sort(key=lambda sets: (-hidden_by_namespace[sets.namespace], sets.deleted_at_ms, sets.topic_id))
+    for sets in hidden:
         if partitions <= floor or placer.room.fits_hidden(partitions, replicas):
             break
         if not world.may_be_undeleted(sets) and not _is_being_undeleted(world, sets):
             displaced.append(sets)
-            partitions, replicas = partitions - sets.partition_count, replicas - sets.replica_count
+            partitions -= sets.partition_count
+            replicas -= sets.replica_count
     return displaced
 
 
@@ -676,7 +779,8 @@ def _is_being_undeleted(world: World, sets: TopicSets) -> bool:
     topic = world.owner(sets.topic_name)
     if topic is None or topic.deleting or is_paused(topic.meta) or world.cluster is None:
         return False
-    if (tenant := _tenant_of(world, topic)) is not None:
+    tenant = _tenant_of(world, topic)
+    if tenant is not None:
         # A tenant must not keep a deleted topic forever with a request that cannot be fulfilled.
         used = world.inventory.usage.get(tenant.namespace, Usage())
         if admission_problem(world, topic) or tenancy.size_rejection(

@@ -54,7 +54,8 @@ def remove_client_label(topic: Topic) -> Iterator[Action]:
     if topic.manifest is None or not topic.has_outdated_label:
         return
     annotations = topic.meta.annotations | {ANNOTATION_LABEL_REMOVED: "true"}
-    if undeclared := topic.config.keys() - topic.manifest.config_keys:
+    undeclared = topic.config.keys() - topic.manifest.config_keys
+    if undeclared:
         annotations[ANNOTATION_ADOPTED_CONFIG] = ",".join(sorted(undeclared))
     message = (
         f"a manifest now declares the topic {topic.topic_name}, so the label {LABEL_CREATED_BY} is removed; with "

@@ -77,33 +77,35 @@ def decide_retention(
         return RetentionDecision(config)  # This is the usual case.
     current, wanted = retention_of(sets.head.config), retention_of(config)
     approved = _approved_names(world, topic, wanted)
-    unchanged = RetentionDecision(
+    undelayed = RetentionDecision(
         config, uses_approval=any(current[name] != wanted[name] for name in approved)
     )
     delayed = _delayed_settings(current, wanted, approved)
     if not delayed:
-        return replace(unchanged, notices=_cancellation(topic, stored, wanted))
+        return replace(undelayed, notices=_cancellation(topic, stored, wanted))
 
     former_config = config | {setting.name: current[setting.name] for setting in delayed}
     period_ms = retention_period.effective_period_ms(world)
     if world.recovery.is_held and period_ms:
-        return replace(unchanged, config=former_config, notices=_interruption(topic, stored))
+        return replace(undelayed, config=former_config, notices=_interruption(topic, stored))
 
-    if stored is not None and delayed <= stored.settings:
-        record, is_new = PendingChange(delayed, stored.until_ms), False
+    if stored is not None and delayed.issubset(stored.settings):
+        is_new = False
+        record = PendingChange(delayed, stored.until_ms)
     else:
+        is_new = True
         # A deadline that was announced stays valid even if the period has become shorter since.
         until_ms = max(world.now_ms + period_ms, stored.until_ms if stored is not None else 0)
-        record, is_new = PendingChange(delayed, until_ms), True
+        record = PendingChange(delayed, until_ms)
     if record.until_ms <= world.now_ms:
-        return replace(unchanged, record=None if is_new else record)
+        return replace(undelayed, record=None if is_new else record)
 
     delay = Delay(_describe(current, delayed), record.until_ms)
     if sets.topic_id in volume_fillers:
-        return replace(unchanged, record=stored, notices=(_early_release(topic, delay),))
+        return replace(undelayed, record=stored, notices=(_early_release(topic, delay),))
     problem = _pending_problem(delay, record)
     notices = (_notice(topic, problem.reason, problem.message, warning=True),) if is_new else ()
-    return RetentionDecision(former_config, record, delay, (problem,), notices, unchanged.uses_approval)
+    return RetentionDecision(former_config, record, delay, (problem,), notices, undelayed.uses_approval)
 
 
 def _approved_names(world: World, topic: Topic, wanted: Mapping[str, str]) -> set[str]:
@@ -223,7 +225,8 @@ def _with_record(
     head: PartitionSet, record: PendingChange | None, notices: tuple[Notice, ...], actions: Sequence[Action]
 ) -> list[Action]:
     """Add the record to the patch of the first slice, so that its config and its record never disagree."""
-    old, new = head.pending_retention, record.to_annotation() if record is not None else ""
+    old = head.pending_retention
+    new = record.to_annotation() if record is not None else ""
     if not (old or new or notices):
         return list(actions)
     tests, operations = patch_annotation(

@@ -52,7 +52,9 @@ class PeriodOutcome:
 def effective_period_ms(world: World) -> int:
     """Return how long a change that is first seen now must wait."""
     period_ms = grace_period_ms(world)
-    return 0 if period_ms and older_brokers(world) else period_ms
+    if period_ms and older_brokers(world):
+        return 0
+    return period_ms
 
 
 def older_brokers(world: World) -> list[int]:
@@ -86,7 +88,8 @@ def decide_period(world: World, delayed_topics: Collection[str], *, uses_approva
         outcome.actions.append(change)
     elif not uses_approval and _has_seen_all_topics(world):
         outcome.actions += _remove_approvals(cluster, state)
-    if cluster.retention_grace_period_ms and (older := older_brokers(world)):
+    older = older_brokers(world) if cluster.retention_grace_period_ms else []
+    if older:
         message = (
             f"{name_brokers(older)}: an older version does not support spec.{PERIOD_FIELD}, so a shorter retention "
             "applies at once; set spec.image to a newer one"
@@ -104,6 +107,7 @@ def _next_record(world: World, cluster: Cluster, stored: RecordedPeriod) -> Reco
     if declared_ms >= stored.period_ms or Setting(PERIOD_FIELD, str(declared_ms)) in approvals:
         return RecordedPeriod(declared_ms)
     if stored.until_ms is None or stored.next_ms != declared_ms:
+        # This shorter period is new, so it waits for one recorded period from now.
         return RecordedPeriod(stored.period_ms, declared_ms, world.now_ms + stored.period_ms)
     return RecordedPeriod(declared_ms) if stored.until_ms <= world.now_ms else stored
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import cached_property
 from typing import Any
@@ -60,14 +61,14 @@ class Placer:
         """The ids of the topics that fill a full volume and cannot be offloaded."""
         return find_volume_fillers(self._world)
 
-    def tenant_rejection(self, tenant: Tenant, more: Usage, *, is_undelete: bool) -> str:
+    def tenant_rejection(self, tenant: Tenant, added: Usage, *, is_undelete: bool) -> str:
         """Return why a tenant may not have more topics or partitions, or an empty string."""
         hidden = Usage() if is_undelete else self._world.inventory.hidden_usage.get(tenant.namespace, Usage())
-        return tenancy.size_rejection(tenant, self._usage_of(tenant), more, hidden)
+        return tenancy.size_rejection(tenant, self._usage_of(tenant), added, hidden)
 
-    def count_for(self, tenant: Tenant, more: Usage) -> None:
+    def count_for(self, tenant: Tenant, added: Usage) -> None:
         """Count topics and partitions that a tenant gets in this pass."""
-        self.tenant_usage[tenant.namespace] = self._usage_of(tenant).plus(*more)
+        self.tenant_usage[tenant.namespace] = self._usage_of(tenant).plus(*added)
 
     def _usage_of(self, tenant: Tenant) -> Usage:
         stored = self._world.inventory.usage.get(tenant.namespace, Usage())
@@ -91,13 +92,17 @@ class Placer:
         live = self._world.live_by_id
         cluster = self._world.cluster
         known = live.keys() | set(range(cluster.replicas if cluster is not None else 0))
+
+        def is_usable(replicas: tuple[int, ...]) -> bool:
+            if len(replicas) != factor or not known.issuperset(replicas):
+                return False
+            has_live_broker = not live.keys().isdisjoint(replicas)
+            return has_live_broker and self._world.closed.isdisjoint(replicas)
+
         fixed = {
             number: placement.new_partition(chosen[number], dict(live))
             for number in numbers
-            if len(chosen.get(number, ())) == factor
-            and known.issuperset(chosen[number])
-            and not live.keys().isdisjoint(chosen[number])
-            and self._world.closed.isdisjoint(chosen[number])
+            if is_usable(chosen.get(number, ()))
         }
         for state in fixed.values():
             self.load.count(state.replicas)
@@ -149,16 +154,18 @@ def place(
     recorded = world.recorded_owner(topic.topic_name)
     owner = tenancy.next_owner(world.tenancy, topic.topic_name, recorded, topic, world.listed_tenants)
     actions: list[Action] = []
-    for slice_index in reversed(range(-(-wanted // SLICE_SIZE))):
-        size = min(SLICE_SIZE, wanted - slice_index * SLICE_SIZE)
+    slice_count = math.ceil(wanted / SLICE_SIZE)
+    for slice_index in reversed(range(slice_count)):
+        first_number = slice_index * SLICE_SIZE
+        size = min(SLICE_SIZE, wanted - first_number)
         existing = present.get(slice_index)
         if existing is not None and len(existing.partitions) >= size:
             continue
         if slice_index == 0 and existing is None and actions:
-            break
-        first = slice_index * SLICE_SIZE + (len(existing.partitions) if existing is not None else 0)
-        numbers = range(first, slice_index * SLICE_SIZE + size)
-        near = {b for state in existing.partitions for b in state.replicas} if existing is not None else ()
+            break  # Slice 0 waits for a later pass, in which the others are stored.
+        placed = existing.partitions if existing is not None else ()
+        numbers = range(first_number + len(placed), first_number + size)
+        near = {broker_id for state in placed for broker_id in state.replicas}
         states = placer.place_chosen(numbers, sizing.factor, chosen, near)
         if existing is None:
             actions.append(

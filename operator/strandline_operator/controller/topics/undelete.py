@@ -89,13 +89,19 @@ def _has_created(topic: Topic, sets: TopicSets) -> bool:
 
 
 def _is_marked(topic: Topic, sets: TopicSets) -> bool:
+    """Return whether the Topic records `sets` as the new topic that its undelete is to replace."""
     return topic.meta.annotations.get(ANNOTATION_REPLACES) == str(sets.topic_id)
 
 
 def topics_to_replace(world: World) -> Iterator[TopicSets]:
     """Yield the topics that an undelete would replace if they have never had a record."""
-    for name in sorted({sets.topic_name for sets in world.inventory.deleted.values()}):
-        if (served := world.live_sets(name)) is None or (topic := world.owner(name)) is None:
+    deleted_names = {sets.topic_name for sets in world.inventory.deleted.values()}
+    for name in sorted(deleted_names):
+        served = world.live_sets(name)
+        if served is None:
+            continue
+        topic = world.owner(name)
+        if topic is None:
             continue
         if not topic.deleting and not is_paused(topic.meta) and _blocks_undelete(world, topic, served):
             yield served
@@ -201,9 +207,14 @@ def _predecessor_problems(world: World, topic: Topic, served: TopicSets) -> list
 def _undelete_request(topic: Topic) -> str | None:
     """Return the normalized undelete annotation, or None if it requests nothing."""
     text = topic.meta.annotations.get(ANNOTATION_UNDELETE)
-    request = text.strip() if text is not None else "no"
-    folded = request.lower()
-    return None if folded in _NO else folded if folded in _YES else request
+    if text is None:
+        return None
+    request = text.strip()
+    if request.lower() in _NO:
+        return None
+    if request.lower() in _YES:
+        return request.lower()
+    return request  # A topic id in base64 is case-sensitive.
 
 
 def parse_topic_id(text: str) -> UUID | None:
