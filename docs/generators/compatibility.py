@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from docs.generators.markdown import ROOT, page, table
 
-from strandline_broker.api.dispatch import REQUIRED_PERMISSIONS
+from strandline_broker.api.served_apis import SERVED_APIS
 from strandline_broker.wire.apis import KAFKA_RANGES, ApiKey
 
 HANDLERS: Final = ROOT / "broker" / "strandline_broker" / "api" / "handlers"
@@ -78,6 +78,12 @@ def _paragraph(docstring: str, start: str) -> str:
     return ""
 
 
+def _permissions(key: ApiKey) -> str:
+    if key not in SERVED_APIS:
+        return ""
+    return ", and ".join(" or ".join(map(str, alternatives)) for alternatives in SERVED_APIS[key].permissions)
+
+
 def compatibility_page(handlers: Iterable[Handler]) -> str:
     """Return the table of Kafka's APIs with the supported versions and the required permissions."""
     served = {handler.key: _versions(handler.min_version, handler.max_version) for handler in handlers}
@@ -87,7 +93,7 @@ def compatibility_page(handlers: Iterable[Handler]) -> str:
             api.key.display_name,
             served.get(api.key, "-"),
             _versions(api.min_version, api.max_version),
-            ", and ".join(" or ".join(map(str, group)) for group in REQUIRED_PERMISSIONS.get(api.key, ())),
+            _permissions(api.key),
         )
         for api in KAFKA_RANGES
     ]

@@ -11,7 +11,7 @@ from tests.harness.raw_client import batch, fetch, produce
 
 from strandline_broker import audit
 from strandline_broker.api.audited_changes import COMMIT_SERIES_GAP_S, DESCRIBERS
-from strandline_broker.api.dispatch import IMPLEMENTED
+from strandline_broker.api.served_apis import SERVED_APIS
 from strandline_broker.config.broker import STANDARD_AUTHORIZER
 from strandline_broker.wire.apis import BY_KEY, ApiKey
 
@@ -228,8 +228,8 @@ def newest_by_name(key):
 
 
 def test_every_api_is_audited_or_known_to_be_routine():
-    reads = {key for key in IMPLEMENTED if {"DESCRIBE", "LIST"} & set(key.name.split("_"))}
-    assert set(IMPLEMENTED) - reads - {ApiKey[name] for name in ROUTINE.split()} == DESCRIBERS.keys()
+    reads = {key for key in SERVED_APIS if {"DESCRIBE", "LIST"} & set(key.name.split("_"))}
+    assert set(SERVED_APIS) - reads - {ApiKey[name] for name in ROUTINE.split()} == DESCRIBERS.keys()
     assert {ApiKey[step[0]] for step in STEPS} == DESCRIBERS.keys()
 
 

@@ -35,7 +35,7 @@ from strandline_broker.api.authorization import (
     WRITE_TRANSACTIONAL_ID,
     AccessRequirement,
 )
-from strandline_broker.api.dispatch import IMPLEMENTED, REQUIRED_PERMISSIONS
+from strandline_broker.api.served_apis import SERVED_APIS
 from strandline_broker.config.broker import STANDARD_AUTHORIZER
 from strandline_broker.errors import ErrorCode
 from strandline_broker.server.broker import Broker
@@ -81,7 +81,7 @@ class Case(NamedTuple):
     @property
     def rights(self) -> tuple[AccessRequirement, ...]:
         """The rights, those of the table where the case names none."""
-        return self.needs or tuple(group[0] for group in REQUIRED_PERMISSIONS[self.key])
+        return self.needs or tuple(group[0] for group in SERVED_APIS[self.key].permissions)
 
 
 def configs(key: ApiKey, kind: int, name: str) -> Body:
@@ -499,12 +499,12 @@ async def ask(client: Client, case: Case, topic: str) -> Any:
 
 def test_every_api_has_a_case() -> None:
     asked = {case.key for case in CASES}
-    assert asked == {key for key in IMPLEMENTED if REQUIRED_PERMISSIONS[key]}
+    assert asked == {key for key in SERVED_APIS if SERVED_APIS[key].permissions}
     for case in CASES:
-        for group in REQUIRED_PERMISSIONS[case.key]:
+        for group in SERVED_APIS[case.key].permissions:
             assert set(group) & set(case.rights), f"{case.key.name} has no case for {group}"
     for key in asked:
-        alternatives = {right for group in REQUIRED_PERMISSIONS[key] for right in group}
+        alternatives = {right for group in SERVED_APIS[key].permissions for right in group}
         assert alternatives == {right for case in CASES if case.key is key for right in case.rights}, key
 
 
