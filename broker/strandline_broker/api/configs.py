@@ -1,24 +1,21 @@
-"""Describes and alters the configurations of topics, brokers and groups.
+"""Alters the configurations of topics, brokers and groups. `api.config_entries` describes them.
 
-*Altering.* A request holds either complete configurations (AlterConfigs) or operations on single keys
-(IncrementalAlterConfigs). `ConfigChange` represents both for one resource, and resources are changed independently. Topic
-changes are written to the Topic object, and broker and group changes to ClusterState. Only a topic's own overrides change;
-inherited values keep following the cluster. A client may write back what was described (`repeated_defaults`).
+A request holds either complete configurations (AlterConfigs) or operations on single keys (IncrementalAlterConfigs).
+`ConfigChange` represents both for one resource, and resources are changed independently. Topic changes are written to the
+Topic object, and broker and group changes to ClusterState. Only a topic's own values, its *overrides*, change. Inherited
+values keep following the cluster. A client may write back what was described (`repeated_defaults`).
 
 `Cluster.spec.kafkaAdmin` limits the changes. Topic defaults and dynamic broker settings require `All`, because they affect
 every topic or client. Throttles and group settings require any policy but `None`.
 
-*Describing.* A `ConfigEntry` holds a value with its documentation, its source and its synonyms in order of precedence.
-
-Source: Apache Kafka 4.2, `ConfigurationControlManager`, `ConfigAdminManager`, `ConfigHelper`, `ConfigResource.Type`,
-`DescribeConfigsResponse.ConfigSource`; KIP-339.
+Source: Apache Kafka 4.2, `ConfigurationControlManager`, `ConfigAdminManager`, `ConfigResource.Type`; KIP-339.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import IntEnum
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -32,22 +29,20 @@ from strandline_broker.api.authorization import (
     DESCRIBE_GROUP_CONFIGS,
     DESCRIBE_TOPIC_CONFIGS,
     WRITE_TOPIC,
-    AccessRequirement,
 )
 from strandline_broker.api.changes import (
     BROKER_SECTION,
     GROUP_SECTION,
-    change_internal_topic,
     check_group_limit,
     check_group_name,
-    check_topic,
     configs_in,
-    wait_until_done,
     write_configs,
-    write_topic,
 )
+from strandline_broker.api.config_entries import ConfigEntry, broker_entries, group_entries, inherited_entries
 from strandline_broker.api.context import BrokerApi
+from strandline_broker.api.partition_changes import change_internal_topic
 from strandline_broker.api.retention_approval import approve_on_topic, settings_to_approve
+from strandline_broker.api.topic_changes import check_topic, wait_until_done, write_topic
 from strandline_broker.api.topics import check_min_isr
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.share import dead_letters
@@ -55,16 +50,11 @@ from strandline_cluster import broker_config, group_config, tenancy, topic_confi
 from strandline_cluster.acl import normal_host
 from strandline_cluster.cache import TopicView
 from strandline_cluster.cluster_settings import ConfigDefaults, config_defaults, has_tiering
-from strandline_cluster.config_losses import RETENTION_SETTINGS, held_retention
+from strandline_cluster.config_losses import held_retention
 from strandline_cluster.formats import FORMAT_6, FORMAT_7
 from strandline_cluster.group_config import DEAD_LETTER_COPY, DEAD_LETTER_TOPIC, GROUP_CONFIGS
 from strandline_cluster.json_patch import pointer
-from strandline_cluster.mirroring import (
-    MIRROR_PROMOTED,
-    MIRROR_SETTINGS,
-    mirror_rejection,
-    mirror_settings,
-)
+from strandline_cluster.mirroring import MIRROR_PROMOTED, MIRROR_SETTINGS, mirror_rejection, mirror_settings
 from strandline_cluster.model import ALL_BROKERS, Topic
 from strandline_cluster.store import Operation
 from strandline_cluster.topic_config import TOPIC_CONFIGS, ConfigType, InvalidTopicConfig, TopicConfig
@@ -72,12 +62,10 @@ from strandline_cluster.topic_config import TOPIC_CONFIGS, ConfigType, InvalidTo
 if TYPE_CHECKING:
     from strandline_broker.net.connection import Connection
 
-# Returns the value that APPEND and SUBTRACT start from if a key is unset, or None if the key is not a list.
 ListDefault = Callable[[str], str | None]
+"""Returns the value that APPEND and SUBTRACT start from if a key is unset, or None if the key is not a list."""
 MAX_RESOURCES = 5_000
 """Most resources that one request may change."""
-# A broker's settings as `BrokerSettings.kafka_configs` returns them: value, type name, documentation, default.
-Settings = Mapping[str, tuple[str | None, str, str, str | None]]
 _MAX_WAIT_S = 15.0
 """Time to wait for a change to reach the partitions. These requests have no timeout field."""
 _MAX_CONCURRENCY = 16
@@ -93,18 +81,14 @@ class ResourceType(IntEnum):
     GROUP = 32
 
 
-_PERMISSIONS: Mapping[int, tuple[AccessRequirement, AccessRequirement]] = {
-    ResourceType.TOPIC: (DESCRIBE_TOPIC_CONFIGS, ALTER_TOPIC_CONFIGS),
-    ResourceType.GROUP: (DESCRIBE_GROUP_CONFIGS, ALTER_GROUP_CONFIGS),
-}
-
-
 def authorize_config(
     broker: BrokerApi, connection: Connection, resource_type: int, name: str, *, alter: bool
 ) -> None:
     """Raise KafkaError unless the connection may describe the resource's configuration, or change it if `alter` is set."""
-    if resource_type in _PERMISSIONS:
-        broker.access.check(connection, _PERMISSIONS[resource_type][alter], name)
+    if resource_type == ResourceType.TOPIC:
+        broker.access.check(connection, ALTER_TOPIC_CONFIGS if alter else DESCRIBE_TOPIC_CONFIGS, name)
+    elif resource_type == ResourceType.GROUP:
+        broker.access.check(connection, ALTER_GROUP_CONFIGS if alter else DESCRIBE_GROUP_CONFIGS, name)
     else:
         broker.access.check(connection, ALTER_CLUSTER_CONFIGS if alter else DESCRIBE_CLUSTER_CONFIGS)
 
@@ -130,12 +114,12 @@ def check_broker_name(name: str, broker_id: int) -> None:
     if not name:
         return
     try:
-        named = int(name)
+        requested_id = int(name)
     except ValueError as error:
         raise KafkaError(
             ErrorCode.INVALID_REQUEST, f"Broker id must be an integer, but it is: {name}"
         ) from error
-    if named != broker_id:
+    if requested_id != broker_id:
         raise KafkaError(
             ErrorCode.INVALID_REQUEST,
             f"Unexpected broker id, expected {broker_id} or empty string, but received {name}",
@@ -170,13 +154,17 @@ class ConfigChange:
 
     def check(self) -> None:
         """Raise KafkaError(INVALID_REQUEST) for duplicate keys, unknown operations and missing values."""
-        times = Counter(step.name for step in self.steps)
-        if any(count > 1 for count in times.values()):
+        key_counts = Counter(step.name for step in self.steps)
+        if any(count > 1 for count in key_counts.values()):
             raise KafkaError(ErrorCode.INVALID_REQUEST, "Error due to duplicate config keys")
         for step in self.steps:
             if step.operation not in tuple(ConfigOperation):
                 raise KafkaError(ErrorCode.INVALID_REQUEST, f"Unknown operations type {step.operation}")
-        missing = [s.name for s in self.steps if s.value is None and s.operation != ConfigOperation.DELETE]
+        missing = [
+            step.name
+            for step in self.steps
+            if step.value is None and step.operation != ConfigOperation.DELETE
+        ]
         if missing:
             raise KafkaError(
                 ErrorCode.INVALID_REQUEST, f"Null value not supported for : {', '.join(missing)}"
@@ -206,27 +194,27 @@ class ConfigChange:
 
 
 def _changed_list(current: str, operation: ConfigOperation, value: str) -> str:
+    """Apply APPEND or SUBTRACT to a comma-separated list. APPEND skips the items that the list already has."""
     items = [item.strip() for item in current.split(",") if item.strip()]
-    named = [item.strip() for item in value.split(",")]
+    operands = [item.strip() for item in value.split(",")]
     if operation is ConfigOperation.SUBTRACT:
-        return ",".join(item for item in items if item not in named)
-    return ",".join([*items, *(item for item in dict.fromkeys(named) if item not in items)])
+        return ",".join(item for item in items if item not in operands)
+    added = [item for item in dict.fromkeys(operands) if item not in items]
+    return ",".join(items + added)
 
 
 def changes_of(resources: Iterable[Any], *, replace: bool) -> list[ConfigChange]:
     """Read the resources of an AlterConfigs (`replace`) or IncrementalAlterConfigs request."""
-    return [
-        ConfigChange(
-            resource.resource_type,
-            resource.resource_name,
-            tuple(
-                Step(config.name, getattr(config, "config_operation", ConfigOperation.SET), config.value)
-                for config in resource.configs
-            ),
-            replace,
-        )
-        for resource in resources
-    ]
+    changes = []
+    for resource in resources:
+        steps = tuple(_step_of(config) for config in resource.configs)
+        changes.append(ConfigChange(resource.resource_type, resource.resource_name, steps, replace))
+    return changes
+
+
+def _step_of(config: Any) -> Step:
+    operation = getattr(config, "config_operation", ConfigOperation.SET)  # AlterConfigs has no such field
+    return Step(config.name, operation, config.value)
 
 
 async def alter(
@@ -238,18 +226,18 @@ async def alter(
             ErrorCode.POLICY_VIOLATION, f"At most {MAX_RESOURCES} resources can be changed with one request."
         )
         return [_row(change, excess) for change in changes]
-    times = Counter((change.resource_type, change.resource_name) for change in changes)
-    gate = asyncio.Semaphore(_MAX_CONCURRENCY)
+    resource_counts = Counter((change.resource_type, change.resource_name) for change in changes)
+    concurrency_limit = asyncio.Semaphore(_MAX_CONCURRENCY)
 
     async def alter_one(change: ConfigChange) -> dict[str, Any]:
-        if times[change.resource_type, change.resource_name] > 1:
+        if resource_counts[change.resource_type, change.resource_name] > 1:
             why = "Each resource must appear at most once."
             return _row(change, KafkaError(ErrorCode.INVALID_REQUEST, why))
-        async with gate:
+        async with concurrency_limit:
             await asyncio.sleep(0)  # yield to other connections between resources
             try:
                 authorize_config(broker, connection, change.resource_type, change.resource_name, alter=True)
-                await _alter(broker, connection, change, validate_only=validate_only)
+                await _alter_resource(broker, connection, change, validate_only=validate_only)
             except KafkaError as error:
                 return _row(change, error)
             return _row(change, KafkaError(ErrorCode.NONE))
@@ -257,7 +245,7 @@ async def alter(
     return list(await asyncio.gather(*(alter_one(change) for change in changes)))
 
 
-async def _alter(
+async def _alter_resource(
     broker: BrokerApi, connection: Connection, change: ConfigChange, *, validate_only: bool
 ) -> None:
     change.check()
@@ -271,11 +259,15 @@ async def _alter(
         case ResourceType.BROKER:
             check_broker_name(name, broker.config.broker_id)
             key = str(int(name)) if name else ALL_BROKERS
-            await _alter_state(broker, connection, change, BROKER_SECTION, key, validate_only=validate_only)
+            await _alter_broker_or_group(
+                broker, connection, change, BROKER_SECTION, key, validate_only=validate_only
+            )
         case ResourceType.GROUP:
             if not name:
                 raise KafkaError(ErrorCode.INVALID_REQUEST, "Default group resources are not allowed.")
-            await _alter_state(broker, connection, change, GROUP_SECTION, name, validate_only=validate_only)
+            await _alter_broker_or_group(
+                broker, connection, change, GROUP_SECTION, name, validate_only=validate_only
+            )
         case _:
             raise unsupported(change.resource_type)
 
@@ -298,6 +290,7 @@ async def alter_topic(broker: BrokerApi, change: ConfigChange, *, validate_only:
     defaults, tiering = config_defaults(broker.view), has_tiering(broker.view)
     topic = broker.view.topic_by_name(change.resource_name)
     if topic is None:
+        # An invalid configuration takes precedence over the unknown topic, so validate the change first.
         changed_config(change, {}, defaults, tiering=tiering)
         raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, "This server does not host this topic.")
 
@@ -315,29 +308,16 @@ async def alter_topic(broker: BrokerApi, change: ConfigChange, *, validate_only:
 
         await change_internal_topic(broker, topic, apply_to_internal, validate_only=validate_only)
         return
-    touched: list[str] = []
+    awaited_names: list[str] = []  # from the last call of `decide`
 
-    def decide(found: Topic) -> list[Operation]:
-        factor = topics.nominal_factor(found, topic)
-        new = repeated_defaults.omit_default_min_isr(
-            apply(found.config), found.config, defaults.merged, factor
-        )
+    def decide(topic_object: Topic) -> list[Operation]:
+        factor = topics.nominal_factor(topic_object, topic)
+        old = topic_object.config
+        new = repeated_defaults.omit_default_min_isr(apply(old), old, defaults.merged, factor)
         check_min_isr(new, factor)
-        names = sorted(
-            name for name in found.config.keys() | new.keys() if found.config.get(name) != new.get(name)
-        )
-        changed = {name: new[name] for name in names if name in new}
-        topics.check_tenant_limits(broker.view, topic.topic_name, config=changed)
-        stored, named = topic.slices[0], [step.name for step in change.steps]
-        expected = _expected_config(broker, topic, new)
-        approved = settings_to_approve(broker.view, stored, expected, changed=names, named=named)
-        # The controller would hold this change, and apply it later although the client got an error.
-        wanted = topic_config.effective(defaults.merged | changed)
-        config = {**stored.config, **{name: wanted[name] for name in names if name in wanted}, **approved}
-        if message := held_retention(broker.view.state, broker.view.cluster, found, stored, config):
-            raise KafkaError(ErrorCode.POLICY_VIOLATION, message)
-        touched[:] = sorted({*names, *approved})
-        return [*_operations(found.config, new, names), *approve_on_topic(found, approved)]
+        patch = _plan_topic_patch(broker, change, topic, topic_object, new, defaults)
+        awaited_names[:] = patch.affected_names
+        return patch.operations
 
     if validate_only:
         await check_topic(broker, topic, decide)
@@ -348,10 +328,53 @@ async def alter_topic(broker: BrokerApi, change: ConfigChange, *, validate_only:
     await wait_until_done(
         broker,
         written.topic,
-        lambda: _is_seen(broker, topic, written.topic.config, touched),
+        lambda: _is_seen(broker, topic, written.topic.config, awaited_names),
         asyncio.get_running_loop().time() + _MAX_WAIT_S,
         f"The configuration of topic '{topic.topic_name}' is written, but not every partition has it yet.",
     )
+
+
+class _TopicPatch(NamedTuple):
+    operations: list[Operation]
+    affected_names: list[str]
+    """The settings whose values the request changes or approves."""
+
+
+def _plan_topic_patch(
+    broker: BrokerApi,
+    change: ConfigChange,
+    topic: TopicView,
+    topic_object: Topic,
+    overrides: Mapping[str, str],
+    defaults: ConfigDefaults,
+) -> _TopicPatch:
+    """Return the patch that gives a Topic object these `overrides`. Raises KafkaError(POLICY_VIOLATION)."""
+    view, first_slice = broker.view, topic.slices[0]
+    changed_names = sorted(_differing_names(topic_object.config, overrides))
+    assigned = {name: overrides[name] for name in changed_names if name in overrides}
+    topics.check_tenant_limits(view, topic.topic_name, config=assigned)
+
+    requested_names = [step.name for step in change.steps]
+    expected = _expected_config(broker, topic, overrides)
+    approved = settings_to_approve(
+        view, first_slice, expected, changed=changed_names, requested=requested_names
+    )
+
+    # Reject a change that the controller would hold. It would apply the change later, although the client got an error.
+    effective = topic_config.effective(defaults.merged | assigned)
+    changed_values = {name: effective[name] for name in changed_names if name in effective}
+    resulting_config = {**first_slice.config, **changed_values, **approved}
+    hold_reason = held_retention(view.state, view.cluster, topic_object, first_slice, resulting_config)
+    if hold_reason:
+        raise KafkaError(ErrorCode.POLICY_VIOLATION, hold_reason)
+
+    operations = _config_operations(topic_object.config, overrides, changed_names)
+    operations += approve_on_topic(topic_object, approved)
+    return _TopicPatch(operations, sorted({*changed_names, *approved}))
+
+
+def _differing_names(old: Mapping[str, str], new: Mapping[str, str]) -> set[str]:
+    return {name for name in old.keys() | new.keys() if old.get(name) != new.get(name)}
 
 
 def changed_config(
@@ -375,22 +398,24 @@ def changed_config(
         checked = topic_config.validate(new, defaults=topic_config.effective(inherited), tiering=tiering)
     except InvalidTopicConfig as error:
         raise KafkaError(ErrorCode.INVALID_CONFIG, str(error)) from error
-    return {name: text if current.get(name) == text else checked[name] for name, text in new.items()}
+    overrides = {}
+    for name, text in new.items():
+        is_unchanged = current.get(name) == text
+        overrides[name] = text if is_unchanged else checked[name]
+    return overrides
 
 
 def _with_mirror_settings(
     new: dict[str, str], current: Mapping[str, str], stored: Mapping[str, str], format_version: int
 ) -> dict[str, str]:
-    """Return the overrides `new` with the mirror settings that it drops. Raises KafkaError(INVALID_CONFIG).
+    """Return the overrides `new`, with every mirror setting restored that they would remove.
 
-    `current` are the Topic's overrides, and `stored` is the config in effect.
+    `current` are the Topic's overrides, and `stored` is the config in effect. Raises KafkaError(INVALID_CONFIG).
     """
     changed = {name: new[name] for name in MIRROR_SETTINGS if name in new and new[name] != current.get(name)}
     rejection = mirror_rejection(changed, stored, format_version)
-    if changed.get(MIRROR_PROMOTED) == "false" and "true" in (
-        stored.get(MIRROR_PROMOTED),
-        current.get(MIRROR_PROMOTED),
-    ):
+    is_promoted = stored.get(MIRROR_PROMOTED) == "true" or current.get(MIRROR_PROMOTED) == "true"
+    if is_promoted and changed.get(MIRROR_PROMOTED) == "false":
         rejection = "a promotion cannot be reverted; mirror into a new topic"
     if rejection:
         raise KafkaError(ErrorCode.INVALID_CONFIG, rejection)
@@ -399,28 +424,31 @@ def _with_mirror_settings(
     return others | kept | mirror_settings(changed)
 
 
-def _operations(old: Mapping[str, str], new: Mapping[str, str], names: list[str]) -> list[Operation]:
-    if not names:
+def _config_operations(
+    old: Mapping[str, str], new: Mapping[str, str], changed_names: list[str]
+) -> list[Operation]:
+    """Return the JSON patch that turns a Topic's `spec.config` from `old` into `new`."""
+    if not changed_names:
         return []
-    if not old:
+    if not old:  # `spec.config` may be absent, and a patch cannot add a key to a missing object
         return [{"op": "add", "path": "/spec/config", "value": dict(new)}]
-    return [
-        {"op": "add", "path": pointer("spec", "config", name), "value": new[name]}
-        if name in new
-        else {"op": "remove", "path": pointer("spec", "config", name)}
-        for name in names
-    ]
+    operations: list[Operation] = []
+    for name in changed_names:
+        path = pointer("spec", "config", name)
+        if name in new:
+            operations.append({"op": "add", "path": path, "value": new[name]})
+        else:
+            operations.append({"op": "remove", "path": path})
+    return operations
 
 
-def _is_seen(
-    broker: BrokerApi, topic: TopicView, overrides: Mapping[str, str], touched: Sequence[str]
-) -> bool:
-    """Return whether all slices have the `touched` values that the operator derives from the Topic's `overrides`."""
+def _is_seen(broker: BrokerApi, topic: TopicView, overrides: Mapping[str, str], names: Sequence[str]) -> bool:
+    """Return whether all slices have the values that the operator derives from `overrides`, for these `names`."""
     newest = broker.view.topic_by_id(topic.topic_id)
     if newest is None:
         return False
     expected = _expected_config(broker, newest, overrides)
-    return all(part.config.get(name) == expected.get(name) for part in newest.slices for name in touched)
+    return all(part.config.get(name) == expected.get(name) for part in newest.slices for name in names)
 
 
 def _expected_config(broker: BrokerApi, topic: TopicView, overrides: Mapping[str, str]) -> dict[str, str]:
@@ -432,7 +460,7 @@ def _expected_config(broker: BrokerApi, topic: TopicView, overrides: Mapping[str
     return expected if tenant is None else tenancy.cap_retention(tenant, expected)
 
 
-async def _alter_state(
+async def _alter_broker_or_group(
     broker: BrokerApi,
     connection: Connection,
     requested: ConfigChange,
@@ -449,15 +477,7 @@ async def _alter_state(
     def decide(old: Mapping[str, str]) -> dict[str, str]:
         change = _omit_invalid_defaults(broker, requested, old)
         if section == GROUP_SECTION:
-            author = {name: old[name] for name in (dead_letters.PRINCIPAL, dead_letters.HOST) if name in old}
-            new = _group_configs(broker, change, {name: old[name] for name in old if name not in author})
-            if (old_target := old.get(DEAD_LETTER_TOPIC)) and old_target != new.get(DEAD_LETTER_TOPIC):
-                _authorize_target(broker, connection, old_target)
-            if any(step.name in (DEAD_LETTER_TOPIC, DEAD_LETTER_COPY) for step in change.steps):
-                _check_dead_letters(broker, connection, change, new)
-                host = normal_host(connection.peer[0])
-                author = {dead_letters.PRINCIPAL: connection.principal, dead_letters.HOST: host}
-            return new | author if new.get(DEAD_LETTER_TOPIC) else new
+            return _authorized_group_configs(broker, connection, change, old)
         return _broker_configs(broker, change, old, one_broker=key != ALL_BROKERS)
 
     if validate_only:
@@ -478,10 +498,11 @@ def _omit_invalid_defaults(broker: BrokerApi, change: ConfigChange, old: Mapping
     omitted = set()
     if change.resource_type == ResourceType.GROUP:
         lock_range_ms, format_version = broker.config.share_lock_range_ms, broker.view.format_version
-        for name in repeated_defaults.repeated_names(assigned, old, _values_of(group_entries({}, settings))):
+        inherited = _values_of(group_entries({}, settings))
+        for name in repeated_defaults.repeated_names(assigned, old, inherited):
             if not repeated_defaults.is_valid_for_group(name, assigned[name], lock_range_ms, format_version):
                 omitted.add(name)
-    elif change.resource_name:
+    elif change.resource_name:  # one broker, as opposed to all brokers
         for_all = configs_in(broker.view.state, BROKER_SECTION, ALL_BROKERS)
         entries = broker_entries(settings, ConfigDefaults(), {}, for_all)
         inherited = _values_of(entry for entry in entries if not entry.read_only)
@@ -510,12 +531,37 @@ def _check_not_declared(broker: BrokerApi, group_id: str) -> None:
     raise KafkaError(ErrorCode.POLICY_VIOLATION, message)
 
 
+def _authorized_group_configs(
+    broker: BrokerApi, connection: Connection, change: ConfigChange, old: Mapping[str, str]
+) -> dict[str, str]:
+    """Return a group's configuration after a change that the client may make. Raises KafkaError.
+
+    A configuration with a dead-letter topic also records its *author*: the principal and the host of the client that last
+    changed the dead-letter settings.
+    """
+    author = {name: old[name] for name in (dead_letters.PRINCIPAL, dead_letters.HOST) if name in old}
+    old_settings = {name: text for name, text in old.items() if name not in author}
+    new = _group_configs(broker, change, old_settings)
+    old_target = old.get(DEAD_LETTER_TOPIC)
+    if old_target and old_target != new.get(DEAD_LETTER_TOPIC):
+        _authorize_target(broker, connection, old_target)
+    if any(step.name in (DEAD_LETTER_TOPIC, DEAD_LETTER_COPY) for step in change.steps):
+        _check_dead_letters(broker, connection, change, new)
+        host = normal_host(connection.peer[0])
+        author = {dead_letters.PRINCIPAL: connection.principal, dead_letters.HOST: host}
+    if new.get(DEAD_LETTER_TOPIC):
+        return new | author
+    return new
+
+
 def _group_configs(broker: BrokerApi, change: ConfigChange, old: Mapping[str, str]) -> dict[str, str]:
     new = change.apply(old, lambda name: _list_default(group_config.GROUP_CONFIGS.get(name)))
-    if broker.view.format_version < FORMAT_6 and (
-        names := group_config.FORMAT_6_CONFIGS & (new.keys() - old.keys())
-    ):
-        raise KafkaError(ErrorCode.INVALID_CONFIG, f"{min(names)} requires that all brokers are upgraded.")
+    added_names = new.keys() - old.keys()
+    needing_upgrade = group_config.FORMAT_6_CONFIGS & added_names
+    if needing_upgrade and broker.view.format_version < FORMAT_6:
+        raise KafkaError(
+            ErrorCode.INVALID_CONFIG, f"{min(needing_upgrade)} requires that all brokers are upgraded."
+        )
     try:
         return group_config.validate(new, broker.config.share_lock_range_ms)
     except InvalidTopicConfig as error:
@@ -535,31 +581,35 @@ def _check_dead_letters(
 ) -> None:
     """Raise KafkaError unless the client may give a group these settings. As in Kafka, the topic need not exist yet."""
     view = broker.view
-    assigned = {step.name for step in change.steps} & {DEAD_LETTER_TOPIC, DEAD_LETTER_COPY} & new.keys()
+    requested_names = {step.name for step in change.steps}
+    assigned = requested_names & {DEAD_LETTER_TOPIC, DEAD_LETTER_COPY} & new.keys()
     if assigned and view.format_version < FORMAT_7:
         raise KafkaError(ErrorCode.INVALID_CONFIG, f"{max(assigned)} requires that all brokers are upgraded.")
-    if not (name := new.get(DEAD_LETTER_TOPIC)):
+    topic_name = new.get(DEAD_LETTER_TOPIC)
+    if not topic_name:
         return
-    _authorize_target(broker, connection, name)
-    topic, tenants = view.topic_by_name(name), tenancy.recorded_tenants(view.state)
+    _authorize_target(broker, connection, topic_name)
+    topic, tenants = view.topic_by_name(topic_name), tenancy.recorded_tenants(view.state)
     config = topic.config if topic is not None else {}
-    if reason := dead_letters.unsuitability(tenants, change.resource_name, name, config):
+    reason = dead_letters.unsuitability(tenants, change.resource_name, topic_name, config)
+    if reason:
         raise KafkaError(
-            ErrorCode.INVALID_CONFIG, str(GROUP_CONFIGS[DEAD_LETTER_TOPIC].invalid_value(name, reason))
+            ErrorCode.INVALID_CONFIG, str(GROUP_CONFIGS[DEAD_LETTER_TOPIC].invalid_value(topic_name, reason))
         )
 
 
 def _broker_configs(
     broker: BrokerApi, change: ConfigChange, old: Mapping[str, str], *, one_broker: bool
 ) -> dict[str, str]:
+    """Return the dynamic configuration of one broker or of all brokers after a change. Raises KafkaError."""
     new = change.apply(old, lambda name: _list_default(broker_config.DYNAMIC_CONFIGS.get(name)))
     try:
         new = broker_config.validate(new, one_broker=one_broker)
-        touched = {name for name in old.keys() | new.keys() if old.get(name) != new.get(name)}
-        broker_config.check_minimums({name: new[name] for name in touched & new.keys()})
-        if touched & broker_config.RUNNING.keys():
+        changed_names = _differing_names(old, new)
+        broker_config.check_minimums({name: new[name] for name in changed_names & new.keys()})
+        if changed_names & broker_config.RUNNING.keys():
             topics.check_brokers(broker.view)
-        if touched & broker_config.TOPIC_DEFAULTS.keys():
+        if changed_names & broker_config.TOPIC_DEFAULTS.keys():
             topics.check_defaults(broker.view)
             defaults = {
                 broker_config.TOPIC_DEFAULTS[name]: text
@@ -575,168 +625,6 @@ def _broker_configs(
 
 
 def _list_default(definition: TopicConfig | None) -> str | None:
-    return definition.default if definition is not None and definition.type is ConfigType.LIST else None
-
-
-class ConfigSource(IntEnum):
-    """Sources of a value, with their wire values."""
-
-    UNKNOWN = 0
-    TOPIC_CONFIG = 1
-    DYNAMIC_BROKER_CONFIG = 2
-    DYNAMIC_DEFAULT_BROKER_CONFIG = 3
-    STATIC_BROKER_CONFIG = 4
-    DEFAULT_CONFIG = 5
-    DYNAMIC_BROKER_LOGGER_CONFIG = 6
-    CLIENT_METRICS_CONFIG = 7
-    GROUP_CONFIG = 8
-
-
-@dataclass(frozen=True, slots=True)
-class Synonym:
-    """A value from one source. An entry lists its synonyms in order of precedence."""
-
-    name: str
-    value: str | None
-    source: ConfigSource
-
-
-@dataclass(frozen=True, slots=True)
-class ConfigEntry:
-    """One setting of a resource.
-
-    No entry is sensitive, because secrets are kept in files and settings hold only their paths.
-    """
-
-    name: str
-    value: str | None
-    type: ConfigType
-    documentation: str
-    source: ConfigSource
-    read_only: bool
-    synonyms: tuple[Synonym, ...]
-
-
-def topic_entries(
-    configs: Mapping[str, str], defaults: ConfigDefaults, *, tiering: bool
-) -> Iterable[ConfigEntry]:
-    """Return all settings of a topic. `configs` holds the topic's values, which may repeat the defaults."""
-    return (inherited_entries(defaults, tiering=tiering) | own_entries(configs, defaults)).values()
-
-
-def inherited_entries(defaults: ConfigDefaults, *, tiering: bool) -> dict[str, ConfigEntry]:
-    """Return the settings of a topic without overrides, by name. With `tiering`, such a topic is uploaded."""
-    # The source stays DEFAULT_CONFIG, so that MirrorMaker does not copy the value to a cluster without tiered storage.
-    built_in = {"remote.storage.enable": "true"} if tiering else {}
-    entries = {}
-    for definition in TOPIC_CONFIGS.values():
-        if not (definition.internal or definition.per_topic):
-            synonyms = list(_topic_default_synonyms(definition, defaults))
-            default = built_in.get(definition.name, definition.default)
-            fallback = Synonym(definition.name, default, ConfigSource.DEFAULT_CONFIG)
-            first = synonyms[0] if synonyms else fallback
-            entries[definition.name] = _entry(definition, definition.name, first, synonyms, read_only=False)
-    return entries
-
-
-def with_former_retention(configs: Mapping[str, str], defaults: ConfigDefaults) -> dict[str, str]:
-    """Return a topic's stored config, plus Kafka's default for each retention default of the Cluster that it lacks.
-
-    Such a default is not in effect for the topic, and may wait for the grace period.
-    """
-    lacking = defaults.static.keys() & RETENTION_SETTINGS
-    return {**{name: TOPIC_CONFIGS[name].default for name in lacking}, **configs}
-
-
-def own_entries(configs: Mapping[str, str], defaults: ConfigDefaults) -> dict[str, ConfigEntry]:
-    """Return a topic's overrides that differ from the defaults, by name."""
-    entries = {}
-    inherited = defaults.merged
-    for name, value in configs.items():
-        definition = TOPIC_CONFIGS.get(name)
-        if definition is not None and value != inherited.get(name):
-            own = Synonym(name, value, ConfigSource.TOPIC_CONFIG)
-            synonyms = [own, *_topic_default_synonyms(definition, defaults)]
-            entries[name] = _entry(definition, name, own, synonyms, read_only=False)
-    return entries
-
-
-def _topic_default_synonyms(definition: TopicConfig, defaults: ConfigDefaults) -> Iterator[Synonym]:
-    name = definition.broker_synonyms[0] if definition.broker_synonyms else definition.name
-    if definition.name in defaults.dynamic:
-        yield Synonym(name, defaults.dynamic[definition.name], ConfigSource.DYNAMIC_DEFAULT_BROKER_CONFIG)
-    if definition.name in defaults.static:
-        yield Synonym(name, defaults.static[definition.name], ConfigSource.STATIC_BROKER_CONFIG)
-    if definition.broker_synonyms:
-        yield Synonym(name, definition.default, ConfigSource.DEFAULT_CONFIG)
-
-
-def group_entries(configs: Mapping[str, str], settings: Settings) -> Iterator[ConfigEntry]:
-    """Yield all settings of a group. `configs` holds the group's overrides, and `settings` this broker's defaults."""
-    for definition in GROUP_CONFIGS.values():
-        synonyms = [Synonym(definition.name, definition.default, ConfigSource.DEFAULT_CONFIG)]
-        for name in definition.broker_synonyms:
-            if name in settings and settings[name][0] != definition.default:
-                synonyms.insert(0, Synonym(name, settings[name][0], ConfigSource.STATIC_BROKER_CONFIG))
-        if definition.name in configs:
-            synonyms.insert(0, Synonym(definition.name, configs[definition.name], ConfigSource.GROUP_CONFIG))
-        yield _entry(definition, definition.name, synonyms[0], synonyms, read_only=False)
-
-
-def default_broker_entries(for_all: Mapping[str, str]) -> Iterator[ConfigEntry]:
-    """Yield the dynamic defaults that are set for all brokers."""
-    for name, value in sorted(for_all.items()):
-        definition = broker_config.DYNAMIC_CONFIGS.get(name)
-        if definition is not None:
-            synonym = Synonym(name, value, ConfigSource.DYNAMIC_DEFAULT_BROKER_CONFIG)
-            yield _entry(definition, name, synonym, [synonym], read_only=False)
-
-
-def broker_entries(
-    settings: Settings, defaults: ConfigDefaults, own: Mapping[str, str], for_all: Mapping[str, str]
-) -> Iterator[ConfigEntry]:
-    """Yield all settings of a broker: its own settings, any throttles, and then the topic defaults.
-
-    `own` holds this broker's dynamic values, and `for_all` the cluster-wide ones. A setting that cannot be altered per
-    broker is read-only here, even if it can be altered cluster-wide.
-    """
-    for name, (value, type_name, documentation, default) in settings.items():
-        dynamic = name in broker_config.RUNNING
-        synonyms = list(_dynamic_synonyms(name, own, for_all)) if dynamic else []
-        if value != default:
-            synonyms.append(Synonym(name, value, ConfigSource.STATIC_BROKER_CONFIG))
-        if default is not None or not synonyms:
-            synonyms.append(Synonym(name, default, ConfigSource.DEFAULT_CONFIG))
-        first = synonyms[0]
-        yield ConfigEntry(
-            name,
-            first.value,
-            ConfigType[type_name],
-            documentation,
-            first.source,
-            read_only=not dynamic,
-            synonyms=tuple(synonyms),
-        )
-    for name, definition in broker_config.THROTTLES.items():
-        synonyms = list(_dynamic_synonyms(name, own, for_all))
-        if synonyms:
-            yield _entry(definition, name, synonyms[0], synonyms, read_only=False)
-    for definition in TOPIC_CONFIGS.values():
-        if definition.broker_synonyms and definition.broker_synonyms[0] not in settings:
-            synonyms = list(_topic_default_synonyms(definition, defaults))
-            yield _entry(definition, definition.broker_synonyms[0], synonyms[0], synonyms, read_only=True)
-
-
-def _dynamic_synonyms(name: str, own: Mapping[str, str], for_all: Mapping[str, str]) -> Iterator[Synonym]:
-    if name in own:
-        yield Synonym(name, own[name], ConfigSource.DYNAMIC_BROKER_CONFIG)
-    if name in for_all:
-        yield Synonym(name, for_all[name], ConfigSource.DYNAMIC_DEFAULT_BROKER_CONFIG)
-
-
-def _entry(
-    definition: TopicConfig, name: str, first: Synonym, synonyms: list[Synonym], *, read_only: bool
-) -> ConfigEntry:
-    return ConfigEntry(
-        name, first.value, definition.type, definition.documentation, first.source, read_only, tuple(synonyms)
-    )
+    if definition is None or definition.type is not ConfigType.LIST:
+        return None
+    return definition.default

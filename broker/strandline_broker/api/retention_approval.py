@@ -38,21 +38,23 @@ def settings_to_approve(
     wanted: Mapping[str, str],
     *,
     changed: Collection[str],
-    named: Collection[str],
+    requested: Collection[str],
 ) -> dict[str, str]:
     """Return the retention settings that a request for a topic approves.
 
     `wanted` is the config that the operator derives from the request. `changed` are the keys of `spec.config` that the
-    request changes, and `named` are all keys in the request.
+    request changes, and `requested` are all keys in the request.
     """
     if not grace_period_ms(view) and not stored.pending_retention:
         return {}
     current = retention_of(stored.config)
-    return {
-        name: value
-        for name, value in retention_of(wanted).items()
-        if name in changed or (name in named and value != current[name])
-    }
+    approved = {}
+    for name, value in retention_of(wanted).items():
+        # A request that repeats a value which is not in effect yet approves that value too.
+        repeats_pending_value = name in requested and value != current[name]
+        if name in changed or repeats_pending_value:
+            approved[name] = value
+    return approved
 
 
 def approve_on_topic(topic: Topic, settings: Mapping[str, str]) -> list[Operation]:
@@ -61,11 +63,10 @@ def approve_on_topic(topic: Topic, settings: Mapping[str, str]) -> list[Operatio
         return []
     annotations = topic.meta.annotations
     old = annotations.get(ANNOTATION_APPROVE_RETENTION, "")
-    new = _merged(old, settings)
+    new = _extend_approval(old, settings)
     # The old value is not passed, so that the operation is never empty and the request waits for the operator.
-    return patch_annotation(
-        ANNOTATION_APPROVE_RETENTION, "", new, has_annotations=bool(annotations)
-    ).operations
+    patch = patch_annotation(ANNOTATION_APPROVE_RETENTION, "", new, has_annotations=bool(annotations))
+    return patch.operations
 
 
 def approve_defaults(view: ClusterObjects, state: ClusterState, for_all: Mapping[str, str]) -> Patch:
@@ -76,17 +77,18 @@ def approve_defaults(view: ClusterObjects, state: ClusterState, for_all: Mapping
     if not changed or not grace_period_ms(view):
         return Patch([], [])
     effective = retention_of({**config_defaults(view).static, **new_defaults})
-    approval = _merged(state.approved_defaults, {name: effective[name] for name in changed})
+    approval = _extend_approval(state.approved_defaults, {name: effective[name] for name in changed})
     return patch_annotation(
         ANNOTATION_APPROVED_DEFAULTS, state.approved_defaults, approval, has_annotations=state.has_annotations
     )
 
 
-def _merged(approval: str, settings: Mapping[str, str]) -> str:
-    """Return an approval with these settings, and with its entries for other settings, which may be unused yet."""
+def _extend_approval(approval: str, settings: Mapping[str, str]) -> str:
+    """Add settings to an approval. Its entries for other settings stay, because they may not have been used yet."""
     kept = [
         entry
         for entry in parse_approval(approval)
         if entry.name in RETENTION_SETTINGS and entry.name not in settings
     ]
-    return format_approval([*kept, *(Setting(name, value) for name, value in settings.items())])
+    added = [Setting(name, value) for name, value in settings.items()]
+    return format_approval([*kept, *added])

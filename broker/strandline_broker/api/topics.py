@@ -60,8 +60,9 @@ from strandline_cluster.transitions import is_reassigning, target_of
 MAX_NAME_LENGTH = 249
 MAX_PARTITIONS = 10_000
 """The same limit as in the Topic schema."""
-_LEGAL = re.compile(r"[a-zA-Z0-9._-]+", re.ASCII)
+_LEGAL_NAME = re.compile(r"[a-zA-Z0-9._-]+", re.ASCII)
 _DEFAULT = -1
+"""A partition count or replication factor that asks for the default."""
 
 
 def is_internal(name: str) -> bool:
@@ -71,7 +72,9 @@ def is_internal(name: str) -> bool:
 
 def is_valid(name: str) -> bool:
     """Return whether Kafka allows this topic name."""
-    return name not in (".", "..") and len(name) <= MAX_NAME_LENGTH and _LEGAL.fullmatch(name) is not None
+    return (
+        name not in (".", "..") and len(name) <= MAX_NAME_LENGTH and _LEGAL_NAME.fullmatch(name) is not None
+    )
 
 
 def check_name(name: str) -> None:
@@ -82,7 +85,7 @@ def check_name(name: str) -> None:
         why = "'.' or '..' is not allowed"
     elif len(name) > MAX_NAME_LENGTH:
         why = f"the length of '{name}' is longer than the max allowed length {MAX_NAME_LENGTH}"
-    elif _LEGAL.fullmatch(name) is None:
+    elif _LEGAL_NAME.fullmatch(name) is None:
         why = f"'{name}' contains one or more characters other than ASCII alphanumerics, '.', '_' and '-'"
     else:
         return
@@ -99,10 +102,10 @@ def check_collision(name: str, existing: Iterable[str], is_shown: Callable[[str]
     unified = name.replace(".", "_")
     for other in existing:
         if len(other) == len(name) and other != name and other.replace(".", "_") == unified:
-            which = (
-                f"existing topic: {other}" if is_shown(other) else "a topic that differs only in '.' and '_'"
-            )
-            raise KafkaError(ErrorCode.INVALID_TOPIC_EXCEPTION, f"Topic '{name}' collides with {which}")
+            description = "a topic that differs only in '.' and '_'"
+            if is_shown(other):
+                description = f"existing topic: {other}"
+            raise KafkaError(ErrorCode.INVALID_TOPIC_EXCEPTION, f"Topic '{name}' collides with {description}")
 
 
 def kafka_admin(view: ClusterCache) -> str:
@@ -132,13 +135,14 @@ def check_change(view: ClusterCache, topic: Topic | None) -> None:
     `topic` is the Topic object, or None if the topic has none.
     """
     policy = kafka_admin(view)
-    if policy == "All" or (policy == "CreatedByKafka" and topic is not None and topic.created_by_kafka_admin):
+    if policy == "All":
         return
-    why = (
-        "Kafka clients may not change topics of this cluster"
-        if policy == "None"
-        else "Kafka clients may change only topics that a Kafka client created"
-    )
+    if policy == "CreatedByKafka" and topic is not None and topic.created_by_kafka_admin:
+        return
+    if policy == "None":
+        why = "Kafka clients may not change topics of this cluster"
+    else:
+        why = "Kafka clients may change only topics that a Kafka client created"
     raise KafkaError(
         ErrorCode.POLICY_VIOLATION, f"{why} (kafkaAdmin: {policy}); change its Topic resource instead"
     )
@@ -172,30 +176,31 @@ def check_tenant_limits(
     tenant = tenancy.tenant_of_topic(tenancy.recorded_tenants(view.state), name, owner)
     if tenant is None or not tenant.limits:
         return
+    is_new = topic is None
     sizes = _partition_counts(view.topics.values(), tenant.namespace)
-    sizes += (
-        other.partitions
-        for other in planned
-        if other.name.startswith(tenant.prefix) and other.name not in view.topics
-    )
-    used, more = tenancy.Usage(len(sizes), sum(sizes)), tenancy.Usage(int(topic is None), partitions)
+    for other in planned:
+        if other.name.startswith(tenant.prefix) and other.name not in view.topics:
+            sizes.append(other.partitions)
+    used = tenancy.Usage(len(sizes), sum(sizes))
+    added = tenancy.Usage(1 if is_new else 0, partitions)
     unpurged = (other for other in view.hidden_topics.values() if other.topic_id not in view.purged_ids)
     hidden_sizes = _partition_counts(unpurged, tenant.namespace)
     hidden = tenancy.Usage(len(hidden_sizes), sum(hidden_sizes))
-    reason = tenancy.size_rejection(tenant, used, more, hidden) or tenancy.retention_rejection(
-        tenant, config or {}, allow_unlimited=topic is None
-    )
+    reason = tenancy.size_rejection(tenant, used, added, hidden)
+    if not reason:
+        reason = tenancy.retention_rejection(tenant, config or {}, allow_unlimited=is_new)
     if reason:
         raise KafkaError(ErrorCode.POLICY_VIOLATION, reason)
 
 
 def _partition_counts(topics: Iterable[TopicView], namespace: str) -> list[int]:
     """Return the partition count of each of these topics that a namespace owns."""
-    return [
-        topic.partition_count
-        for topic in topics
-        if (owner := topic.slices[0].owner) is not None and owner.namespace == namespace
-    ]
+    counts = []
+    for topic in topics:
+        owner = topic.slices[0].owner
+        if owner is not None and owner.namespace == namespace:
+            counts.append(topic.partition_count)
+    return counts
 
 
 def check_admin(view: ClusterCache, what: str) -> None:
@@ -297,23 +302,30 @@ def read_topic(obj: Object) -> Topic | None:
 async def find_topic(store: ClusterStore, cluster: str, topic_name: str) -> Topic | None:
     """Return the Topic object that manages a Kafka topic, or None. Raises Unavailable.
 
-    An object with a generated name saves the list of all Topics if the operator has accepted it. If the operator has
-    accepted no object, `Topic.precedence` decides, as it does in the operator.
+    The names from `object_names` are tried first, because that usually avoids listing all Topics. If several objects name
+    the topic, the one that the operator has accepted wins. Otherwise `Topic.precedence` decides, as in the operator.
     """
     for name in object_names(cluster, topic_name):
         try:
             topic = read_topic(await store.get(TOPIC, name))
         except NotFound:
             continue
-        if topic and (topic.cluster, topic.topic_name) == (cluster, topic_name) and _is_accepted(topic):
+        if topic is not None and _names_topic(topic, cluster, topic_name) and _is_accepted(topic):
             return topic
     objects, _ = await store.list(TOPIC)
-    found = [
-        topic
-        for topic in map(read_topic, objects)
-        if topic is not None and (topic.cluster, topic.topic_name) == (cluster, topic_name)
-    ]
-    return min(found, key=lambda topic: (not _is_accepted(topic), topic.precedence), default=None)
+    candidates = []
+    for obj in objects:
+        topic = read_topic(obj)
+        if topic is not None and _names_topic(topic, cluster, topic_name):
+            candidates.append(topic)
+    accepted = [candidate for candidate in candidates if _is_accepted(candidate)]
+    if accepted:
+        candidates = accepted
+    return min(candidates, key=lambda candidate: candidate.precedence, default=None)
+
+
+def _names_topic(topic: Topic, cluster: str, topic_name: str) -> bool:
+    return topic.cluster == cluster and topic.topic_name == topic_name
 
 
 def _is_accepted(topic: Topic) -> bool:
@@ -321,24 +333,24 @@ def _is_accepted(topic: Topic) -> bool:
 
     The operator adds the finalizer only to that Topic. A copied or superseded Topic has it too, but reports a conflict.
     """
-    has_conflict = any(one.get("type") == "ResourceConflict" for one in topic.status.get("conditions") or ())
+    conditions = topic.status.get("conditions") or ()
+    has_conflict = any(condition.get("type") == "ResourceConflict" for condition in conditions)
     return TOPIC_FINALIZER in topic.meta.finalizers and not has_conflict
 
 
 @dataclass(frozen=True, slots=True)
 class NewTopic:
-    """A validated topic to create. `assignment` holds each partition's brokers if the client chose them.
-
-    `default` is set if the client chose no replication factor. `replicas` is then the number that the running brokers
-    allow, and the operator decides the actual one.
-    """
+    """A validated topic to create."""
 
     name: str
     partitions: int
     replicas: int
+    """The replication factor. If `default` is set, this is only what the running brokers allow: the operator decides."""
     config: Mapping[str, str] = field(default_factory=dict)
     assignment: Mapping[int, Sequence[int]] = field(default_factory=dict)
+    """The brokers of each partition, if the client chose them."""
     default: DefaultFactor | None = None
+    """The default replication factor, if the client chose none."""
 
     @property
     def counted_replicas(self) -> int:
@@ -364,22 +376,10 @@ def plan_topic(
     the client may learn that another topic exists. `planned` are the topics that the same request is already creating.
     """
     check_create(view)
-    check_name(name)
-    check_collision(name, view.topics, is_shown)
-    if view.topic_by_name(name) is not None:
-        raise KafkaError(ErrorCode.TOPIC_ALREADY_EXISTS, f"Topic '{name}' already exists.")
-    if view.is_lost(name):
-        raise KafkaError(
-            ErrorCode.TOPIC_ALREADY_EXISTS,
-            f"Topic '{name}' already exists, but its partitions are lost; see the status of the Cluster.",
-        )
-    if is_internal(name):
-        raise KafkaError(
-            ErrorCode.INVALID_REQUEST, f"Topic '{name}' is internal and is created by the cluster."
-        )
+    _check_new_name(view, name, is_shown)
     config = _check_configs(view, configs)
     # This broker is evidently alive, although the store may still show it as starting.
-    live = sorted(
+    live_ids = sorted(
         broker_id
         for broker_id, lease in view.leases.items()
         if is_live(lease) or broker_id == settings.broker_id
@@ -391,7 +391,7 @@ def plan_topic(
                 ErrorCode.INVALID_REQUEST,
                 f"A manual partition assignment was specified, but {what} was not set to -1.",
             )
-        replicas = _check_assignments(view, assignments, live)
+        replicas = _check_assignments(view, assignments, live_ids)
         partitions = len(assignments)
     elif replicas < _DEFAULT or replicas == 0:
         raise KafkaError(
@@ -405,20 +405,43 @@ def plan_topic(
     partitions = settings.num_partitions if partitions == _DEFAULT else partitions
     plan = NewTopic(name, partitions, replicas, config, assignments or {})
     if replicas == _DEFAULT:
-        plan = _with_default_factor(view, settings, plan, len(live))
+        plan = _with_default_factor(view, settings, plan, len(live_ids))
     config = omit_default_min_isr(config, {}, config_defaults(view).merged, plan.replicas)
     plan = replace(plan, config=config)
-    _check_size(plan, len(live))
+    _check_size(plan, len(live_ids))
     check_tenant_limits(view, name, partitions=plan.partitions, config=config, planned=planned)
     return plan
 
 
-def _with_default_factor(view: ClusterCache, settings: BrokerSettings, plan: NewTopic, live: int) -> NewTopic:
-    """Give a topic as much of the default as `live` brokers allow, but no less than its `min.insync.replicas`."""
-    brokers = view.cluster.replicas if view.cluster is not None else live
-    default = default_factor(view.cluster, settings.default_replication_factor).capped(brokers)
+def _check_new_name(view: ClusterCache, name: str, is_shown: Callable[[str], bool]) -> None:
+    """Raise KafkaError unless a client may give a new topic this name."""
+    check_name(name)
+    check_collision(name, view.topics, is_shown)
+    if view.topic_by_name(name) is not None:
+        raise KafkaError(ErrorCode.TOPIC_ALREADY_EXISTS, f"Topic '{name}' already exists.")
+    if view.is_lost(name):
+        raise KafkaError(
+            ErrorCode.TOPIC_ALREADY_EXISTS,
+            f"Topic '{name}' already exists, but its partitions are lost; see the status of the Cluster.",
+        )
+    if is_internal(name):
+        raise KafkaError(
+            ErrorCode.INVALID_REQUEST, f"Topic '{name}' is internal and is created by the cluster."
+        )
+
+
+def _with_default_factor(
+    view: ClusterCache, settings: BrokerSettings, plan: NewTopic, live_count: int
+) -> NewTopic:
+    """Return the plan with the default replication factor.
+
+    If too few brokers are live, the factor is lowered to their number, but not below the topic's `min.insync.replicas`.
+    """
+    broker_count = view.cluster.replicas if view.cluster is not None else live_count
+    default = default_factor(view.cluster, settings.default_replication_factor).capped(broker_count)
     minimum = min_insync_replicas({**config_defaults(view).merged, **plan.config})
-    return replace(plan, replicas=min(default.replicas, max(live, minimum)), default=default)
+    replicas = min(default.replicas, max(live_count, minimum))
+    return replace(plan, replicas=replicas, default=default)
 
 
 def current_factor(topic: TopicView) -> int:
@@ -426,11 +449,12 @@ def current_factor(topic: TopicView) -> int:
     return len(target_of(topic.slices[0].partitions[0]))
 
 
-def nominal_factor(found: Topic, topic: TopicView) -> int:
-    """Return the replication factor that a topic has when enough brokers are available. `found` is its Topic object."""
-    if found.declares_replicas:
-        return found.replicas
-    if (default := topic.slices[0].default_factor) is not None:
+def nominal_factor(topic_object: Topic, topic: TopicView) -> int:
+    """Return the replication factor that a topic has when enough brokers are available."""
+    if topic_object.declares_replicas:
+        return topic_object.replicas
+    default = topic.slices[0].default_factor
+    if default is not None:
         return default.replicas
     return max(state.overrides_factor or len(target_of(state)) for _, state in topic.partitions())
 
@@ -458,6 +482,7 @@ def _raise_if_exceeded(reason: str) -> None:
 
 
 def _check_configs(view: ClusterCache, configs: Iterable[tuple[str, str | None]]) -> dict[str, str]:
+    """Return the validated overrides of a new topic. Raises KafkaError(INVALID_CONFIG)."""
     given: dict[str, str] = {}
     for name, value in configs:
         if value is None:
@@ -469,22 +494,23 @@ def _check_configs(view: ClusterCache, configs: Iterable[tuple[str, str | None]]
         checked = topic_config.validate(given, defaults=defaults, tiering=tiering)
     except InvalidTopicConfig as error:
         raise KafkaError(ErrorCode.INVALID_CONFIG, str(error)) from error
-    if rejection := mirror_rejection(checked, None, view.format_version):
+    rejection = mirror_rejection(checked, None, view.format_version)
+    if rejection:
         raise KafkaError(ErrorCode.INVALID_CONFIG, rejection)
     return checked
 
 
-def _check_size(plan: NewTopic, live: int) -> None:
+def _check_size(plan: NewTopic, live_count: int) -> None:
     if plan.partitions > MAX_PARTITIONS:
         raise KafkaError(
             ErrorCode.INVALID_PARTITIONS,
             f"A topic can have at most {MAX_PARTITIONS} partitions, not {plan.partitions}.",
         )
-    if plan.replicas > live:
+    if plan.replicas > live_count:
         raise KafkaError(
             ErrorCode.INVALID_REPLICATION_FACTOR,
             f"Unable to replicate the partition {plan.replicas} time(s): The target replication factor of "
-            f"{plan.replicas} cannot be reached because only {live} broker(s) are registered.",
+            f"{plan.replicas} cannot be reached because only {live_count} broker(s) are registered.",
         )
     check_min_isr(plan.config, plan.replicas)
 
@@ -504,7 +530,7 @@ def _check_assignments(
     view: ClusterCache, assignments: Mapping[int, Sequence[int]], live: Sequence[int]
 ) -> int:
     """Validate a manual assignment and return its replication factor."""
-    factor = 0
+    factor = 0  # the first partition may have any number of replicas
     for brokers in assignments.values():
         why = assignment_problem(view, brokers, factor)
         if why:
@@ -603,27 +629,27 @@ def check_partition_count(
     return topic
 
 
-def operations(
-    found: Topic, topic: TopicView, count: int, assignments: Sequence[Sequence[int]] | None
+def partition_count_patch(
+    topic_object: Topic, topic: TopicView, count: int, assignments: Sequence[Sequence[int]] | None
 ) -> list[Operation]:
     """Return the patch that sets a Topic to `count` partitions, which is empty if it already has that count.
 
     Raises KafkaError(INVALID_PARTITIONS) if a concurrent request has set a higher count.
     """
-    if found.partitions == count:
+    if topic_object.partitions == count:
         return []
-    _check_increase(topic.topic_name, found.partitions, count)
-    wanted: list[Operation] = [{"op": "add", "path": "/spec/partitions", "value": count}]
+    _check_increase(topic.topic_name, topic_object.partitions, count)
+    patch: list[Operation] = [{"op": "add", "path": "/spec/partitions", "value": count}]
     if assignments is not None:
-        first = count - len(assignments)
-        text = format_assignment(dict(enumerate(assignments, first)))
-        if found.meta.annotations:
+        first_new_index = count - len(assignments)
+        text = format_assignment(dict(enumerate(assignments, first_new_index)))
+        if topic_object.meta.annotations:
             path = pointer("metadata", "annotations", ANNOTATION_REPLICA_ASSIGNMENT)
-            wanted.append({"op": "add", "path": path, "value": text})
+            patch.append({"op": "add", "path": path, "value": text})
         else:
             value = {ANNOTATION_REPLICA_ASSIGNMENT: text}
-            wanted.append({"op": "add", "path": "/metadata/annotations", "value": value})
-    return wanted
+            patch.append({"op": "add", "path": "/metadata/annotations", "value": value})
+    return patch
 
 
 def _check_increase(name: str, current: int, count: int) -> None:
@@ -643,16 +669,15 @@ def _check_new_assignments(
             f"Attempted to add {additional} additional partition(s), but only {len(assignments)} assignment(s) "
             "were specified.",
         )
-    first = topic.partition(0)
-    assert first is not None, "a topic has partitions"
-    live = [broker_id for broker_id, lease in view.leases.items() if is_live(lease)]
-    current = topic.partition_count
-    for brokers in assignments:
-        why = assignment_problem(view, brokers, first.overrides_factor or len(target_of(first)))
+    first_partition = topic.partition(0)
+    assert first_partition is not None, "a topic has partitions"
+    live_ids = [broker_id for broker_id, lease in view.leases.items() if is_live(lease)]
+    factor = first_partition.overrides_factor or len(target_of(first_partition))
+    for index, brokers in enumerate(assignments, start=topic.partition_count):
+        why = assignment_problem(view, brokers, factor)
         if why:
             raise KafkaError(
                 ErrorCode.INVALID_REPLICA_ASSIGNMENT, f"The manual partition assignment includes {why}"
             )
-        check_live_replica(current, brokers, live)
-        current += 1
+        check_live_replica(index, brokers, live_ids)
     check_assignment_size(dict(enumerate(assignments)))

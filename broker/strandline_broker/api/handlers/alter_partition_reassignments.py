@@ -20,14 +20,9 @@ from typing import Any
 
 from strandline_broker.api import topics
 from strandline_broker.api.authorization import ALTER_CLUSTER
-from strandline_broker.api.changes import (
-    DecidePartition,
-    change_partitions,
-    current_topic,
-    find_capacity,
-    write_topic,
-)
 from strandline_broker.api.context import BrokerApi, Request
+from strandline_broker.api.partition_changes import DecidePartition, change_partitions
+from strandline_broker.api.topic_changes import current_topic, find_capacity, write_topic
 from strandline_broker.api.topics import assignment_problem
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.wire.apis import ApiKey

@@ -18,9 +18,9 @@ from typing import Any
 
 from strandline_broker.api import topics
 from strandline_broker.api.authorization import ALTER_TOPIC
-from strandline_broker.api.changes import check_topic, find_capacity, wait_until_done, write_topic
 from strandline_broker.api.client_quotas import FIRST_STRICT_VERSION
 from strandline_broker.api.context import BrokerApi, Request
+from strandline_broker.api.topic_changes import check_topic, find_capacity, wait_until_done, write_topic
 from strandline_broker.api.topics import reserve_partitions
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.wire.apis import ApiKey
@@ -89,7 +89,7 @@ async def _grow(
     reserve_partitions(capacity, item.count - topic.partition_count, counted)
 
     def decide(found: Topic) -> list[Operation]:
-        return topics.operations(found, topic, item.count, assignments)
+        return topics.partition_count_patch(found, topic, item.count, assignments)
 
     if request.body.validate_only:
         await check_topic(broker, topic, decide)

@@ -28,10 +28,10 @@ from strandline_broker.api.authorization import (
     DESCRIBE_TOPIC,
     DESCRIBE_TOPIC_CONFIGS,
 )
-from strandline_broker.api.changes import create_topic, find_capacity
 from strandline_broker.api.client_quotas import FIRST_STRICT_VERSION
-from strandline_broker.api.configs import topic_entries
+from strandline_broker.api.config_entries import topic_entries
 from strandline_broker.api.context import BrokerApi, Request
+from strandline_broker.api.topic_changes import create_topic, find_capacity
 from strandline_broker.api.topics import NewTopic, current_factor, plan_topic, reserve_partitions
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.wire.apis import ApiKey

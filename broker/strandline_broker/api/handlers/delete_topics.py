@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from uuid import UUID
 
 from strandline_broker.api.authorization import DELETE_ON_CLUSTER, DELETE_TOPIC, DESCRIBE_TOPIC
-from strandline_broker.api.changes import delete_topic, delete_unserved_topic
 from strandline_broker.api.client_quotas import FIRST_STRICT_VERSION
 from strandline_broker.api.context import BrokerApi, Request
+from strandline_broker.api.topic_changes import delete_topic, delete_unserved_topic
 from strandline_broker.api.topics import read_topic
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.wire.apis import ApiKey

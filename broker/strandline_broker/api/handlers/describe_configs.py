@@ -22,20 +22,17 @@ from typing import Any
 from strandline_broker.api import topics
 from strandline_broker.api.answer_rows import encode_limited_rows
 from strandline_broker.api.authorization import DESCRIBE_GROUP, DESCRIBE_TOPIC
-from strandline_broker.api.configs import (
+from strandline_broker.api.config_entries import (
     ConfigEntry,
     ConfigSource,
-    ResourceType,
-    authorize_config,
     broker_entries,
-    check_broker_name,
     default_broker_entries,
     group_entries,
     inherited_entries,
     own_entries,
-    unsupported,
     with_former_retention,
 )
+from strandline_broker.api.configs import ResourceType, authorize_config, check_broker_name, unsupported
 from strandline_broker.api.context import BrokerApi, Request
 from strandline_broker.api.group_counts import GroupCounts, consumer_group_counts, share_group_counts
 from strandline_broker.api.handlers.metadata import is_enabled

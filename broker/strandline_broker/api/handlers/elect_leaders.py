@@ -17,8 +17,8 @@ from typing import Any
 from strandline_broker.api import topics
 from strandline_broker.api.authorization import ALTER_CLUSTER
 from strandline_broker.api.brokers import is_live
-from strandline_broker.api.changes import change_partitions
 from strandline_broker.api.context import BrokerApi, Request
+from strandline_broker.api.partition_changes import change_partitions
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.wire.apis import ApiKey
 from strandline_cluster import transitions

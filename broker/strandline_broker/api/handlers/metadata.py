@@ -32,9 +32,9 @@ from uuid import UUID
 
 from strandline_broker.api.authorization import CREATE_ON_CLUSTER, CREATE_TOPIC, DESCRIBE_TOPIC, NOT_REQUESTED
 from strandline_broker.api.brokers import controller_id, live_brokers, live_ids, offline_replicas
-from strandline_broker.api.changes import create_topic, rejection_of
 from strandline_broker.api.context import BrokerApi
 from strandline_broker.api.lost_partitions import UNKNOWN_EPOCH, omitted_partitions
+from strandline_broker.api.topic_changes import create_topic, rejection_of
 from strandline_broker.api.topics import (
     NewTopic,
     find_topic,

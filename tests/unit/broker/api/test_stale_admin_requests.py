@@ -9,7 +9,8 @@ from typing import Any
 import pytest
 from tests.harness.api.support import CLUSTER_NAME, FakeBroker, add_topic, broker, led, partition_set, run
 
-from strandline_broker.api.changes import create_rules, create_topic
+from strandline_broker.api.changes import create_rules
+from strandline_broker.api.topic_changes import create_topic
 from strandline_broker.api.topics import NewTopic
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey

@@ -1,0 +1,204 @@
+"""Describes the settings of topics, groups and brokers as DescribeConfigs reports them. Pure.
+
+A setting can get its value from several sources, such as the topic itself, the cluster's defaults or Kafka's default. Kafka
+calls the value from each source a *synonym*, because the setting may have another name there: a topic's `retention.ms` is a
+broker's `log.retention.ms`. A `ConfigEntry` holds the value in effect, and lists the synonyms in order of precedence.
+
+Source: Apache Kafka 4.2, `ConfigHelper`, `DescribeConfigsResponse.ConfigSource`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from enum import IntEnum
+
+from strandline_cluster import broker_config
+from strandline_cluster.cluster_settings import ConfigDefaults
+from strandline_cluster.config_losses import RETENTION_SETTINGS
+from strandline_cluster.group_config import GROUP_CONFIGS
+from strandline_cluster.topic_config import TOPIC_CONFIGS, ConfigType, TopicConfig
+
+Settings = Mapping[str, tuple[str | None, str, str, str | None]]
+"""A broker's settings as `BrokerSettings.kafka_configs` returns them: value, type name, documentation, default."""
+
+
+class ConfigSource(IntEnum):
+    """Sources of a value, with their wire values."""
+
+    UNKNOWN = 0
+    TOPIC_CONFIG = 1
+    DYNAMIC_BROKER_CONFIG = 2
+    DYNAMIC_DEFAULT_BROKER_CONFIG = 3
+    STATIC_BROKER_CONFIG = 4
+    DEFAULT_CONFIG = 5
+    DYNAMIC_BROKER_LOGGER_CONFIG = 6
+    CLIENT_METRICS_CONFIG = 7
+    GROUP_CONFIG = 8
+
+
+@dataclass(frozen=True, slots=True)
+class Synonym:
+    """A value from one source. An entry lists its synonyms in order of precedence."""
+
+    name: str
+    value: str | None
+    source: ConfigSource
+
+
+@dataclass(frozen=True, slots=True)
+class ConfigEntry:
+    """One setting of a resource.
+
+    No entry is sensitive, because secrets are kept in files and settings hold only their paths.
+    """
+
+    name: str
+    value: str | None
+    type: ConfigType
+    documentation: str
+    source: ConfigSource
+    read_only: bool
+    synonyms: tuple[Synonym, ...]
+
+
+def topic_entries(
+    configs: Mapping[str, str], defaults: ConfigDefaults, *, tiering: bool
+) -> Iterable[ConfigEntry]:
+    """Return all settings of a topic. `configs` holds the topic's values, which may repeat the defaults."""
+    entries = inherited_entries(defaults, tiering=tiering) | own_entries(configs, defaults)
+    return entries.values()
+
+
+def inherited_entries(defaults: ConfigDefaults, *, tiering: bool) -> dict[str, ConfigEntry]:
+    """Return the settings of a topic without overrides, by name. With `tiering`, such a topic is uploaded."""
+    # The source stays DEFAULT_CONFIG, so that MirrorMaker does not copy the value to a cluster without tiered storage.
+    built_in = {"remote.storage.enable": "true"} if tiering else {}
+    entries = {}
+    for definition in TOPIC_CONFIGS.values():
+        if definition.internal or definition.per_topic:
+            continue
+        synonyms = list(_topic_default_synonyms(definition, defaults))
+        if synonyms:
+            effective = synonyms[0]
+        else:
+            default = built_in.get(definition.name, definition.default)
+            effective = Synonym(definition.name, default, ConfigSource.DEFAULT_CONFIG)
+        entries[definition.name] = _entry(definition, definition.name, effective, synonyms, read_only=False)
+    return entries
+
+
+def with_former_retention(configs: Mapping[str, str], defaults: ConfigDefaults) -> dict[str, str]:
+    """Return a topic's stored config, plus Kafka's default for each retention default of the Cluster that it lacks.
+
+    Such a default is not in effect for the topic, and may wait for the grace period.
+    """
+    names = defaults.static.keys() & RETENTION_SETTINGS
+    kafka_defaults = {name: TOPIC_CONFIGS[name].default for name in names}
+    return {**kafka_defaults, **configs}
+
+
+def own_entries(configs: Mapping[str, str], defaults: ConfigDefaults) -> dict[str, ConfigEntry]:
+    """Return a topic's overrides that differ from the defaults, by name."""
+    entries = {}
+    inherited = defaults.merged
+    for name, value in configs.items():
+        definition = TOPIC_CONFIGS.get(name)
+        if definition is not None and value != inherited.get(name):
+            own = Synonym(name, value, ConfigSource.TOPIC_CONFIG)
+            synonyms = [own, *_topic_default_synonyms(definition, defaults)]
+            entries[name] = _entry(definition, name, own, synonyms, read_only=False)
+    return entries
+
+
+def _topic_default_synonyms(definition: TopicConfig, defaults: ConfigDefaults) -> Iterator[Synonym]:
+    name = definition.broker_synonyms[0] if definition.broker_synonyms else definition.name
+    if definition.name in defaults.dynamic:
+        yield Synonym(name, defaults.dynamic[definition.name], ConfigSource.DYNAMIC_DEFAULT_BROKER_CONFIG)
+    if definition.name in defaults.static:
+        yield Synonym(name, defaults.static[definition.name], ConfigSource.STATIC_BROKER_CONFIG)
+    if definition.broker_synonyms:
+        yield Synonym(name, definition.default, ConfigSource.DEFAULT_CONFIG)
+
+
+def group_entries(configs: Mapping[str, str], settings: Settings) -> Iterator[ConfigEntry]:
+    """Yield all settings of a group. `configs` holds the group's overrides, and `settings` this broker's defaults."""
+    for definition in GROUP_CONFIGS.values():
+        synonyms = [Synonym(definition.name, definition.default, ConfigSource.DEFAULT_CONFIG)]
+        for name in definition.broker_synonyms:
+            if name not in settings:
+                continue
+            value, *_ = settings[name]
+            if value != definition.default:
+                synonyms.insert(0, Synonym(name, value, ConfigSource.STATIC_BROKER_CONFIG))
+        if definition.name in configs:
+            synonyms.insert(0, Synonym(definition.name, configs[definition.name], ConfigSource.GROUP_CONFIG))
+        yield _entry(definition, definition.name, synonyms[0], synonyms, read_only=False)
+
+
+def default_broker_entries(for_all: Mapping[str, str]) -> Iterator[ConfigEntry]:
+    """Yield the dynamic defaults that are set for all brokers."""
+    for name, value in sorted(for_all.items()):
+        definition = broker_config.DYNAMIC_CONFIGS.get(name)
+        if definition is not None:
+            synonym = Synonym(name, value, ConfigSource.DYNAMIC_DEFAULT_BROKER_CONFIG)
+            yield _entry(definition, name, synonym, [synonym], read_only=False)
+
+
+def broker_entries(
+    settings: Settings, defaults: ConfigDefaults, own: Mapping[str, str], for_all: Mapping[str, str]
+) -> Iterator[ConfigEntry]:
+    """Yield all settings of a broker: its own settings, any throttles, and then the topic defaults.
+
+    `own` holds this broker's dynamic values, and `for_all` the cluster-wide ones. A setting that cannot be altered per
+    broker is read-only here, even if it can be altered cluster-wide.
+    """
+    for name, (value, type_name, documentation, default) in settings.items():
+        is_dynamic = name in broker_config.RUNNING
+        synonyms = list(_dynamic_synonyms(name, own, for_all)) if is_dynamic else []
+        if value != default:
+            synonyms.append(Synonym(name, value, ConfigSource.STATIC_BROKER_CONFIG))
+        if default is not None or not synonyms:
+            synonyms.append(Synonym(name, default, ConfigSource.DEFAULT_CONFIG))
+        effective = synonyms[0]
+        yield ConfigEntry(
+            name,
+            effective.value,
+            ConfigType[type_name],
+            documentation,
+            effective.source,
+            read_only=not is_dynamic,
+            synonyms=tuple(synonyms),
+        )
+    for name, definition in broker_config.THROTTLES.items():
+        synonyms = list(_dynamic_synonyms(name, own, for_all))
+        if synonyms:
+            yield _entry(definition, name, synonyms[0], synonyms, read_only=False)
+    for definition in TOPIC_CONFIGS.values():
+        if not definition.broker_synonyms:
+            continue
+        name = definition.broker_synonyms[0]
+        if name not in settings:  # otherwise the first loop has yielded it
+            synonyms = list(_topic_default_synonyms(definition, defaults))
+            yield _entry(definition, name, synonyms[0], synonyms, read_only=True)
+
+
+def _dynamic_synonyms(name: str, own: Mapping[str, str], for_all: Mapping[str, str]) -> Iterator[Synonym]:
+    if name in own:
+        yield Synonym(name, own[name], ConfigSource.DYNAMIC_BROKER_CONFIG)
+    if name in for_all:
+        yield Synonym(name, for_all[name], ConfigSource.DYNAMIC_DEFAULT_BROKER_CONFIG)
+
+
+def _entry(
+    definition: TopicConfig, name: str, effective: Synonym, synonyms: list[Synonym], *, read_only: bool
+) -> ConfigEntry:
+    return ConfigEntry(
+        name,
+        effective.value,
+        definition.type,
+        definition.documentation,
+        effective.source,
+        read_only,
+        tuple(synonyms),
+    )
