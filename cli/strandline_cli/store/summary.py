@@ -33,14 +33,14 @@ from strandline_cluster.validation.quantity import format_time, parse_time_ms
 from strandline_cluster.validation.schema import definitions
 from strandline_operator.controller.brokers.rebalances import CREATED_BY_OPERATOR, remaining_work
 from strandline_operator.controller.bucket.restore import RESTORED
-from strandline_operator.controller.status.health import describe
-from strandline_operator.controller.status.summaries import (
+from strandline_operator.controller.status.bucket_conditions import (
     BUCKET_UNUSABLE,
     DISK_PRESSURE,
     PROTECTED,
     REACHABLE,
     UPLOADS_PENDING,
 )
+from strandline_operator.controller.status.health import describe
 
 BROKER_COLUMNS = ("BROKER", "STATE", "ADDRESS", "HTTP", "RACK", "LEADS")
 PARTITION_COLUMNS = ("PARTITION", "LEADER", "EPOCH", "REPLICAS", "IN-SYNC", "ELIGIBLE", "STATE")

@@ -3,8 +3,10 @@
 Unfinished work is visible in the objects, so the next decision continues it. Two controllers that observe the same world
 decide the same, and the tests in each write let only one of them succeed.
 
-With the `cache` of the previous decision, `decide` reaches the same result with less work. It examines only the topics
-that changed or are still pending, and examines all topics when an input that they share changes (`_shared_inputs`).
+A cluster can have thousands of topics, so a decision is usually *incremental*. Given the `cache` of the previous decision,
+`decide` *examines* only the topics that have changed or are *pending*, which means that they wait for something. The
+results for all other topics come from the cache. If an input that all topics share changes (`_shared_inputs`), all topics
+are examined. Either way, the result must equal that of a decision without a cache.
 """
 
 from __future__ import annotations
@@ -54,18 +56,12 @@ from strandline_operator.controller.rollback.recovery import (
     recovery_statuses,
 )
 from strandline_operator.controller.runtime.work_queue import Key
+from strandline_operator.controller.status.bucket_conditions import bucket_findings, bucket_notices
 from strandline_operator.controller.status.conditions import Problem, flipped, internal_error, rejection
 from strandline_operator.controller.status.crd_problems import crd_problems, first_start_obstacle
 from strandline_operator.controller.status.deadlines import next_deadline_ms, platform_problems
-from strandline_operator.controller.status.summaries import (
-    Tally,
-    bucket_findings,
-    bucket_notices,
-    cluster_status,
-    count,
-    status_patch,
-    topic_status,
-)
+from strandline_operator.controller.status.partition_counts import Tally, count
+from strandline_operator.controller.status.summaries import cluster_status, status_patch, topic_status
 from strandline_operator.controller.topics.internal_topics import InternalOutcome, decide_internal
 from strandline_operator.controller.topics.lifecycle import Outcome, decide_purges, decide_topic
 from strandline_operator.controller.topics.pending_retention import Delay, with_retention_writes
@@ -79,6 +75,7 @@ from strandline_operator.controller.world import ANNOTATION_PAUSED, TopicSets, W
 logger = logging.getLogger(__name__)
 
 K = TypeVar("K")
+# These problems end by themselves, so the controller is not quiet while a Topic has one.
 _TRANSIENT = {Reason.CREATING, Reason.WAITING_FOR_BROKERS, Reason.RESTORING}
 # These problems depend only on the topic's own objects and the shared inputs, so they need no polling.
 _STABLE = {
@@ -102,13 +99,16 @@ _STABLE = {
 class DecisionCache:
     """What a decision passes to the next one, by topic name. A decision changes only its own copy."""
 
+    # The world of the decision, and its `_shared_inputs`.
     world: World | None = None
     shared_inputs: object = None
-    # Topics to examine again even if nothing changes, and topics whose statuses were deferred.
+    # Topics to examine again even if nothing changes.
     pending: set[str] = field(default_factory=set)
+    # Topics whose statuses were not computed, because of `World.defer_topic_statuses`.
     deferred: set[str] = field(default_factory=set)
     # Topics above a tenant's limit. They are examined again when the visible or hidden usage of a tenant falls.
     over_limit: set[str] = field(default_factory=set)
+    # The inventory's usage by namespace at the time of the decision.
     usage: dict[str, Usage] = field(default_factory=dict)
     hidden_usage: dict[str, Usage] = field(default_factory=dict)
     # Topics that keep records beyond their tenant's retention limits.
@@ -117,8 +117,9 @@ class DecisionCache:
     retained: set[str] = field(default_factory=set)
     # The topics that have lost partitions. They are examined in every decision.
     losses: dict[str, lost_topics.Loss] = field(default_factory=dict)
-    # The shorter retentions that wait for the grace period, and the topics whose approved retention is not stored yet.
+    # The shorter retentions that wait for the grace period.
     delays: dict[str, Delay] = field(default_factory=dict)
+    # Topics whose approved retention is not stored yet.
     approved: set[str] = field(default_factory=set)
     # During a hold, what its end would do to each topic that differs.
     held: dict[str, list[str]] = field(default_factory=dict)
@@ -127,8 +128,11 @@ class DecisionCache:
     # The replication factors that topics are moving to, by topic id, and those ids by name.
     factors: dict[UUID, int] = field(default_factory=dict)
     ids: dict[str, UUID] = field(default_factory=dict)
+    # The replication factors that internal topics are moving to, by topic id.
     internal_factors: Mapping[UUID, int] = field(default_factory=dict)
+    # The statuses of Topics that differ from the stored ones.
     unwritten: dict[str, list[StatusWrite]] = field(default_factory=dict)
+    # The partition counts of all topics, for the Cluster's status.
     tally: Tally = field(default_factory=Tally)
 
 
@@ -160,87 +164,102 @@ def decide(world: World, previous: DecisionCache | None = None) -> Decision:
     world = suspension.restrict(hold.restrict(world))
     has_elections = not world.suspension.is_stopped
     names, cache = _select_topics(world, previous or DecisionCache())
-    examined = [sets for name in sorted(names) for sets in world.inventory.sets_named(name)]
-    if has_elections and (urgent := decide_urgent(world, filter(world.is_replicated, examined))):
-        cache.pending = names
-        return Decision(actions=[*urgent], quiet=False, cache=cache)
+    examined = _sets_named(world, names)
+
+    # Clients wait for elections, so the rest of the decision is left to the next pass.
+    if has_elections:
+        urgent_elections = decide_urgent(world, filter(world.is_replicated, examined))
+        if urgent_elections:
+            cache.pending = names
+            return Decision(actions=[*urgent_elections], quiet=False, cache=cache)
     if lost_topics.is_write_back_due(world):
         return Decision([begin_recovery(world, LostPhase.FREEZING)], quiet=False)
-    decision, placer = Decision(_decide_state(world), cache=cache), Placer(world)
+
+    decision = Decision(_decide_state(world), cache=cache)
+    placer = Placer(world)
     _decide_losses(world, names, decision)
     decision.actions += tenants.record_grants(world)
     _decide_topics(world, names, placer, decision)
+
     internal = InternalOutcome() if restore.is_restoring(world) else decide_internal(world, placer)
     decision.later += internal.actions
     # The replication factors of internal topics also depend on the Cluster's status, which is not a shared input.
     if internal.factors != cache.internal_factors:
-        cache.internal_factors, names = internal.factors, names | INTERNAL_TOPICS
+        cache.internal_factors = internal.factors
+        names = names | INTERNAL_TOPICS
+    decision.factors = ChainMap(dict(internal.factors), cache.factors)
+
     scaling = decide_scaling(world, has_lost_partitions=bool(cache.losses))
     decision.actions += scaling.actions
     decision.statuses += scaling.statuses
     decision.unplanned = scaling.unplanned
-    decision.factors = ChainMap(dict(internal.factors), cache.factors)
-    decision.quiet &= scaling.unplanned is None or scaling.unplanned.status.get("phase") == "Refused"
+    if scaling.unplanned is not None and scaling.unplanned.status.get("phase") != "Refused":
+        decision.quiet = False
     if has_elections:
         _decide_partitions(world, names, placer, decision, scaling.goals)
     suspending = suspension.decide_suspension(world)
     decision.actions += suspending.actions
+
     purges, decision.purges_early = decide_purges(world, examined, placer)
     decision.actions += purges
     cache.pending |= {sets.topic_name for sets in examined if sets.topic_id in world.purged}
     period = decide_period(world, cache.delays, uses_approval=bool(cache.approved))
     decision.actions += period.actions
-    times = [
+
+    wake_times_ms = [decision.wake_at_ms, scaling.wake_at_ms, suspending.wake_at_ms, period.wake_at_ms]
+    wake_times_ms += _purge_times_ms(world)
+    wake_times_ms += [delay.until_ms for delay in cache.delays.values()]
+    decision.wake_at_ms = min((at_ms for at_ms in wake_times_ms if at_ms is not None), default=None)
+
+    _update_tally(world, names, decision)
+    hold_problems = _decide_hold(world, names, decision) if world.recovery.is_held else ()
+    problems = (*hold_problems, *internal.problems, *scaling.problems, *period.problems)
+    _decide_cluster_status(world, decision, problems, internal)
+    if decision.actions or not world.settled or tenants.unlisted(world):
+        decision.quiet = False
+    return decision
+
+
+def _sets_named(world: World, names: Iterable[str]) -> list[TopicSets]:
+    """Return all stored topics with these names, including deleted ones, ordered by name."""
+    return [sets for name in sorted(names) for sets in world.inventory.sets_named(name)]
+
+
+def _purge_times_ms(world: World) -> list[int]:
+    """Return the ends of the grace periods at which deleted topics will be purged."""
+    if world.recovery.is_held:
+        return []
+    return [
         sets.purge_at_ms
         for sets in world.inventory.deleted.values()
-        if sets.topic_id not in world.purged
-        and not world.may_be_undeleted(sets)
-        and not world.recovery.is_held
+        if sets.topic_id not in world.purged and not world.may_be_undeleted(sets)
     ]
-    times += (delay.until_ms for delay in cache.delays.values())
-    wake_times = (decision.wake_at_ms, scaling.wake_at_ms, suspending.wake_at_ms, period.wake_at_ms)
-    times += (at_ms for at_ms in wake_times if at_ms is not None)
-    decision.wake_at_ms = min(times, default=None)
+
+
+def _update_tally(world: World, names: set[str], decision: Decision) -> None:
+    """Count the partitions and the sizes of the examined topics again."""
+    tally = decision.cache.tally
     for name in names:
         served = _served(world, world.inventory.sets_named(name))
-        cache.tally.put(name, [count(sets, world, decision.factors.get(sets.topic_id)) for sets in served])
-        cache.tally.bucket.put(name, [world.tiers.get(sets.topic_id) for sets in served])
-    held = _decide_hold(world, names, decision) if world.recovery.is_held else ()
-    problems = (*held, *internal.problems, *scaling.problems, *period.problems)
-    _decide_cluster_status(world, decision, problems, internal)
-    decision.quiet &= not decision.actions and world.settled and not tenants.unlisted(world)
-    return decision
+        tally.put(name, [count(sets, world, decision.factors.get(sets.topic_id)) for sets in served])
+        tally.bucket.put(name, [world.tiers.get(sets.topic_id) for sets in served])
+
+
+def _wake_no_later_than(decision: Decision, at_ms: int) -> None:
+    if not decision.wake_at_ms or at_ms < decision.wake_at_ms:
+        decision.wake_at_ms = at_ms
 
 
 def _select_topics(world: World, previous: DecisionCache) -> tuple[set[str], DecisionCache]:
     """Return the names of the topics to examine, and the cache for this decision to update."""
-    cache, before = DecisionCache(world, _shared_inputs(world)), previous.world
-    cache.usage, cache.hidden_usage = dict(world.inventory.usage), dict(world.inventory.hidden_usage)
-    if before is None or cache.shared_inputs != previous.shared_inputs:
+    cache = DecisionCache(world, _shared_inputs(world))
+    cache.usage = dict(world.inventory.usage)
+    cache.hidden_usage = dict(world.inventory.hidden_usage)
+    if previous.world is None or cache.shared_inputs != previous.shared_inputs:
         names = world.inventory.names | world.reported_slices.keys() | world.vanished_by_name.keys()
     else:
-        cache.factors, cache.ids = previous.factors.copy(), previous.ids.copy()
-        cache.imbalanced, cache.unwritten = previous.imbalanced.copy(), previous.unwritten.copy()
-        cache.internal_factors, cache.tally = previous.internal_factors, previous.tally.copy()
-        ids = _differences(before.tiers, world.tiers)
-        ids |= _differences(before.tier_problems, world.tier_problems)
-        ids |= _differences(before.record_checks, world.record_checks)
-        ids |= _differences(before.health.topics, world.health.topics)
-        ids |= before.purged ^ world.purged if before.state is not world.state else set()
-        names = {sets.topic_name for one in ids if (sets := world.inventory.by_id.get(one)) is not None}
-        names.update(world.inventory.changed, previous.pending, _differences(before.unopened, world.unopened))
-        names.update(previous.losses, world.reported_slices, world.vanished_by_name)
-        if _has_fallen(previous.usage, cache.usage) or _has_fallen(previous.hidden_usage, cache.hidden_usage):
-            names |= previous.over_limit
-        cache.delays, cache.approved = previous.delays.copy(), previous.approved.copy()
-        names |= {
-            name
-            for name, delay in cache.delays.items()
-            if delay.until_ms <= world.now_ms or world.full_brokers
-        }
-        cache.over_limit = previous.over_limit - names
-        cache.over_retention, cache.retained = previous.over_retention.copy(), previous.retained.copy()
-        cache.held = {name: changes for name, changes in previous.held.items() if name not in names}
+        names = _changed_topics(previous.world, world) | _waiting_topics(world, previous)
+        _copy_results(previous, cache, examined_names=names)
     if world.defer_topic_statuses:
         cache.deferred = previous.deferred | names
     else:
@@ -248,9 +267,59 @@ def _select_topics(world: World, previous: DecisionCache) -> tuple[set[str], Dec
     return names, cache
 
 
+def _changed_topics(before: World, world: World) -> set[str]:
+    """Return the names of the topics whose objects, or whose reports from brokers, have changed since `before`."""
+    topic_ids = _changed_keys(before.tiers, world.tiers)
+    topic_ids |= _changed_keys(before.tier_problems, world.tier_problems)
+    topic_ids |= _changed_keys(before.record_checks, world.record_checks)
+    topic_ids |= _changed_keys(before.health.topics, world.health.topics)
+    if before.state is not world.state:
+        topic_ids |= before.purged ^ world.purged
+    stored = world.inventory.by_id
+    names = {stored[topic_id].topic_name for topic_id in topic_ids if topic_id in stored}
+    return names | world.inventory.changed | _changed_keys(before.unopened, world.unopened)
+
+
+def _waiting_topics(world: World, previous: DecisionCache) -> set[str]:
+    """Return the names of the topics whose results may differ although the topics themselves are unchanged."""
+    names = set(previous.pending)
+    # Topics that have or may have lost partitions are examined in every decision.
+    names.update(previous.losses, world.reported_slices, world.vanished_by_name)
+    inventory = world.inventory
+    if _has_fallen(previous.usage, inventory.usage) or _has_fallen(
+        previous.hidden_usage, inventory.hidden_usage
+    ):
+        names |= previous.over_limit
+    for name, delay in previous.delays.items():
+        # A full disk may end the grace period of a shorter retention early.
+        if delay.until_ms <= world.now_ms or world.full_brokers:
+            names.add(name)
+    return names
+
+
+def _copy_results(previous: DecisionCache, cache: DecisionCache, *, examined_names: set[str]) -> None:
+    """Copy the previous results into `cache`. The decision then replaces the results of the examined topics."""
+    cache.factors = previous.factors.copy()
+    cache.ids = previous.ids.copy()
+    cache.internal_factors = previous.internal_factors
+    cache.imbalanced = previous.imbalanced.copy()
+    cache.unwritten = previous.unwritten.copy()
+    cache.tally = previous.tally.copy()
+    cache.delays = previous.delays.copy()
+    cache.approved = previous.approved.copy()
+    cache.over_retention = previous.over_retention.copy()
+    cache.retained = previous.retained.copy()
+    cache.over_limit = previous.over_limit - examined_names
+    cache.held = {name: changes for name, changes in previous.held.items() if name not in examined_names}
+
+
 def _has_fallen(before: Mapping[str, Usage], after: Mapping[str, Usage]) -> bool:
-    pairs = (zip(used, after.get(name, Usage()), strict=True) for name, used in before.items())
-    return any(new < old for pair in pairs for old, new in pair)
+    """Return whether any namespace has fewer topics or fewer partitions than before."""
+    for namespace, old_usage in before.items():
+        new_usage = after.get(namespace, Usage())
+        if any(new < old for old, new in zip(old_usage, new_usage, strict=True)):
+            return True
+    return False
 
 
 def _decide_losses(world: World, names: set[str], decision: Decision) -> None:
@@ -260,32 +329,30 @@ def _decide_losses(world: World, names: set[str], decision: Decision) -> None:
     losses = decision.cache.losses
     for name in sorted(names | INTERNAL_TOPICS):
         with contextlib.suppress(*MALFORMED):  # The Topic reports its own malformed status.
-            if (loss := lost_topics.find_loss(world, name)) is not None:
+            loss = lost_topics.find_loss(world, name)
+            if loss is not None:
                 losses[name] = loss
     decision.actions += lost_topics.record_abandoned(world, losses.values())
 
 
 def _decide_topics(world: World, names: set[str], placer: Placer, decision: Decision) -> None:
+    """Add the actions and statuses of the Topics with these topic names to the decision."""
     cache = decision.cache
     for name in sorted(names):
-        if name in cache.ids:
-            del cache.factors[cache.ids.pop(name)]
-        cache.unwritten.pop(name, None)
-        cache.over_retention.discard(name)
-        cache.delays.pop(name, None)
-        cache.approved.discard(name)
-        cache.retained.discard(name)
+        _forget_results(cache, name)
         if is_retained(world, name):
             cache.retained.add(name)
-        earlier_actions = len(decision.actions)
-        if owners := [*tenants.record_owners(world, name)]:
-            decision.actions += owners
+        earlier_action_count = len(decision.actions)
+        owner_writes = list(tenants.record_owners(world, name))
+        if owner_writes:
+            decision.actions += owner_writes
             cache.pending.add(name)
         for topic in world.inventory.topics_named.get(name, ()):
-            if not _reconcile_topic(world, topic, placer, decision):
+            is_idle = _reconcile_topic(world, topic, placer, decision)
+            if not is_idle:
                 cache.pending.add(name)
-        # A write of this pass, or the end of the grace period, may apply the limit.
-        is_changing = len(decision.actions) > earlier_actions or name in cache.delays
+        # A write of this pass, or the end of the grace period, may bring the topic within its tenant's retention limit.
+        is_changing = len(decision.actions) > earlier_action_count or name in cache.delays
         if not is_changing and tenants.exceeds_retention(world, name):
             cache.over_retention.add(name)
     if not world.defer_topic_statuses:
@@ -293,35 +360,76 @@ def _decide_topics(world: World, names: set[str], placer: Placer, decision: Deci
             decision.statuses += cache.unwritten[name]
 
 
+def _forget_results(cache: DecisionCache, name: str) -> None:
+    """Remove what `_decide_topics` has cached for a topic name."""
+    if name in cache.ids:
+        topic_id = cache.ids.pop(name)
+        del cache.factors[topic_id]
+    cache.unwritten.pop(name, None)
+    cache.over_retention.discard(name)
+    cache.delays.pop(name, None)
+    cache.approved.discard(name)
+    cache.retained.discard(name)
+
+
 def _reconcile_topic(world: World, topic: Topic, placer: Placer, decision: Decision) -> bool:
     """Add a Topic's actions and status to the decision. Return whether the Topic needs nothing until an input changes."""
-    key, cache = Key(TOPIC, topic.meta.namespace, topic.name), decision.cache
+    cache = decision.cache
     outcome = _decide_guarded(world, topic, placer)
     _follow_retention(world, topic, outcome, cache)
     outcome.actions = [topic_hold.permit_if_current(world, topic, action) for action in outcome.actions]
     outcome.actions = [tenants.qualify(action, topic) for action in outcome.actions]
     outcome.problems += _rejections(world, outcome.actions)
-    decision.actions += (replace(action, owner=key) for action in outcome.actions)
-    decision.quiet &= not any(problem.reason in _TRANSIENT for problem in outcome.problems)
+
+    owner_key = Key(TOPIC, topic.meta.namespace, topic.name)
+    decision.actions += (replace(action, owner=owner_key) for action in outcome.actions)
+    if any(problem.reason in _TRANSIENT for problem in outcome.problems):
+        decision.quiet = False
     if outcome.wake_at_ms is not None:
-        decision.wake_at_ms = min(outcome.wake_at_ms, decision.wake_at_ms or outcome.wake_at_ms)
+        _wake_no_later_than(decision, outcome.wake_at_ms)
     elif topic.deleting:
         # A status write would only delay the deletion. Other finalizers may hold the object indefinitely.
         return topic.is_foreign and TOPIC_FINALIZER not in topic.meta.finalizers
+
     is_owner = world.owner(topic.topic_name) is topic and not restore.is_restoring(world)
     sets = world.live_sets(topic.topic_name) if is_owner else None
     if sets is not None and outcome.factor is not None and not outcome.actions:
         cache.factors[sets.topic_id] = outcome.factor
         cache.ids[topic.topic_name] = sets.topic_id
-    # A topic that is to grow competes with other topics for the partition limit.
-    stable = _STABLE if sets is None or topic.partitions <= sets.partition_count else set()
     if any(problem.reason is Reason.TENANT_LIMIT_EXCEEDED for problem in outcome.problems):
         cache.over_limit.add(topic.topic_name)
-        if not placer.tenant_usage:  # Otherwise the rejection may depend on a creation that later fails.
-            stable = {*stable, Reason.TENANT_LIMIT_EXCEEDED}
-    is_idle = not outcome.actions and all(problem.reason in stable for problem in outcome.problems)
+    is_idle = _is_idle(topic, sets, outcome, placer)
     if world.defer_topic_statuses:
         return is_idle
+
+    write = _topic_status_write(world, topic, sets, outcome)
+    if write is None:
+        return is_idle
+    cache.unwritten.setdefault(topic.topic_name, []).append(write)
+    # A flipped condition contains the current time, so it cannot be cached.
+    return is_idle and not write.flips
+
+
+def _is_idle(topic: Topic, sets: TopicSets | None, outcome: Outcome, placer: Placer) -> bool:
+    """Return whether a Topic has no actions, and only problems that last until one of its inputs changes."""
+    if outcome.actions:
+        return False
+    # A topic that is to grow competes with other topics for the partition limit.
+    is_growing = sets is not None and topic.partitions > sets.partition_count
+    for problem in outcome.problems:
+        if problem.reason is Reason.TENANT_LIMIT_EXCEEDED:
+            # If this pass has admitted other partitions of tenants, the rejection may depend on a creation that fails.
+            if placer.tenant_usage:
+                return False
+        elif is_growing or problem.reason not in _STABLE:
+            return False
+    return True
+
+
+def _topic_status_write(
+    world: World, topic: Topic, sets: TopicSets | None, outcome: Outcome
+) -> StatusWrite | None:
+    """Return the write of a Topic's status, or None if the stored status is current."""
     try:
         status = topic_status(world, topic, sets, outcome.problems, outcome.factor)
     except Exception as error:
@@ -329,45 +437,54 @@ def _reconcile_topic(world: World, topic: Topic, placer: Placer, decision: Decis
         status = {**topic.status, **topic_status(world, topic, None, [internal_error(error)], None)}
     status = world.crd_gaps.storable_status(TOPIC, status)
     if status == topic.status:
-        return is_idle
+        return None
     patch = replace(
         status_patch(TOPIC, topic.meta, status),
         namespace=topic.foreign_namespace,
-        owner=key._replace(task="status"),
+        owner=Key(TOPIC, topic.meta.namespace, topic.name, task="status"),
     )
-    write = StatusWrite(patch, flipped(topic.status, status))
-    cache.unwritten.setdefault(topic.topic_name, []).append(write)
-    # A flipped condition contains the current time, so it cannot be cached.
-    return is_idle and not write.flips
+    return StatusWrite(patch, flipped(topic.status, status))
 
 
 def _follow_retention(world: World, topic: Topic, outcome: Outcome, cache: DecisionCache) -> None:
     """Add the writes of the retention grace period to a Topic's outcome, and cache what the Cluster's decision needs."""
     retention = outcome.retention
     outcome.actions = with_retention_writes(world, topic, retention, outcome.actions)
-    if retention is not None and retention.delay is not None:
+    if retention is None:
+        return
+    if retention.delay is not None:
         cache.delays[topic.topic_name] = retention.delay
-    if retention is not None and retention.uses_approval:
+    if retention.uses_approval:
         cache.approved.add(topic.topic_name)
 
 
 def _decide_hold(world: World, names: set[str], decision: Decision) -> Sequence[Problem]:
     """Add the end of the hold to the decision, or return why the hold continues."""
-    held, is_rewriting = decision.cache.held, False
+    changes_by_topic = decision.cache.held
+    is_rewriting = False
     for name in names:
         try:
             changes = topic_hold.differences(world, name)
         except MALFORMED as error:
             changes = [f"Topic {name} cannot be compared: {error!r}"]
         if changes:
-            held[name] = changes
-        if (topic := world.owner(name)) is not None and topic_hold.needs_rewrite(world, topic):
-            is_rewriting |= Key(TOPIC, "", topic.name) not in world.rejected_writes
-    differences = [change for name in sorted(held) for change in held[name]]
+            changes_by_topic[name] = changes
+        if _awaits_rewrite(world, name):
+            is_rewriting = True
+    differences = [change for name in sorted(changes_by_topic) for change in changes_by_topic[name]]
     outcome = hold.decide_hold(world, differences, is_rewriting=is_rewriting)
     decision.actions += outcome.actions
-    decision.quiet &= world.user_differences is not None
+    if world.user_differences is None:
+        decision.quiet = False  # The Users have not been compared yet.
     return outcome.problems
+
+
+def _awaits_rewrite(world: World, name: str) -> bool:
+    """Return whether the end of the hold must wait for the rewrite of a Topic. A rejected rewrite does not block it."""
+    topic = world.owner(name)
+    if topic is None or not topic_hold.needs_rewrite(world, topic):
+        return False
+    return Key(TOPIC, "", topic.name) not in world.rejected_writes
 
 
 def _decide_partitions(
@@ -375,13 +492,14 @@ def _decide_partitions(
 ) -> None:
     """Add the changes of leaders and replicas to the decision."""
     cache = decision.cache
-    wanted = names | {topic for topic, _ in goals} | (cache.imbalanced if world.returning else set())
-    named = (sets for name in sorted(wanted) for sets in world.inventory.sets_named(name))
-    examined = list(filter(world.is_replicated, named))
+    examined_names = names | {topic_name for topic_name, _partition in goals}
+    if world.returning:
+        examined_names |= cache.imbalanced
+    examined = [sets for sets in _sets_named(world, examined_names) if world.is_replicated(sets)]
     elections = Elections(world, Reassigner(world, placer, decision.factors, goals, examined))
-    cache.imbalanced -= wanted
+    cache.imbalanced -= examined_names
     for sets in examined:
-        patches = [*elections.decide(sets)]
+        patches = list(elections.decide(sets))
         decision.actions += patches
         if patches or not elections.is_idle(sets):
             cache.pending.add(sets.topic_name)
@@ -393,8 +511,11 @@ def _decide_partitions(
 def _shared_inputs(world: World) -> object:
     """Return the inputs of every topic's decision. The rest of a world concerns the Cluster or single topics."""
     cluster, state = world.cluster, world.state
+    if cluster is not None:
+        # A write of the Cluster's status must not cause all topics to be examined.
+        cluster = replace(cluster, status={}, meta=replace(cluster.meta, resource_version=""))
     return (
-        replace(cluster, status={}, meta=replace(cluster.meta, resource_version="")) if cluster else None,
+        cluster,
         (state.broker_configs, state.leaving) if state else None,
         (state.retention_period, state.approved_defaults) if state else None,
         world.live,
@@ -413,13 +534,16 @@ def _shared_inputs(world: World) -> object:
     )
 
 
-def _served(world: World, found: Iterable[TopicSets]) -> list[TopicSets]:
-    return [sets for sets in found if not sets.deleting and sets.topic_id not in world.purged]
+def _served(world: World, topics: Iterable[TopicSets]) -> list[TopicSets]:
+    """Return the topics that clients can see."""
+    return [sets for sets in topics if not sets.deleting and sets.topic_id not in world.purged]
 
 
-def _differences(old: Mapping[K, object], new: Mapping[K, object]) -> set[K]:
+def _changed_keys(old: Mapping[K, object], new: Mapping[K, object]) -> set[K]:
     """Return the keys that were added, changed or removed."""
-    return set() if old is new else {key for key in old.keys() | new.keys() if old.get(key) != new.get(key)}
+    if old is new:
+        return set()
+    return {key for key in old.keys() | new.keys() if old.get(key) != new.get(key)}
 
 
 def _decide_state(world: World) -> list[Action]:
@@ -436,9 +560,9 @@ def _decide_state(world: World) -> list[Action]:
         )
         return [Create(CLUSTER_STATE, state.to_object())]
     if not world.state.cluster_id:
-        path, state = "/spec/clusterId", world.state
+        path = "/spec/clusterId"
         operation = {"op": "add", "path": path, "value": cluster_id}
-        return [Patch(CLUSTER_STATE, state.name, state.uid, ((path, None),), (operation,))]
+        return [Patch(CLUSTER_STATE, world.state.name, world.state.uid, ((path, None),), (operation,))]
     return restore.cancellation(world)
 
 
@@ -454,11 +578,15 @@ def _rejections(world: World, actions: Iterable[Action]) -> list[Problem]:
 def _decide_guarded(world: World, topic: Topic, placer: Placer) -> Outcome:
     """Decide about one Topic. An exception becomes a condition of that Topic and affects no other."""
     try:
-        waiting = topic_hold.decide_held(world, topic) or _decide_waiting(world, topic)
-        return waiting or decide_topic(world, topic, placer)
+        outcome = topic_hold.decide_held(world, topic)
+        if outcome is None:
+            outcome = _decide_waiting(world, topic)
+        if outcome is None:
+            outcome = decide_topic(world, topic, placer)
     except Exception as error:
         logger.exception("cannot reconcile Topic %s", topic.name)
         return Outcome(problems=[internal_error(error)])
+    return outcome
 
 
 def _decide_waiting(world: World, topic: Topic) -> Outcome | None:
@@ -475,45 +603,59 @@ def _decide_waiting(world: World, topic: Topic) -> Outcome | None:
 
 
 def _decide_cluster_status(
-    world: World, decision: Decision, found: Iterable[Problem], internal: InternalOutcome
+    world: World, decision: Decision, other_problems: Iterable[Problem], internal: InternalOutcome
 ) -> None:
-    tally = decision.cache.tally
-    if world.cluster is None:
+    """Add the write of the Cluster's status to the decision, unless the stored status is current."""
+    cluster, cache = world.cluster, decision.cache
+    if cluster is None:
         return
-    rejections = _rejections(world, (*decision.actions, *decision.later))
-    problems = [*_cluster_problems(world), *platform_problems(world), *restore.problems(world)]
-    problems += [*lost_topics.cluster_problems(world, decision.cache.losses), *found, *rejections]
-    problems += tenants.cluster_problems(world, decision.cache.over_retention)
-    problems += [*retained_problems(world, decision.cache.retained), *crd_problems(world)]
-    problems += lost_user_problems(world.state)
-    status = cluster_status(world, tally, problems)
-    if (deadline_ms := next_deadline_ms(problems, status["conditions"], world.now_ms)) is not None:
-        decision.wake_at_ms = min(deadline_ms, decision.wake_at_ms or deadline_ms)
+    # If several problems have the same effect, the conditions name the first of them.
+    problems = [
+        *_config_problems(world),
+        *platform_problems(world),
+        *restore.problems(world),
+        *lost_topics.cluster_problems(world, cache.losses),
+        *other_problems,
+        *_rejections(world, (*decision.actions, *decision.later)),
+        *tenants.cluster_problems(world, cache.over_retention),
+        *retained_problems(world, cache.retained),
+        *crd_problems(world),
+        *lost_user_problems(world.state),
+    ]
+    status = cluster_status(world, cache.tally, problems)
+    deadline_ms = next_deadline_ms(problems, status["conditions"], world.now_ms)
+    if deadline_ms is not None:
+        _wake_no_later_than(decision, deadline_ms)
+
     if world.tenancy.tenants:
         status["tenants"] = tenants.tenant_statuses(world)
     # Internal topics are left out of the totals, but their problems are reported.
-    for sets in _served(world, (s for name in INTERNAL_TOPICS for s in world.inventory.sets_named(name))):
+    for sets in _served(world, _sets_named(world, INTERNAL_TOPICS)):
         status["topics"] -= 1
         status["partitions"] -= sets.partition_count
-    lost_topics.add_to_totals(world, decision.cache.losses.values(), status)
+    lost_topics.add_to_totals(world, cache.losses.values(), status)
     if internal.partition_counts:
         status[lost_topics.INTERNAL_STATUS_KEY] = dict(internal.partition_counts)
-    slices = (part for sets in world.sets for part in sets.slices)
-    if (flush := flush_status(world.cluster, world.state, world.leases, slices)) is not None:
+    slices = (slice_ for sets in world.sets for slice_ in sets.slices)
+    flush = flush_status(cluster, world.state, world.leases, slices)
+    if flush is not None:
         status["flush"] = flush.to_object()
-    if (point := point_status(world)) is not None:
-        status["restorePoint"] = point
+    restore_point = point_status(world)
+    if restore_point is not None:
+        status["restorePoint"] = restore_point
+
     status = world.crd_gaps.storable_status(CLUSTER, status)
-    if status != world.cluster.status:
-        cluster = world.cluster
-        findings = bucket_findings(world, tally.bucket.known)
-        notices = bucket_notices(cluster.name, cluster.status.get("conditions") or (), findings)
-        notices += restore.notices(cluster, status, has_leases=bool(world.leases))
-        patch = status_patch(CLUSTER, cluster.meta, status, notices)
-        decision.statuses.append(StatusWrite(patch, flipped(cluster.status, status)))
+    if status == cluster.status:
+        return
+    findings = bucket_findings(world, cache.tally.bucket.known)
+    notices = bucket_notices(cluster.name, cluster.status.get("conditions") or (), findings)
+    notices += restore.notices(cluster, status, has_leases=bool(world.leases))
+    patch = status_patch(CLUSTER, cluster.meta, status, notices)
+    decision.statuses.append(StatusWrite(patch, flipped(cluster.status, status)))
 
 
-def _cluster_problems(world: World) -> list[Problem]:
+def _config_problems(world: World) -> list[Problem]:
+    """Return a problem if the Cluster's `spec.config` is invalid."""
     assert world.cluster is not None
     try:
         cluster_settings.validate(world.cluster.config, tiering=cluster_settings.has_tiering(world))

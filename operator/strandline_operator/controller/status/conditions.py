@@ -1,5 +1,8 @@
 """Status conditions in the form that kubectl, Flux and Argo CD read.
 
+Decisions describe what is wrong with an object as a list of `Problem`s, and `conditions` turns that list into conditions.
+A problem's *effect* says what it means for the object's readiness and progress. Its *listing* says where it is shown.
+
 `Ready`, `Reconciling` and `Stalled` are always present. Most problems add a condition of their own type while they last.
 A problem that waits for something outside Strandline has a deadline, after which it is `Stalled` instead of `Reconciling`.
 """
@@ -51,12 +54,14 @@ class Problem:
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """A condition with its own status (None means Unknown). It does not affect readiness."""
+    """A condition without its timestamps. A finding that is passed to `conditions` does not affect readiness."""
 
     kind: str
+    """The condition's `type`."""
     reason: str
     message: str
     holds: bool | None
+    """The condition's `status`. None means Unknown."""
 
 
 def plural(count: int, noun: str) -> str:
@@ -66,7 +71,10 @@ def plural(count: int, noun: str) -> str:
 
 def first_names(names: Sequence[str], limit: int = 5) -> str:
     """Return `a, b`, or `a, b, c, d, e and 7 more`."""
-    return ", ".join(names[:limit]) + (f" and {len(names) - limit} more" if len(names) > limit else "")
+    text = ", ".join(names[:limit])
+    if len(names) > limit:
+        text += f" and {len(names) - limit} more"
+    return text
 
 
 def name_brokers(ids: Iterable[int], limit: int = 5) -> str:
@@ -74,8 +82,11 @@ def name_brokers(ids: Iterable[int], limit: int = 5) -> str:
     names = list(map(str, ids))
     if not names:
         return "no broker"
-    *others, last = [*names[:limit], f"{len(names) - limit} more"] if len(names) > limit else names
-    return f"brokers {', '.join(others)} and {last}" if others else f"broker {last}"
+    if len(names) > limit:
+        names = [*names[:limit], f"{len(names) - limit} more"]
+    if len(names) == 1:
+        return f"broker {names[0]}"
+    return f"brokers {', '.join(names[:-1])} and {names[-1]}"
 
 
 def is_namespace_terminating(response: str) -> bool:
@@ -91,7 +102,10 @@ def is_rejected_as_outsider(status: Mapping[str, Any]) -> bool:
 
 
 def rejection(what: str, response: str, *, ready: bool = False) -> Problem:
-    """Return the problem for a request that the API server rejected, with advice that fits the response."""
+    """Return the problem for a request that the API server rejected, with advice that fits the response.
+
+    `ready` means that the object still works without the rejected change.
+    """
     if is_namespace_terminating(response):
         message = "the namespace is being deleted, so nothing can be created in it"
         return Problem(Reason.REQUEST_REFUSED, message, Effect.CHANGING if ready else Effect.WAITING)
@@ -135,59 +149,95 @@ def conditions(
 ) -> list[dict[str, Any]]:
     """Return the conditions of an object with these problems. `previous` are its current conditions."""
     findings = list(findings)
-    before = {condition.get("type"): condition for condition in previous}
+    previous_by_type = {condition.get("type"): condition for condition in previous}
     problems = [
-        replace(problem, effect=problem.effect.stalled)
-        if now_ms >= stall_time_ms(problem, before.get(problem.reason))
-        else problem
-        for problem in problems
+        _stall_if_overdue(problem, previous_by_type.get(problem.reason), now_ms) for problem in problems
     ]
+    # Each condition names the first problem that concerns it, so stalled problems go first.
     problems = sorted(problems, key=lambda problem: not problem.effect.is_stalled)
-    wanted = [_ready(problems, findings, ready_message), *_progress(problems), *findings]
-    # The first problem with a reason provides the message.
-    messages = {
-        problem.reason: problem.message
-        for problem in reversed(problems)
-        if problem.listing is Listing.OWN_CONDITION
-    }
-    wanted += [Finding(reason, reason, messages[reason], holds=True) for reason in sorted(messages)]
-    return [_condition(finding, before.get(finding.kind) or {}, generation, now_ms) for finding in wanted]
+    wanted = [
+        _ready(problems, findings, ready_message),
+        *_progress(problems),
+        *findings,
+        *_own_conditions(problems),
+    ]
+    return [
+        _condition(finding, previous_by_type.get(finding.kind) or {}, generation, now_ms)
+        for finding in wanted
+    ]
 
 
-def _ready(problems: Sequence[Problem], findings: Sequence[Finding], message: str) -> Finding:
-    """Return the `Ready` condition. `message` describes a ready object."""
-    first_with = {problem.effect.readiness: problem for problem in reversed(problems)}
-    failed_finding = next((finding for finding in findings if finding.holds is False), None)
-    reason: str = Reason.READY
-    is_ready: bool | None = True
-    if cause := first_with.get(Readiness.FALSE):
-        is_ready, reason, message = False, cause.reason, cause.message
-    elif cause := first_with.get(Readiness.UNKNOWN):
-        is_ready, reason, message = None, cause.reason, cause.message
-    elif concern := failed_finding or first_with.get(Readiness.MENTIONED):
-        reason, message = concern.reason, f"{message}; but {concern.message}"
+def _stall_if_overdue(problem: Problem, shown: Mapping[str, Any] | None, now_ms: int) -> Problem:
+    if now_ms >= stall_time_ms(problem, shown):
+        return replace(problem, effect=problem.effect.stalled)
+    return problem
+
+
+def _own_conditions(problems: Sequence[Problem]) -> list[Finding]:
+    """Return a condition for each reason that is listed on its own. The first problem of a reason provides the message."""
+    messages: dict[Reason, str] = {}
+    for problem in problems:
+        if problem.listing is Listing.OWN_CONDITION:
+            messages.setdefault(problem.reason, problem.message)
+    return [Finding(reason, reason, messages[reason], holds=True) for reason in sorted(messages)]
+
+
+def _first_with_readiness(problems: Sequence[Problem], readiness: Readiness) -> Problem | None:
+    return next((problem for problem in problems if problem.effect.readiness is readiness), None)
+
+
+def _first_with_progress(problems: Sequence[Problem], progress: Progress) -> Problem | None:
+    return next((problem for problem in problems if problem.effect.progress is progress), None)
+
+
+def _ready(problems: Sequence[Problem], findings: Sequence[Finding], ready_message: str) -> Finding:
+    """Return the `Ready` condition. `ready_message` describes a ready object."""
+    ready = _ready_by_worst_problem(problems, findings, ready_message)
     # Another problem must not hide a problem that has no condition of its own.
-    shown = {reason, *(finding.reason for finding in findings)}
-    hidden = [
+    shown_reasons = {ready.reason, *(finding.reason for finding in findings)}
+    hidden_reasons = [
         problem.reason
         for problem in problems
-        if problem.listing is Listing.STATUS_PROBLEMS and problem.reason not in shown
+        if problem.listing is Listing.STATUS_PROBLEMS and problem.reason not in shown_reasons
     ]
-    if hidden:
-        message += f" (status.problems also has {', '.join(hidden)})"
-    return Finding("Ready", reason, message, is_ready)
+    if hidden_reasons:
+        return replace(
+            ready, message=f"{ready.message} (status.problems also has {', '.join(hidden_reasons)})"
+        )
+    return ready
+
+
+def _ready_by_worst_problem(
+    problems: Sequence[Problem], findings: Sequence[Finding], ready_message: str
+) -> Finding:
+    failure = _first_with_readiness(problems, Readiness.FALSE)
+    if failure is not None:
+        return Finding("Ready", failure.reason, failure.message, holds=False)
+    uncertainty = _first_with_readiness(problems, Readiness.UNKNOWN)
+    if uncertainty is not None:
+        return Finding("Ready", uncertainty.reason, uncertainty.message, holds=None)
+    # The object is ready, but the condition mentions a false finding or a warning.
+    concern: Finding | Problem | None = next(
+        (finding for finding in findings if finding.holds is False), None
+    )
+    if concern is None:
+        concern = _first_with_readiness(problems, Readiness.MENTIONED)
+    if concern is not None:
+        return Finding("Ready", concern.reason, f"{ready_message}; but {concern.message}", holds=True)
+    return Finding("Ready", Reason.READY, ready_message, holds=True)
 
 
 def _progress(problems: Sequence[Problem]) -> tuple[Finding, Finding]:
     """Return `Reconciling` and `Stalled`, of which at most one is True."""
-    first_with = {problem.effect.progress: problem for problem in reversed(problems)}
-    reconciling = Finding("Reconciling", "Done", "", holds=False)
-    stalled = Finding("Stalled", "No", "", holds=False)
-    if cause := first_with.get(Progress.STALLED):
-        stalled = Finding("Stalled", cause.reason, cause.message, holds=True)
-    elif cause := first_with.get(Progress.RECONCILING):
-        reconciling = Finding("Reconciling", cause.reason, cause.message, holds=True)
-    return reconciling, stalled
+    not_reconciling = Finding("Reconciling", "Done", "", holds=False)
+    not_stalled = Finding("Stalled", "No", "", holds=False)
+    cause = _first_with_progress(problems, Progress.STALLED)
+    if cause is not None:
+        return not_reconciling, Finding("Stalled", cause.reason, cause.message, holds=True)
+    cause = _first_with_progress(problems, Progress.RECONCILING)
+    if cause is not None:
+        return Finding("Reconciling", cause.reason, cause.message, holds=True), not_stalled
+    return not_reconciling, not_stalled
 
 
 def _condition(finding: Finding, before: Mapping[str, Any], generation: int, now_ms: int) -> dict[str, Any]:
@@ -209,7 +259,9 @@ def flipped(old: Mapping[str, Any], new: Mapping[str, Any]) -> bool:
         return True
     if _acceptance_messages(old) != _acceptance_messages(new):
         return True  # An administrator must not accept an outdated list of differences or of lost topics.
-    return _essence(old) != _essence(new) or _flush_essence(old) != _flush_essence(new)
+    return _condition_summaries(old) != _condition_summaries(new) or _flush_summary(old) != _flush_summary(
+        new
+    )
 
 
 def _acceptance_messages(status: Mapping[str, Any]) -> list[str]:
@@ -219,11 +271,12 @@ def _acceptance_messages(status: Mapping[str, Any]) -> list[str]:
     ]
 
 
-def _flush_essence(status: Mapping[str, Any]) -> tuple[Any, ...]:
+def _flush_summary(status: Mapping[str, Any]) -> tuple[Any, ...]:
     flush = status.get("flush") or {}
     return flush.get("request"), flush.get("phase"), bool(flush.get("problems"))
 
 
-def _essence(status: Mapping[str, Any]) -> set[tuple[Any, Any, Any]]:
+def _condition_summaries(status: Mapping[str, Any]) -> set[tuple[Any, Any, Any]]:
+    """Return the conditions and the entries of `status.problems` without their messages and times."""
     entries = (*(status.get("conditions") or ()), *(status.get("problems") or ()))
     return {(entry.get("type"), entry.get("status"), entry.get("reason")) for entry in entries}

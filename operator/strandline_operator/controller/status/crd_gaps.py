@@ -32,9 +32,10 @@ class CrdGaps:
     def describe(self) -> str:
         """Return the gaps and their remedy, or an empty string if there are no gaps."""
         names = [f"the kind {kind}" for kind in self.kinds]
-        paths = [(kind, path) for kind in sorted(self.fields) for path in self.fields[kind]]
-        paths.sort(key=lambda entry: entry[1][0] == "status")
-        names += (f"{kind}.{dotted(path)}" for kind, path in paths)
+        fields = [(kind, path) for kind in sorted(self.fields) for path in self.fields[kind]]
+        # Status fields go last, because the list may be cut short.
+        names += [f"{kind}.{dotted(path)}" for kind, path in fields if path[0] != "status"]
+        names += [f"{kind}.{dotted(path)}" for kind, path in fields if path[0] == "status"]
         if not names:
             return ""
         return (

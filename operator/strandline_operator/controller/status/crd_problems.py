@@ -39,7 +39,8 @@ def first_start_obstacle(world: World) -> Problem | None:
         return None
     if cluster.status.get("clusterId") or world.inventory.by_id or world.leases or world.has_volumes:
         return None  # The cluster has run before.
-    unsafe = sorted(UNSAFE_TO_LOSE.intersection(map(dotted, world.crd_gaps.fields.get(CLUSTER, ()))))
+    missing_fields = {dotted(path) for path in world.crd_gaps.fields.get(CLUSTER, ())}
+    unsafe = sorted(UNSAFE_TO_LOSE & missing_fields)
     if unsafe:
         message = (
             f"the Cluster does not start, because the installed CRD lacks {', '.join(unsafe)}, which the API server "
@@ -58,14 +59,15 @@ def first_start_obstacle(world: World) -> Problem | None:
 
 def crd_problems(world: World) -> list[Problem]:
     """Return the Cluster's problem with the installed CRDs, if it has one."""
-    if obstacle := first_start_obstacle(world):
+    obstacle = first_start_obstacle(world)
+    if obstacle is not None:
         return [obstacle]
     message = world.crd_gaps.describe()
     return [Problem(Reason.CRDS_OUTDATED, message)] if message else []
 
 
 def _was_stored_with_gaps(cluster: Cluster) -> bool:
-    """Return whether the Cluster's current spec has already been refused a start."""
+    """Return whether the status shows that outdated CRDs have already blocked the Cluster's current spec."""
     if cluster.status.get("observedGeneration") != cluster.meta.generation:
         return False
     return any(

@@ -19,14 +19,17 @@ from strandline_operator.controller.world import World
 def platform_problems(world: World) -> list[Problem]:
     """Return the problems of the Cluster's pods and other objects, also while a spec has not been applied yet."""
     assert world.cluster is not None
-    if all(problem.reason is not Reason.APPLYING for problem in world.outside):
+    is_outdated = any(problem.reason is Reason.APPLYING for problem in world.outside)
+    if not is_outdated:
         return list(world.outside)
     if not world.bootstrap:
         # A new operator has observed nothing. Dropping a condition would start its deadline again.
-        shown = {problem.reason for problem in world.outside}
-        kept = (problem for problem in _shown_problems(world.cluster) if problem.reason not in shown)
+        reported_reasons = {problem.reason for problem in world.outside}
+        kept = (
+            problem for problem in _shown_problems(world.cluster) if problem.reason not in reported_reasons
+        )
         return [*kept, *world.outside]
-    # The problems may be those of the former spec, and the new spec may be their remedy.
+    # The problems may be those of the former spec, and the new spec may be their remedy, so none of them stalls.
     return [replace(problem, stalls_at_ms=NEVER) for problem in world.outside]
 
 
@@ -36,20 +39,21 @@ def next_deadline_ms(
     """Return when the next of these problems stalls an object that has these conditions."""
     by_type = {condition.get("type"): condition for condition in conditions}
     times_ms = (stall_time_ms(problem, by_type.get(problem.reason)) for problem in problems)
-    return min((int(time_ms) for time_ms in times_ms if now_ms < time_ms < NEVER), default=None)
+    upcoming_ms = [int(time_ms) for time_ms in times_ms if time_ms != NEVER and time_ms > now_ms]
+    return min(upcoming_ms, default=None)
 
 
 def _shown_problems(cluster: Cluster) -> list[Problem]:
     """Return the problems with a deadline that the Cluster's status shows, with the effects that it shows."""
     conditions = {condition["type"]: condition for condition in cluster.status.get("conditions") or ()}
     is_current = cluster.status.get("observedGeneration") == cluster.meta.generation
+    ready = conditions.get("Ready", {})
     problems = []
     for reason in DEADLINES_S:
         if reason not in conditions:
             continue
-        ready = conditions.get("Ready", {})
-        is_cause = ready.get("status") == "False" and ready.get("reason") == reason
-        effect = Effect.WAITING if is_cause else Effect.CHANGING
+        makes_unready = ready.get("status") == "False" and ready.get("reason") == reason
+        effect = Effect.WAITING if makes_unready else Effect.CHANGING
         if is_current and conditions.get("Stalled", {}).get("reason") == reason:
             effect = effect.stalled
         problems.append(Problem(reason, conditions[reason]["message"], effect, stalls_at_ms=NEVER))

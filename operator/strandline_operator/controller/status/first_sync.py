@@ -30,8 +30,9 @@ def allow_late_cluster(problem: Problem, member: Topic | User) -> Problem:
         condition.get("type") == "Reconciling" and condition.get("reason") == problem.reason
         for condition in conditions
     )
-    # An object with any other status has lost its Cluster, or has already waited for too long.
-    if not is_tracked(member.meta) or (conditions and not is_waiting):
-        return problem
+    if conditions and not is_waiting:
+        return problem  # The object has lost its Cluster, or has already waited for too long.
+    if not is_tracked(member.meta):
+        return problem  # No GitOps tool manages the object.
     stalls_at_ms = parse_time_ms(member.meta.creation_timestamp) + CLUSTER_WAIT_MS
     return replace(problem, effect=Effect.WAITING, stalls_at_ms=stalls_at_ms)

@@ -26,6 +26,7 @@ from strandline_cluster.validation.quantity import format_time, parse_time_ms
 from strandline_operator.controller.status.conditions import Problem, first_names, name_brokers
 
 MAX_TEXT: Final = 1200
+"""The length limit of each text in a report."""
 MAX_ENTRIES: Final = 16
 """The length limit of `status.problems`. The reasons that fail clients come first."""
 MAX_INCIDENTS: Final = 5
@@ -35,7 +36,7 @@ VERIFIED_STEP_MS: Final = 3_600_000
 _MAX_TIME_MS: Final = 1 << 47
 """In the year 6429, so every accepted time can be formatted."""
 _MAX_CAUSES: Final = 5
-_KNOWN: Final = frozenset(reason.value for reason in Reason)
+_KNOWN_REASONS: Final = frozenset(reason.value for reason in Reason)
 
 Entry = dict[str, str]
 """An element of `status.problems`."""
@@ -61,8 +62,11 @@ class Incident(NamedTuple):
     topic_id: UUID
     partition: int
     tier: str
+    """`volume` or `bucket`."""
     lost: bool
+    """False for a repair."""
     what: str
+    """The broker's description of the incident."""
 
 
 class Verified(NamedTuple):
@@ -90,6 +94,18 @@ class TopicHealth(NamedTuple):
     verified: tuple[Verified, ...] = ()
 
 
+@dataclass(slots=True)
+class _TopicRows:
+    """Collects a `TopicHealth`."""
+
+    problems: list[Reported] = field(default_factory=list)
+    incidents: list[Incident] = field(default_factory=list)
+    verified: list[Verified] = field(default_factory=list)
+
+    def to_health(self) -> TopicHealth:
+        return TopicHealth(tuple(self.problems), tuple(self.incidents), tuple(self.verified))
+
+
 @dataclass(frozen=True, slots=True)
 class Health:
     """What all brokers report. `silent` brokers are running but have not responded for a while.
@@ -106,55 +122,64 @@ class Health:
     def of(cls, reports: Iterable[Report], silent: frozenset[int] = frozenset()) -> Health:
         """Combine the brokers' reports."""
         reports = list(reports)
-        problems = sorted((row for report in reports for row in report.problems), key=lambda row: row[:3])
-        rows: dict[UUID, tuple[list[Any], list[Any], list[Any]]] = defaultdict(lambda: ([], [], []))
+        problems = [problem for report in reports for problem in report.problems]
+        problems.sort(key=lambda problem: (problem.since_ms, problem.broker, problem.reason))
+        rows_by_topic: dict[UUID, _TopicRows] = defaultdict(_TopicRows)
         for problem in problems:
             if problem.topic_id is not None:
-                rows[problem.topic_id][0].append(problem)
+                rows_by_topic[problem.topic_id].problems.append(problem)
         for report in reports:
             for incident in report.incidents:
-                rows[incident.topic_id][1].append(incident)
+                rows_by_topic[incident.topic_id].incidents.append(incident)
             for verified in report.verified or ():
-                rows[verified.topic_id][2].append(verified)
-        topics = {topic_id: TopicHealth(*map(tuple, lists)) for topic_id, lists in rows.items()}
+                rows_by_topic[verified.topic_id].verified.append(verified)
+        topics = {topic_id: rows.to_health() for topic_id, rows in rows_by_topic.items()}
         return cls(is_known=True, silent=silent, problems=tuple(problems), topics=topics)
 
 
 def parse_report(broker: int, document: Any) -> Report:
     """Parse a response to `/v1/problems`. Raises ValueError if it is malformed."""
     try:
-        problems = tuple(
-            Reported(
-                _number(row["sinceMs"]),
-                broker,
-                # A newer broker may have reasons that this operator lacks. Their text still reaches the user.
-                row["reason"] if row["reason"] in _KNOWN else Reason.INTERNAL_ERROR.value,
-                UUID(row["topicId"]) if "topicId" in row else None,
-                tuple(map(_number, row["partitions"])),
-                str(row["cause"])[:MAX_TEXT],
-                str(row["nextStep"])[:MAX_TEXT],
-            )
-            for row in document["problems"]
-        )
-        incidents = tuple(
-            Incident(
-                _number(row["atMs"]),
-                broker,
-                UUID(row["topicId"]),
-                _number(row["partition"]),
-                _tier(row),
-                bool(row["lost"]),
-                str(row["what"])[:MAX_TEXT],
-            )
-            for row in document["incidents"]
-        )
-        verified = tuple(
-            Verified(UUID(row["topicId"]), _tier(row), _number(row["copies"]), _number(row["oldestMs"]))
-            for row in document.get("verified", ())
-        )
+        problems = tuple(_parse_problem(broker, row) for row in document["problems"])
+        incidents = tuple(_parse_incident(broker, row) for row in document["incidents"])
+        verified = tuple(_parse_verified(row) for row in document.get("verified", ()))
     except (AttributeError, KeyError, TypeError) as error:
         raise ValueError(f"malformed report of problems: {error!r}") from error
     return Report(problems, incidents, verified if "verified" in document else None)
+
+
+def _parse_problem(broker: int, row: Mapping[str, Any]) -> Reported:
+    return Reported(
+        since_ms=_number(row["sinceMs"]),
+        broker=broker,
+        # A newer broker may have reasons that this operator lacks. Their text still reaches the user.
+        reason=row["reason"] if row["reason"] in _KNOWN_REASONS else Reason.INTERNAL_ERROR.value,
+        topic_id=UUID(row["topicId"]) if "topicId" in row else None,
+        partitions=tuple(map(_number, row["partitions"])),
+        cause=str(row["cause"])[:MAX_TEXT],
+        next_step=str(row["nextStep"])[:MAX_TEXT],
+    )
+
+
+def _parse_incident(broker: int, row: Mapping[str, Any]) -> Incident:
+    return Incident(
+        at_ms=_number(row["atMs"]),
+        broker=broker,
+        topic_id=UUID(row["topicId"]),
+        partition=_number(row["partition"]),
+        tier=_tier(row),
+        lost=bool(row["lost"]),
+        what=str(row["what"])[:MAX_TEXT],
+    )
+
+
+def _parse_verified(row: Mapping[str, Any]) -> Verified:
+    return Verified(
+        topic_id=UUID(row["topicId"]),
+        tier=_tier(row),
+        copies=_number(row["copies"]),
+        oldest_ms=_number(row["oldestMs"]),
+    )
 
 
 def _number(value: object) -> int:
@@ -172,40 +197,46 @@ def _tier(row: Mapping[str, Any]) -> str:
 def problem_entries(
     problems: Iterable[Reported], silent: Iterable[int], name_of: Callable[[UUID], str | None]
 ) -> list[Entry]:
-    """Return `status.problems`, with the cause of each reason's oldest problem. `name_of` is None for a deleted topic."""
+    """Return `status.problems`. `problems` must be ordered oldest first.
+
+    `name_of` returns the name of a topic, or None for a deleted topic, whose problems are left out.
+    """
     by_reason: dict[str, list[Reported]] = defaultdict(list)
     for problem in problems:
         if problem.topic_id is None or name_of(problem.topic_id) is not None:
             by_reason[problem.reason].append(problem)
-    entries = []
-    for reason, group in by_reason.items():
-        named = (
-            f"{name_of(problem.topic_id)}-{index}"
-            for problem in group
-            if problem.topic_id is not None
-            for index in problem.partitions
-        )
-        partitions, oldest = list(dict.fromkeys(named)), group[0]
-        brokers = name_brokers(sorted({problem.broker for problem in group}))
-        subject = f"{first_names(partitions)} on {brokers}" if partitions else brokers
-        entries.append(
-            {
-                "reason": reason,
-                "message": f"{subject}: {_cause_of(group)}",
-                "nextStep": oldest.next_step,
-                "since": format_time(oldest.since_ms),
-            }
-        )
-    if silent := sorted(silent):
+    entries = [_entry_of(group, name_of) for group in by_reason.values()]
+    silent_ids = sorted(silent)
+    if silent_ids:
         entries.append(
             {
                 "reason": Reason.BROKERS_NOT_REPORTING.value,
-                "message": f"the operator cannot poll {name_brokers(silent)}, so problems there are unknown",
+                "message": f"the operator cannot poll {name_brokers(silent_ids)}, so problems there are unknown",
                 "nextStep": Reason.BROKERS_NOT_REPORTING.advice,
             }
         )
     entries.sort(key=lambda entry: (not Reason(entry["reason"]).effect.is_unready, entry["reason"]))
     return entries[:MAX_ENTRIES]
+
+
+def _entry_of(problems: Sequence[Reported], name_of: Callable[[UUID], str | None]) -> Entry:
+    """Summarize the problems of one reason. The oldest problem provides the time and the next step."""
+    partition_names: list[str] = []
+    for problem in problems:
+        if problem.topic_id is not None:
+            topic_name = name_of(problem.topic_id)
+            partition_names += [f"{topic_name}-{number}" for number in problem.partitions]
+    subject = name_brokers(sorted({problem.broker for problem in problems}))
+    if partition_names:
+        unique_names = list(dict.fromkeys(partition_names))
+        subject = f"{first_names(unique_names)} on {subject}"
+    oldest = problems[0]
+    return {
+        "reason": oldest.reason,
+        "message": f"{subject}: {_cause_of(problems)}",
+        "nextStep": oldest.next_step,
+        "since": format_time(oldest.since_ms),
+    }
 
 
 def _cause_of(problems: Sequence[Reported]) -> str:
@@ -230,7 +261,7 @@ def entry_problems(entries: Iterable[Mapping[str, str]]) -> list[Problem]:
             problems.append(
                 Problem(Reason.INTERNAL_ERROR, describe(entry), Effect.WARNING, Listing.STATUS_PROBLEMS)
             )
-        elif entry["reason"] in _KNOWN:
+        elif entry["reason"] in _KNOWN_REASONS:
             problems.append(Problem(Reason(entry["reason"]), describe(entry)))
     return problems
 
@@ -245,10 +276,11 @@ def history_fields(
     verified = dict(shown.get("verified") or {})
     for tier, wanted in copies.items():
         rows = [row for row in health.verified if row.tier == tier]
-        if rows and sum(row.copies for row in rows) >= wanted:
-            oldest_ms = min(row.oldest_ms for row in rows)
-            if tier not in verified or oldest_ms >= parse_time_ms(verified[tier]) + VERIFIED_STEP_MS:
-                verified[tier] = format_time(oldest_ms)
+        if not rows or sum(row.copies for row in rows) < wanted:
+            continue  # Some copies in this tier have not been verified yet.
+        oldest_ms = min(row.oldest_ms for row in rows)
+        if tier not in verified or oldest_ms >= parse_time_ms(verified[tier]) + VERIFIED_STEP_MS:
+            verified[tier] = format_time(oldest_ms)
     fields = {
         "verified": verified,
         "repaired": _newest(shown.get("repaired") or (), [row for row in health.incidents if not row.lost]),
@@ -258,6 +290,8 @@ def history_fields(
 
 
 def _newest(shown: Sequence[Mapping[str, Any]], incidents: Sequence[Incident]) -> list[dict[str, Any]]:
+    """Merge the entries that a status shows with the reported incidents, and return the newest without duplicates."""
+    # The rows are tuples of these fields, so they sort by time.
     keys = ("time", "partition", "broker", "tier", "message")
     rows = {tuple(row[key] for key in keys) for row in shown}
     rows |= {(format_time(row.at_ms), row.partition, row.broker, row.tier, row.what) for row in incidents}

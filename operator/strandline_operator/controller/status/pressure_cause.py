@@ -65,6 +65,7 @@ def _cause(filled_by: str, reports: Collection[StorageReport], *, are_uploads_fa
 
 def _cannot_upload(report: StorageReport) -> bool:
     """Return whether the bucket fails the requests that an upload needs. Failing deletions delay no upload."""
-    return report.bucket not in ("", BUCKET_READY) or not {"put", "list"}.isdisjoint(
-        report.failing.split(",")
-    )
+    if report.bucket not in ("", BUCKET_READY):
+        return True
+    failing_operations = report.failing.split(",")
+    return "put" in failing_operations or "list" in failing_operations

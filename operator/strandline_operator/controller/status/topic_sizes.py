@@ -25,7 +25,7 @@ MAX_MESSAGE: Final = 1200
 
 
 class TopicBytes(NamedTuple):
-    """A topic's sizes in bytes. Brokers send each as `<name>Bytes`, and `_TEXTS` formats the status field `<name>`.
+    """A topic's sizes in bytes. Brokers send each as `<name>Bytes`, and `_FORMATTERS` formats the status field `<name>`.
 
     A size is None if an older broker does not report it. `unprotected` and `stored` are also None without tiering.
     """
@@ -89,32 +89,45 @@ def _parse_report(entry: Mapping[str, Any]) -> SizeReport:
 
 
 def _problem(row: Mapping[str, Any]) -> TierProblem:
-    partition, start, end = (row[key] for key in ("partition", "startOffset", "endOffset"))
+    partition, start, end = row["partition"], row["startOffset"], row["endOffset"]
     if any(type(number) is not int or number < 0 for number in (partition, start, end)):
         raise ValueError("invalid partition or offsets")
     return TierProblem(partition, str(row["kind"]), start, end, str(row["message"])[:MAX_MESSAGE])
 
 
-def total(parts: Iterable[TopicBytes]) -> TopicBytes:
+def total(sizes: Iterable[TopicBytes]) -> TopicBytes:
     """Return the sum of each size, or None if a part lacks that size."""
+    parts = list(sizes)
+    if not parts:
+        return TopicBytes()
     return TopicBytes(
-        *(None if None in counts else sum(filter(None, counts)) for counts in zip(*parts, strict=True))
+        size=_sum_if_known([part.size for part in parts]),
+        unprotected=_sum_if_known([part.unprotected for part in parts]),
+        stored=_sum_if_known([part.stored for part in parts]),
     )
+
+
+def _sum_if_known(counts: Sequence[int | None]) -> int | None:
+    known = [count for count in counts if count is not None]
+    return sum(known) if len(known) == len(counts) else None
 
 
 def topic_columns(
     sizes: TopicSizes, topic_id: UUID, shown: Mapping[str, Any], *, tiering: bool
 ) -> dict[str, str]:
     """Return a topic's size fields. If its sizes are unknown, return the fields that are `shown` now."""
-    return _columns(sizes.get(topic_id), shown, _TEXTS if tiering else ("size",))
+    return _columns(sizes.get(topic_id), shown, _FORMATTERS if tiering else ("size",))
 
 
 @dataclass(slots=True)
 class BucketTotal:
     """The sizes of all tiered topics. The sum is recomputed only after a change."""
 
+    # The known sizes of the tiered topics, by topic name.
     _known: dict[str, tuple[TopicBytes, ...]] = field(default_factory=dict)
+    # The names of the topics whose sizes are unknown.
     _unknown: set[str] = field(default_factory=set)
+    # The cached sum of `_known`, or None after a change.
     _sum: TopicBytes | None = None
 
     def copy(self) -> BucketTotal:
@@ -127,8 +140,11 @@ class BucketTotal:
             self._unknown.add(name)
         else:
             self._unknown.discard(name)
-        tiered = tuple(one for one in sizes if one is not None and one.stored is not None)
-        if self._known.pop(name, ()) != tiered:
+        tiered = tuple(
+            topic_bytes for topic_bytes in sizes if topic_bytes is not None and topic_bytes.stored is not None
+        )
+        previous = self._known.pop(name, ())
+        if tiered != previous:
             self._sum = None
         if tiered:
             self._known[name] = tiered
@@ -141,14 +157,19 @@ class BucketTotal:
     def known(self) -> TopicBytes:
         """The sum of the tiered topics whose sizes are known."""
         if self._sum is None:
-            self._sum = total(one for tiered in self._known.values() for one in tiered)
+            self._sum = total(topic_bytes for tiered in self._known.values() for topic_bytes in tiered)
         return self._sum
 
 
 def _columns(known: TopicBytes | None, shown: Mapping[str, Any], names: Iterable[str]) -> dict[str, str]:
     if known is None:
         return {name: str(shown[name]) for name in names if name in shown}
-    return {name: _TEXTS[name](count) for name in names if (count := getattr(known, name)) is not None}
+    columns = {}
+    for name in names:
+        byte_count = getattr(known, name)
+        if byte_count is not None:
+            columns[name] = _FORMATTERS[name](byte_count)
+    return columns
 
 
 def two_digits(byte_count: int) -> str:
@@ -157,7 +178,8 @@ def two_digits(byte_count: int) -> str:
         return "0"
     value = max(byte_count / 1024, 1.0)
     for unit in _UNITS:
-        rounded = round(value, 2 - len(str(int(value))))
+        integer_digits = len(str(int(value)))
+        rounded = round(value, 2 - integer_digits)
         if rounded < 1000 or unit == _UNITS[-1]:
             return f"{rounded:.1f}{unit}" if rounded < 10 else f"{rounded:.0f}{unit}"
         value /= 1024
@@ -169,11 +191,13 @@ def next_power(byte_count: int) -> str:
     if byte_count == 0:
         return "0"
     exponent = max((byte_count - 1).bit_length(), 10)
-    unit = min(exponent // 10 - 1, len(_UNITS) - 1)
-    return f"{1 << (exponent - 10 * (unit + 1))}{_UNITS[unit]}"
+    # The first unit is 2**10 bytes, and each further unit is 2**10 times as large.
+    unit_index = min(exponent // 10 - 1, len(_UNITS) - 1)
+    unit_exponent = 10 * (unit_index + 1)
+    return f"{2 ** (exponent - unit_exponent)}{_UNITS[unit_index]}"
 
 
-_TEXTS: Final[Mapping[str, Callable[[int], str]]] = {
+_FORMATTERS: Final[Mapping[str, Callable[[int], str]]] = {
     "size": two_digits,
     "unprotected": next_power,
     "stored": two_digits,

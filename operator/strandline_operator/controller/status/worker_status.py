@@ -68,26 +68,32 @@ def worker_status(
 ) -> dict[str, Any]:
     """Return the operator's fields of the status. `problems` are those of the worker's pod and its other objects."""
     report: Mapping[str, Any] = resource.status.get(worker.role) or {}
-    found, generation = list(problems), resource.meta.generation
+    generation = resource.meta.generation
+    all_problems = list(problems)
     is_down = any(problem.reason in _DOWN for problem in problems)
     status: dict[str, Any] = {"observedGeneration": generation, "phase": "Unknown" if report else "Pending"}
-    if report and not is_down and report_age_s <= STALE_AFTER_S:
+    is_stale = report_age_s > STALE_AFTER_S
+    # A problem of the pod already explains why a worker has never reported.
+    is_explained = is_down or (not report and bool(problems))
+    if report and not is_down and not is_stale:
         status["phase"] = report.get("phase", "Unknown")
         status |= {field: report[name] for field, name in worker.copied_fields.items() if name in report}
         if report.get("observedGeneration") != generation:
-            found.append(Problem(Reason.APPLYING, f"the {worker.role} has not applied the changed spec yet"))
-        found += map(_problem_of, report.get("findings") or ())
-    elif report_age_s > STALE_AFTER_S and not is_down and (report or not found):
+            all_problems.append(
+                Problem(Reason.APPLYING, f"the {worker.role} has not applied the changed spec yet")
+            )
+        all_problems += map(_problem_of, report.get("findings") or ())
+    elif is_stale and not is_explained:
         since = f"since {report.get('observedAt')}" if report else "yet"
         message = (
             f"the {worker.role} has not reported {since}, so the lag is unknown; see: kubectl logs "
             f"--namespace {resource.meta.namespace} deployment/{worker.child_name(resource.meta.name)}"
         )
-        found.append(Problem(worker.not_reporting, message))
-    elif not found:
-        found.append(Problem(Reason.CREATING, f"the {worker.role} is starting"))
+        all_problems.append(Problem(worker.not_reporting, message))
+    elif not all_problems:
+        all_problems.append(Problem(Reason.CREATING, f"the {worker.role} is starting"))
     status["conditions"] = conditions(
-        found,
+        all_problems,
         ready_message=worker.ready_message(report),
         generation=generation,
         previous=resource.status.get("conditions") or (),

@@ -7,7 +7,8 @@ from typing import Any
 import pytest
 
 from strandline_cluster.model import CLUSTER, BrokerLease, Cluster, new_object
-from strandline_operator.controller.status.summaries import Tally, cluster_status
+from strandline_operator.controller.status.partition_counts import Tally
+from strandline_operator.controller.status.summaries import cluster_status
 from strandline_operator.controller.world import World
 
 

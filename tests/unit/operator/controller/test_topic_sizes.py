@@ -23,13 +23,13 @@ from strandline_cluster.model import (
 )
 from strandline_cluster.reasons import Reason
 from strandline_operator.controller.runtime.tier_poller import combine_problems, combine_sizes
-from strandline_operator.controller.status.conditions import Finding, conditions
-from strandline_operator.controller.status.summaries import (
+from strandline_operator.controller.status.bucket_conditions import (
     PROTECTED,
     bucket_findings,
     bucket_notices,
     topic_problems,
 )
+from strandline_operator.controller.status.conditions import Finding, conditions
 from strandline_operator.controller.status.topic_sizes import (
     HANGING,
     BucketTotal,
