@@ -1,6 +1,8 @@
 """Requests a flush, and describes its progress for the Cluster's status and for the command (design 7.6).
 
-Brokers carry out the flush. This module only writes the request and reads what they have stored.
+A *flush* uploads all committed records to the bucket. A *request* is a unique value in an annotation of the Cluster.
+Brokers carry out the flush, and record its progress on the ClusterState and in their Leases. This module only writes the
+request and reads those records.
 """
 
 from __future__ import annotations
@@ -47,7 +49,7 @@ POLL_INTERVAL_S: Final = 0.25
 LIST_INTERVAL_S: Final = 2.0
 """Interval between two searches for problems."""
 _REUSE_S_PER_SLICE: Final = 0.1
-"""A list of PartitionSets is reused for this time while it shows no problem, because a large one takes many seconds."""
+"""A list of PartitionSets that shows no problem is reused for this long per slice, because a large list is slow."""
 
 
 class FlushStatus(NamedTuple):
@@ -76,11 +78,11 @@ class FlushStatus(NamedTuple):
     def to_object(self) -> dict[str, Any]:
         """Return the JSON shape of `Cluster.status.flush`."""
         flush = self.flush
-        shown: dict[str, Any] = {"request": flush.request, "phase": str(flush.phase)}
+        status: dict[str, Any] = {"request": flush.request, "phase": str(flush.phase)}
         if flush.id:
-            shown["startTime"] = format_time(flush.requested_at_ms)
+            status["startTime"] = format_time(flush.requested_at_ms)
         if self.is_complete:
-            shown |= {
+            status |= {
                 "completedRequest": flush.request,
                 "completionTime": format_time(flush.completed_at_ms),
                 "quiescent": flush.quiescent,
@@ -93,7 +95,7 @@ class FlushStatus(NamedTuple):
             "optedOutCount": flush.opted_out_count,
             "skippedDeleted": list(flush.skipped_deleted),
         }
-        return shown | {key: value for key, value in optional.items() if value}
+        return status | {key: value for key, value in optional.items() if value}
 
 
 def flush_status(
@@ -118,12 +120,13 @@ def _status(
     if flush.phase == FlushPhase.COMPLETE:
         return FlushStatus(flush)
     purged = frozenset(state.purged_topic_ids if state is not None else ())
-    assigned = duties(part for part in sets if part.topic_id not in purged)
+    assigned = duties(slice_ for slice_ in sets if slice_.topic_id not in purged)
     pending = 0
     if flush.phase in (PENDING, FlushPhase.UPLOADING):
-        for broker_id, own in assigned.items():
+        for broker_id, partitions in assigned.items():
             report = report_of(leases.get(broker_id))
-            pending += report.pending if report.belongs_to(flush) else len(own)
+            # Until a broker reports on this flush, all its partitions are pending.
+            pending += report.pending if report.belongs_to(flush) else len(partitions)
     return FlushStatus(flush, pending, tuple(problems(flush, leases, assigned)))
 
 
@@ -141,8 +144,10 @@ async def request_flush(
     Waiting ends after `timeout_s`, or when the flush has had problems and made no progress for `blocked_timeout_s`. The
     flush itself continues. Raises NotFound if the Cluster or its state is missing, and Unavailable if access is denied.
     """
-    waiter, loop = _Waiter(store, cluster, request), asyncio.get_running_loop()
-    status, blocked_since = FlushStatus(FlushState(request=request, phase=PENDING)), loop.time()
+    loop = asyncio.get_running_loop()
+    waiter = _Waiter(store, cluster, request)
+    status = FlushStatus(FlushState(request=request, phase=PENDING))
+    blocked_since = loop.time()
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(timeout_s):
             while True:
@@ -154,11 +159,13 @@ async def request_flush(
                         raise
                     status = status._replace(problems=(f"the cluster store is unavailable: {error}",))
                 on_progress(status)
-                if not status.problems or not former.problems or status.pending < former.pending:
+                if status.is_complete:
+                    break
+                has_progressed = status.pending < former.pending
+                is_still_blocked = bool(status.problems and former.problems) and not has_progressed
+                if not is_still_blocked:
                     blocked_since = loop.time()
-                if status.is_complete or (
-                    status.problems and loop.time() - blocked_since >= blocked_timeout_s
-                ):
+                if status.problems and loop.time() - blocked_since >= blocked_timeout_s:
                     break
                 await asyncio.sleep(POLL_INTERVAL_S)
     return status
@@ -173,8 +180,10 @@ class _Waiter:
         self._request = request
         # The flush that was current after the request had been stored, or None before that.
         self._earlier_id: str | None = None
+        # The status as of the last list of Leases, and the loop time of the next list.
         self._last = FlushStatus(FlushState())
         self._list_at = 0.0
+        # The last list of PartitionSets, and the loop time until which it may be reused.
         self._sets: list[PartitionSet] = []
         self._sets_expire_at = 0.0
 
@@ -188,33 +197,43 @@ class _Waiter:
         flush = flush_of(state)
         if self._earlier_id is None:
             self._earlier_id = flush.id
-        if flush.request != self._request and flush.id == self._earlier_id:
-            stored = request_of(Cluster.from_object(await self._store.get(CLUSTER, self._cluster)))
-            if stored in ("", flush.request):
-                # Another writer has replaced the request, and no further flush is due.
-                await retry_on_conflict(self._annotate)
+        is_earlier_flush = flush.request != self._request and flush.id == self._earlier_id
+        if is_earlier_flush:
+            await self._repeat_request_if_lost(flush)
             flush = FlushState(request=self._request, phase=PENDING)
-        now = asyncio.get_running_loop().time()
         if flush.phase == FlushPhase.COMPLETE:
             return FlushStatus(flush)
+        now = asyncio.get_running_loop().time()
         if now >= self._list_at:
-            leases = {lease.broker_id: lease for lease in await self._list(LEASE, BrokerLease.from_object)}
-            status = _status(flush, state, leases, self._sets)
-            if status.problems or now >= self._sets_expire_at:
-                self._sets = await self._list(PARTITION_SET, PartitionSet.from_object)
-                self._sets_expire_at = now + len(self._sets) * _REUSE_S_PER_SLICE
-                status = _status(flush, state, leases, self._sets)
-            self._last = status
+            self._last = await self._read_progress(flush, state, now)
             self._list_at = now + LIST_INTERVAL_S
         return self._last._replace(flush=flush)
+
+    async def _repeat_request_if_lost(self, earlier_flush: FlushState) -> None:
+        """Store the request again if another writer has replaced it with a value that starts no further flush."""
+        cluster = Cluster.from_object(await self._store.get(CLUSTER, self._cluster))
+        if request_of(cluster) in ("", earlier_flush.request):
+            await retry_on_conflict(self._annotate)
+
+    async def _read_progress(self, flush: FlushState, state: ClusterState, now: float) -> FlushStatus:
+        """List the Leases, and also the PartitionSets if their last list has expired or shows a problem."""
+        listed_leases = await self._list(LEASE, BrokerLease.from_object)
+        leases = {lease.broker_id: lease for lease in listed_leases}
+        status = _status(flush, state, leases, self._sets)
+        if not status.problems and now < self._sets_expire_at:
+            return status
+        self._sets = await self._list(PARTITION_SET, PartitionSet.from_object)
+        self._sets_expire_at = now + len(self._sets) * _REUSE_S_PER_SLICE
+        return _status(flush, state, leases, self._sets)
 
     async def _annotate(self) -> None:
         obj = await self._store.get(CLUSTER, self._cluster)
         await swap_annotation(self._store, CLUSTER, obj, ANNOTATION_REQUEST, self._request)
 
     async def _list(self, kind: str, parse: Callable[[Object], T]) -> list[T]:
-        found = []
-        for obj in (await self._store.list(kind, (LABEL_CLUSTER, self._cluster)))[0]:
+        parsed = []
+        objects, _ = await self._store.list(kind, (LABEL_CLUSTER, self._cluster))
+        for obj in objects:
             with contextlib.suppress(*MALFORMED):  # Brokers skip these too, and log them.
-                found.append(parse(obj))
-        return found
+                parsed.append(parse(obj))
+        return parsed

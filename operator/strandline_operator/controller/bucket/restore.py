@@ -63,9 +63,14 @@ def is_restoring(world: World) -> bool:
     return status is not None and not status.is_finished
 
 
+def _current_status(world: World) -> RestoreStatus | None:
+    """Return the stored status of the restore, or the status that the ClusterState will be created with."""
+    return world.state.restore if world.state is not None else initial_status(world)
+
+
 def _may_start_empty(world: World) -> bool:
     """Whether the bucket is still being searched, and the Cluster starts empty if nothing is found."""
-    status = world.state.restore if world.state is not None else initial_status(world)
+    status = _current_status(world)
     if world.cluster is None or status is None or status.phase is not RestorePhase.PENDING:
         return False
     return BootstrapSpec.of(world.cluster.spec).from_bucket != REQUIRED
@@ -91,12 +96,14 @@ def holds(world: World, topic: Topic) -> bool:
     if is_restoring(world):
         return True
     # A topic that opted out after its first uploads is restored with tiering. Its leaders must find these records first.
-    if topic.config.get("remote.storage.enable", "").lower() != "false" or not is_restored(world.state):
+    has_opted_out = topic.config.get("remote.storage.enable", "").lower() == "false"
+    if not has_opted_out or not is_restored(world.state):
         return False
     sets = world.live_sets(topic.topic_name)
-    if sets is None or not sets.head.tierable or TOPIC_FINALIZER in topic.meta.finalizers:
+    has_adopted = TOPIC_FINALIZER in topic.meta.finalizers
+    if sets is None or not sets.head.tierable or has_adopted:
         return False
-    return any(state.recovering for part in sets.slices for state, _ in part.groups)
+    return any(state.recovering for slice_ in sets.slices for state, _ in slice_.groups)
 
 
 def cancellation(world: World) -> list[Action]:
@@ -104,7 +111,9 @@ def cancellation(world: World) -> list[Action]:
     cluster, state = world.cluster, world.state
     if cluster is None or state is None or state.restore is None or state.restore.is_finished:
         return []
-    if BootstrapSpec.of(cluster.spec).from_bucket != NEVER or state.restore.source_cluster_id:
+    is_still_requested = BootstrapSpec.of(cluster.spec).from_bucket != NEVER
+    has_begun = bool(state.restore.source_cluster_id)
+    if is_still_requested or has_begun:
         return []
     path = pointer("metadata", "annotations", ANNOTATION_RESTORE)
     skipped = RestoreStatus.of(
@@ -122,7 +131,7 @@ def problems(world: World) -> list[Problem]:
     if not world.cluster.spec.get("tiering"):
         message = "spec.bootstrap needs a bucket: add spec.tiering, or set spec.bootstrap.fromBucket to Never"
         return [Problem(Reason.RESTORE_STALLED, message)]
-    status = world.state.restore if world.state is not None else initial_status(world)
+    status = _current_status(world)
     assert status is not None
     message = str(status.fields.get("message", ""))
     if status.phase is RestorePhase.STALLED:
@@ -138,7 +147,7 @@ def share_group_problems(world: World) -> list[Problem]:
     """
     if world.state is None or not world.state.restored_at_ms or world.live_sets(SHARE_GROUP_STATE) is None:
         return []
-    older = sorted(key for key, lease in world.leases.items() if lease.format_version < FORMAT_5)
+    older = sorted(broker_id for broker_id, lease in world.leases.items() if lease.format_version < FORMAT_5)
     if not older:
         return []
     message = (
@@ -161,17 +170,20 @@ def findings(world: World) -> list[Finding]:
 
 def notices(cluster: Cluster, status: Mapping[str, Any], *, has_leases: bool = False) -> tuple[Notice, ...]:
     """Return the Events for a new phase, or for a new reason to stall."""
-    old, new = cluster.status.get("restore") or {}, status.get("restore") or {}
+    old = cluster.status.get("restore") or {}
+    new = status.get("restore") or {}
     if has_leases and not cluster.status.get("clusterId"):
         return ()  # The Cluster resumes with the state of a deleted one, whose restore is long past.
     phase = new.get("phase")
-    if phase not in _EVENTS or (phase, new.get("reason")) == (old.get("phase"), old.get("reason")):
+    is_unchanged = phase == old.get("phase") and new.get("reason") == old.get("reason")
+    if phase not in _EVENTS or is_unchanged:
         return ()
-    message, is_stalled = str(new.get("message", "")), phase == RestorePhase.STALLED
-    return (
-        Notice(CLUSTER, cluster.name, _EVENTS[phase], message, warning=is_stalled),
-        *(
-            Notice(CLUSTER, cluster.name, "RestoreWarning", one, warning=True)
-            for one in new.get("warnings", ())
-        ),
+    message = str(new.get("message", ""))
+    phase_notice = Notice(
+        CLUSTER, cluster.name, _EVENTS[phase], message, warning=phase == RestorePhase.STALLED
     )
+    warnings = [
+        Notice(CLUSTER, cluster.name, "RestoreWarning", text, warning=True)
+        for text in new.get("warnings", ())
+    ]
+    return (phase_notice, *warnings)

@@ -1,4 +1,8 @@
-"""Reports a `spec.bootstrap.asOf` that had no effect, and keeps manifests from repeating a mistake (design 7.9). Pure."""
+"""The problems that concern a restore to an earlier time, `spec.bootstrap.asOf` (design 7.9). Pure.
+
+A Cluster reports an `asOf` that had no effect. A Topic reports a retention that is not applied, because it would again
+delete the records that the restore has brought back.
+"""
 
 from __future__ import annotations
 

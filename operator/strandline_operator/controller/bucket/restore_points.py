@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from typing import Any
 
 from strandline_cluster.formats import FORMAT_6
@@ -17,8 +18,9 @@ def point_status(world: World) -> dict[str, Any] | None:
     points = points_of(world.state)
     if not points.interval_ms:
         return None
-    status: dict[str, Any] = {"intervalSeconds": -(-points.interval_ms // 1000)}
-    if obstacle := _obstacle(world):
+    status: dict[str, Any] = {"intervalSeconds": math.ceil(points.interval_ms / 1000)}
+    obstacle = _obstacle(world)
+    if obstacle:
         message = f"{obstacle}, so a restore may split transactions"
     else:
         status["time"] = format_time(points.taken_at_ms)
@@ -37,13 +39,17 @@ def point_status(world: World) -> dict[str, Any] | None:
 
 
 def _obstacle(world: World) -> str:
-    """Return why no point can be promised, or an empty string. No broker may be left that could withdraw the point."""
+    """Return why the stored point cannot be promised, or an empty string.
+
+    The controller checks this itself, because there may be no running broker that could withdraw the point.
+    """
     points = points_of(world.state)
     if not points.taken_at_ms:
         return "there is no restore point"
     if world.leases and world.format_version < FORMAT_6:
         return "brokers of an earlier version do not keep the restore point"
-    # A point expires only for brokers that write after its time limit.
-    if points.is_expired(world.suspension.stopped_at_ms if world.suspension.is_stopped else world.now_ms):
+    # Only writes after its time limit invalidate a point, and stopped brokers do not write.
+    last_write_ms = world.suspension.stopped_at_ms if world.suspension.is_stopped else world.now_ms
+    if points.is_expired(last_write_ms):
         return f"the restore point of {format_time(points.taken_at_ms)} has expired"
     return ""

@@ -1,8 +1,11 @@
 """The hold that follows a write-back (design 11.6). Pure.
 
-Brokers write back what they enforce, but not the Cluster, Topics and Users that it was derived from. Those may still be
-old, and applying them would undo the recovery. A *difference* is a sentence that describes one such change. The controller
-makes none of them until the objects agree with the brokers' state, or an administrator accepts the incident.
+After the store was restored from a backup, the brokers *write back* their newer state, such as PartitionSets and ACLs. They
+do not write back the Cluster, Topics and Users from which that state was derived. Those objects may still be old, and
+applying them would undo the recovery. For example, an old Topic may have a shorter retention, which would delete records.
+
+A *difference* is a sentence that describes one such change. During the hold, the controller makes none of these changes.
+The hold ends when the objects agree with the brokers' state, or when an administrator accepts the incident.
 
 `topic_hold` compares the Topics, and `user_hold` the Users. `hold_guard` stops a decision that ignores the hold.
 """
@@ -49,7 +52,10 @@ class HoldOutcome(NamedTuple):
 
 def restrict(world: World) -> World:
     """Return the world as all other decisions must see it: with the brokers and the defaults of the newest Cluster."""
-    if world.cluster is None or (newest := newest_cluster(world.recovery.hold)) is None:
+    if world.cluster is None:
+        return world
+    newest = newest_cluster(world.recovery.hold)
+    if newest is None:
         return world
     cluster = replace(
         world.cluster,
@@ -76,31 +82,45 @@ def decide_hold(world: World, topic_differences: Sequence[str], *, is_rewriting:
     recovery = world.recovery
     if not recovery.is_held or world.cluster is None:
         return HoldOutcome()
-    differences = [*_cluster_differences(world), *topic_differences, *(world.user_differences or ())]
+    differences = [
+        *_spec_differences(world),
+        *_tenant_differences(world),
+        *topic_differences,
+        *(world.user_differences or ()),
+    ]
     warnings = list(_warnings(recovery.hold))
-    unread = tenants.unlisted(world)
+    uncompared = tenants.unlisted(world)
     if world.user_differences is None:
-        unread.append("the Users")
+        uncompared.append("the Users")
     if is_rewriting:
-        unread.append("the Topics of Kafka clients")
-    elif is_accepted(world.cluster, recovery.incident):
-        return HoldOutcome([_end(world, "the restored objects were accepted")])
-    if not (differences or warnings or unread):
-        return HoldOutcome([_end(world, "the objects agree with the brokers' state")])
+        uncompared.append("the Topics of Kafka clients")
+    # Even an acceptance waits for the rewrites, because the old specs of those Topics would otherwise be applied.
+    if not is_rewriting and is_accepted(world.cluster, recovery.incident):
+        return HoldOutcome([_end_hold(world, "the restored objects were accepted")])
+    if not (differences or warnings or uncompared):
+        return HoldOutcome([_end_hold(world, "the objects agree with the brokers' state")])
+    return HoldOutcome(problems=[_cluster_problem(world, differences, warnings, uncompared)])
+
+
+def _cluster_problem(
+    world: World, differences: Sequence[str], warnings: Sequence[str], uncompared: Sequence[str]
+) -> Problem:
+    """Return the problem that explains why the hold continues, and how to end it."""
     sentences = ["the cluster's state was recovered from the brokers"]
     if differences:
         sentences.append(f"These changes may be outdated, and are not applied: {_listed(differences)}")
         sentences.append("Sync Git or correct the objects first")
-    if hidden := sorted({sets.topic_name for sets in world.inventory.deleted.values()}):
+    deleted_names = sorted({sets.topic_name for sets in world.inventory.deleted.values()})
+    if deleted_names:
         sentences.append(
-            f"Deleted topics are purged after the hold and their grace period: {first_names(hidden)}"
+            f"Deleted topics are purged after the hold and their grace period: {first_names(deleted_names)}"
         )
-    if unread:
-        sentences.append(f"Not compared yet: {first_names(unread)}")
-    acceptance = f"{ANNOTATION_ACCEPT}={recovery.incident}"
+    if uncompared:
+        sentences.append(f"Not compared yet: {first_names(uncompared)}")
+    acceptance = f"{ANNOTATION_ACCEPT}={world.recovery.incident}"
     sentences += [*warnings, f"To apply the objects as they are, annotate the Cluster with {acceptance}"]
     effect = Effect.NEEDS_ACTION if differences or warnings else Effect.DEGRADED
-    return HoldOutcome(problems=[Problem(Reason.RECOVERY_HELD, ". ".join(sentences), effect)])
+    return Problem(Reason.RECOVERY_HELD, ". ".join(sentences), effect)
 
 
 def held_problem(differences: Sequence[str]) -> Problem:
@@ -114,30 +134,40 @@ def held_problem(differences: Sequence[str]) -> Problem:
 
 def describe_change(name: str, current: object, declared: object) -> str:
     """Return a difference with both values. None means that the value is unset."""
-
-    def shown(value: object) -> str:
-        if value is None:
-            return "unset"
-        text = value if value and isinstance(value, str) else json.dumps(value, sort_keys=True)
-        return _shortened(text, _MAX_VALUE_LENGTH)
-
-    return f"{name} changes from {shown(current)} to {shown(declared)}"
+    return f"{name} changes from {_format_value(current)} to {_format_value(declared)}"
 
 
-def _cluster_differences(world: World) -> Iterator[str]:
+def _format_value(value: object) -> str:
+    if value is None:
+        return "unset"
+    if isinstance(value, str) and value:
+        return _shortened(value, _MAX_VALUE_LENGTH)
+    # JSON also makes an empty string visible.
+    return _shortened(json.dumps(value, sort_keys=True), _MAX_VALUE_LENGTH)
+
+
+def _spec_differences(world: World) -> Iterator[str]:
+    """Compare the Cluster's spec with the brokers' copy of it, if they have one."""
     assert world.cluster is not None
-    prefix, spec = f"Cluster {world.cluster_name}", world.cluster.spec
-    if (newest := newest_cluster(world.recovery.hold)) is not None:
-        declared = Cluster.from_object(new_object(CLUSTER, "", spec))  # `restrict` leaves the spec unchanged.
-        yield from (f"{prefix}: {loss}" for loss in cluster_losses(newest, declared))
-        for name in sorted((spec.keys() | newest.spec.keys()) - _UNCOMPARED_FIELDS):
-            if spec.get(name) != newest.spec.get(name):
-                yield f"{prefix}: {describe_change(f'spec.{name}', newest.spec.get(name), spec.get(name))}"
-    # The labels of Namespaces may be old too.
-    recorded, requested = (
-        json.loads(encode_tenants(tenancy.granted) or "{}")
-        for tenancy in (world.tenancy, world.requested_tenancy)
-    )
+    newest = newest_cluster(world.recovery.hold)
+    if newest is None:
+        return
+    prefix = f"Cluster {world.cluster_name}"
+    # `restrict` has replaced some parsed fields of the Cluster, but not its raw spec.
+    spec = world.cluster.spec
+    declared = Cluster.from_object(new_object(CLUSTER, "", spec))
+    for loss in cluster_losses(newest, declared):
+        yield f"{prefix}: {loss}"
+    for name in sorted((spec.keys() | newest.spec.keys()) - _UNCOMPARED_FIELDS):
+        if spec.get(name) != newest.spec.get(name):
+            change = describe_change(f"spec.{name}", newest.spec.get(name), spec.get(name))
+            yield f"{prefix}: {change}"
+
+
+def _tenant_differences(world: World) -> Iterator[str]:
+    """Compare the recorded tenants with the requested ones, which also depend on Namespace labels that may be old."""
+    recorded = json.loads(encode_tenants(world.tenancy.granted) or "{}")
+    requested = json.loads(encode_tenants(world.requested_tenancy.granted) or "{}")
     for namespace in sorted(recorded.keys() | requested.keys()):
         if recorded.get(namespace) != requested.get(namespace):
             yield describe_change(f"tenant {namespace}", recorded.get(namespace), requested.get(namespace))
@@ -156,7 +186,7 @@ def _warnings(hold: Hold | None) -> Iterator[str]:
         )
 
 
-def _end(world: World, cause: str) -> Patch:
+def _end_hold(world: World, cause: str) -> Patch:
     state = world.state
     assert state is not None
     tests, operations = recovery_patch(state, replace(state.recovery, phase=RecoveryPhase.DONE, hold=None))
@@ -168,7 +198,8 @@ def _end(world: World, cause: str) -> Patch:
 
 def _listed(differences: Sequence[str]) -> str:
     shown = [_shortened(text, _MAX_DIFFERENCE_LENGTH) for text in differences[:_LISTED_DIFFERENCES]]
-    if omitted := len(differences) - len(shown):
+    omitted = len(differences) - len(shown)
+    if omitted:
         shown.append(f"and {omitted} more, see the conditions of the Topics and Users")
     return "; ".join(shown)
 

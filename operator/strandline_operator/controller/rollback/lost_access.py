@@ -30,23 +30,23 @@ class AccessMemory:
         self._deleted_rules: dict[str, AccessRules] = {}
 
     def note_plans(self, plans: Mapping[str, Plan], stored: Stored) -> None:
-        """Update `seen_rules` after a pass. A pass without plans or without a list shows nothing."""
+        """Update `seen_rules` after a pass. A pass without plans or without a list of AccessRules changes nothing."""
         if not plans or stored.rules is None:
             return
-        seen: dict[str, LastValid | None] = {}
+        rules_by_uid: dict[str, LastValid | None] = {}
         for key, plan in plans.items():
             if plan.user is None:
-                continue
+                continue  # The User is gone, so its AccessRules are expected to disappear.
             uid = plan.user.uid
             rules = stored.rules_of(key, uid)
             needs_rules = plan.rules is None or bool(plan.rules or plan.quotas)
             if not needs_rules:
-                seen[uid] = plan.last_valid
+                rules_by_uid[uid] = plan.last_valid
             elif rules is not None:
-                seen[uid] = rules.last_valid()
-            else:  # The write has failed.
-                seen[uid] = plan.last_valid or self.seen_rules.get(uid)
-        self.seen_rules = seen
+                rules_by_uid[uid] = rules.last_valid()
+            else:  # The AccessRules should exist, but their write has failed.
+                rules_by_uid[uid] = plan.last_valid or self.seen_rules.get(uid)
+        self.seen_rules = rules_by_uid
 
     def note_deleted_rules(self, rules: AccessRules) -> bool:
         """Record deleted AccessRules. Return whether they had ACLs or quotas of Kafka clients."""
@@ -58,15 +58,16 @@ class AccessMemory:
         return True
 
     def take_notices(self, stored_names: frozenset[str]) -> list[Notice]:
-        """Return an Event if AccessRules of Kafka clients were deleted, and are not among those that a pass has listed."""
+        """Forget the recorded deletions. Return an Event for those AccessRules that are still not in `stored_names`."""
         lost = [rules for name, rules in self._deleted_rules.items() if name not in stored_names]
         self._deleted_rules = {}
         if not lost:
             return []
-        acls, quotas = sum(len(rules.rules) for rules in lost), sum(len(rules.quotas) for rules in lost)
+        acl_count = sum(len(rules.rules) for rules in lost)
+        quota_count = sum(len(rules.quotas) for rules in lost)
         message = (
             f"the AccessRules {first_names(sorted(rules.name for rules in lost))} were deleted, with "
-            f"{plural(acls, 'ACL')} and {plural(quotas, 'quota')} of Kafka clients. Unless that was a revocation, "
-            "restore the objects from a backup, or create the ACLs and quotas again"
+            f"{plural(acl_count, 'ACL')} and {plural(quota_count, 'quota')} of Kafka clients. Unless that was a "
+            "revocation, restore the objects from a backup, or create the ACLs and quotas again"
         )
         return [Notice(CLUSTER, self._cluster, Reason.ACCESS_LOST.value, message, warning=True)]

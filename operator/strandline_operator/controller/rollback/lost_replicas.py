@@ -15,7 +15,8 @@ from strandline_cluster.transitions import Live, replaced_logs
 
 def has_lost_all(state: PartitionState, live: Live) -> bool:
     """Return whether every member of the ISR and the ELR is alive without its log, so that waiting cannot help."""
-    return 0 < len(replaced_logs(state, live)) == len(state.isr) + len(state.elr)
+    eligible_count = len(state.isr) + len(state.elr)
+    return eligible_count > 0 and len(replaced_logs(state, live)) == eligible_count
 
 
 def loss_incident(slice_: PartitionSet, live: Live) -> str | None:
@@ -27,4 +28,7 @@ def loss_incident(slice_: PartitionSet, live: Live) -> str | None:
         for number, state in enumerate(slice_.partitions, slice_.first_partition)
         if state.leader == NO_LEADER and has_lost_all(state, live)
     ]
-    return f"loss-{zlib.crc32(f'{slice_.topic_id}{epochs}'.encode()):08x}" if epochs else None
+    if not epochs:
+        return None
+    checksum = zlib.crc32(f"{slice_.topic_id}{epochs}".encode())
+    return f"loss-{checksum:08x}"

@@ -17,7 +17,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 from strandline_cluster.formats import FORMAT_8
@@ -51,6 +51,7 @@ class Loss:
     topic_name: str
     # None if only the status of an internal topic shows the loss.
     topic_id: UUID | None
+    # The number of lost partitions.
     missing: int
     # The slices that remain, if any.
     stored: TopicSets | None
@@ -60,12 +61,20 @@ class Loss:
     @property
     def partition_count(self) -> int:
         """The number of partitions that the topic had."""
-        return self.missing + (self.stored.partition_count if self.stored is not None else 0)
+        return self.missing + _partition_count(self.stored)
 
     @property
     def can_be_abandoned(self) -> bool:
         """Whether the whole topic is lost, and the cluster can do without it."""
         return self.stored is None and self.topic_name not in INTERNAL_TOPICS
+
+
+class _RecordedTopic(NamedTuple):
+    """What a status records about a topic. The defaults mean that it records nothing."""
+
+    topic_id: UUID | None = None
+    """None for an internal topic, of which the status records only the number of partitions."""
+    partition_count: int = 0
 
 
 # -- finding losses --
@@ -76,34 +85,45 @@ def find_loss(world: World, name: str) -> Loss | None:
     stored, topic = world.live_sets(name), world.owner(name)
     reported = _missing_slices(world, world.reported_slices.get(name, ()), stored)
     vanished = _missing_slices(world, world.vanished_by_name.get(name, ()), stored)
-    topic_id, recorded = _recorded(world, name, stored)
-    missing = recorded - (stored.partition_count if stored is not None else 0)
-    if witnessed := [*reported, *vanished]:
-        # Witnesses list their losses oldest first, and an earlier topic of this name is only of interest afterwards.
-        witnessed_id = witnessed[-1].topic_id
-        is_recorded = topic_id in (None, witnessed_id)
-        missing = max(missing if is_recorded else 0, _count_partitions(witnessed, witnessed_id))
-        topic_id = witnessed_id
+    recorded = _recorded_topic(world, name, stored)
+    missing_by_status = recorded.partition_count - _partition_count(stored)
+
+    witnessed = [*reported, *vanished]
+    if not witnessed:
+        if missing_by_status <= 0:
+            return None
+        # The status is the only evidence, and a tenant may be able to write the status of its own Topic.
+        is_confirmed = topic is None or not topic.is_foreign
+        return Loss(name, recorded.topic_id, missing_by_status, stored, is_confirmed)
+
+    # Witnesses list their losses oldest first. If several topics of this name are lost, the newest is reported first.
+    topic_id = witnessed[-1].topic_id
+    missing = _count_partitions(witnessed, topic_id)
+    if recorded.topic_id is None or recorded.topic_id == topic_id:
+        missing = max(missing, missing_by_status)
     if missing <= 0:
         return None
-    if witnessed:
-        # After a restore of the store, the controller sees slices vanish before the brokers announce the older store.
-        is_confirmed = bool(reported) or topic is not None or world.format_version < FORMAT_8
-    else:
-        is_confirmed = topic is None or not topic.is_foreign
+    # After a restore of the store, the controller sees slices vanish before the brokers announce the older store. For a
+    # topic without a Topic, it therefore waits for a broker's report, unless the brokers are too old to send one.
+    is_confirmed = bool(reported) or topic is not None or world.format_version < FORMAT_8
     return Loss(name, topic_id, missing, stored, is_confirmed)
+
+
+def _partition_count(stored: TopicSets | None) -> int:
+    return stored.partition_count if stored is not None else 0
 
 
 def _missing_slices(world: World, slices: Iterable[LostSlice], stored: TopicSets | None) -> list[LostSlice]:
     """Return the slices that the store still lacks, of a topic that was neither deleted nor replaced."""
-    present = {part.slice_index for part in stored.slices} if stored is not None else set()
-    return [
-        lost
-        for lost in slices
-        if lost.slice_index not in present
-        and (stored is None or stored.topic_id == lost.topic_id)
-        and not _has_ended(world, lost.topic_id)
-    ]
+    stored_indexes = {slice_.slice_index for slice_ in stored.slices} if stored is not None else set()
+    missing = []
+    for lost in slices:
+        is_replaced = stored is not None and stored.topic_id != lost.topic_id
+        if is_replaced or lost.slice_index in stored_indexes:
+            continue
+        if not _has_ended(world, lost.topic_id):
+            missing.append(lost)
+    return missing
 
 
 def _count_partitions(slices: Iterable[LostSlice], topic_id: UUID) -> int:
@@ -115,20 +135,24 @@ def _count_partitions(slices: Iterable[LostSlice], topic_id: UUID) -> int:
     return sum(sizes.values())
 
 
-def _recorded(world: World, name: str, stored: TopicSets | None) -> tuple[UUID | None, int]:
-    """Return the id and the partition count that a status records for the current topic of this name."""
+def _recorded_topic(world: World, name: str, stored: TopicSets | None) -> _RecordedTopic:
+    """Return what a status records for the current topic of this name."""
     if name in INTERNAL_TOPICS:
         status = world.cluster.status if world.cluster is not None else {}
-        return None, int((status.get(INTERNAL_STATUS_KEY) or {}).get(name, 0))
+        partition_counts = status.get(INTERNAL_STATUS_KEY) or {}
+        return _RecordedTopic(partition_count=int(partition_counts.get(name, 0)))
     topic = world.owner(name)
-    # A cluster in which no broker has registered is new, and the status describes its predecessor.
-    if topic is None or (stored is None and not world.leases):
-        return None, 0
+    if topic is None:
+        return _RecordedTopic()
+    if stored is None and not world.leases:
+        # A cluster in which no broker has registered is new, and the status describes its predecessor.
+        return _RecordedTopic()
     topic_id = _recorded_id(topic)
-    is_replaced = stored is not None and topic_id not in (None, stored.topic_id)
-    if is_replaced or (stored is None and _has_ended(world, topic_id)):
-        return None, 0
-    return topic_id, int(topic.status.get("partitions") or 0)
+    if stored is None and _has_ended(world, topic_id):
+        return _RecordedTopic()
+    if stored is not None and topic_id not in (None, stored.topic_id):
+        return _RecordedTopic()  # The status describes an earlier topic of this name.
+    return _RecordedTopic(topic_id, int(topic.status.get("partitions") or 0))
 
 
 def _recorded_id(topic: Topic) -> UUID | None:
@@ -136,6 +160,7 @@ def _recorded_id(topic: Topic) -> UUID | None:
 
 
 def _has_ended(world: World, topic_id: UUID | None) -> bool:
+    """Return whether a topic was deleted or given up, so that its absence is no loss."""
     is_abandoned = topic_id in world.abandoned and topic_id not in world.inventory.by_id
     return topic_id in world.purged or topic_id in world.inventory.deleted or is_abandoned
 
@@ -153,10 +178,13 @@ def _is_current(world: World, report: LossReport) -> bool:
 
 def offline_count(world: World, loss: Loss) -> int:
     """Count the lost partitions, and those of later slices, which brokers do not serve even with a live leader."""
+    if loss.stored is None:
+        return loss.missing
     count = loss.missing
-    for position, part in enumerate(loss.stored.slices if loss.stored is not None else ()):
-        if part.slice_index != position:
-            count += sum(state.leader in world.live_by_id for state in part.partitions)
+    for position, slice_ in enumerate(loss.stored.slices):
+        is_after_gap = slice_.slice_index != position
+        if is_after_gap:
+            count += sum(state.leader in world.live_by_id for state in slice_.partitions)
     return count
 
 
@@ -166,7 +194,8 @@ def offline_count(world: World, loss: Loss) -> int:
 def topic_problem(world: World, topic: Topic) -> Problem | None:
     """Return why a Topic may neither create, adopt nor change its topic, or None."""
     name = topic.topic_name
-    if (loss := find_loss(world, name)) is not None:
+    loss = find_loss(world, name)
+    if loss is not None:
         message = (
             f"{loss.missing} of {loss.partition_count} partitions are no longer in the store, but the topic was not "
             "deleted; brokers keep their records. The Cluster's condition PartitionsLost says how to bring them back"
@@ -218,7 +247,8 @@ def _digest(*parts: object) -> str:
 
 def write_back_incident(world: World) -> str:
     """Return the name under which a write-back is accepted. Each recovery changes it, so it is used only once."""
-    return "write-back-" + _digest(world.state.uid if world.state is not None else "", world.recovery.era)
+    state_uid = world.state.uid if world.state is not None else ""
+    return "write-back-" + _digest(state_uid, world.recovery.era)
 
 
 def _abandonment_incident(losses: Iterable[Loss]) -> str:
@@ -239,8 +269,9 @@ def _has_copies(world: World) -> bool:
 def expected_writers(world: World) -> set[int]:
     """Return the brokers that may have the newest copy of a lost slice."""
     leaving = world.state.leaving if world.state is not None else {}
-    registered = world.leases.keys() - {broker_id for broker_id, entry in leaving.items() if entry.removing}
-    return registered.union(range(world.cluster.replicas if world.cluster is not None else 0))
+    removed = {broker_id for broker_id, entry in leaving.items() if entry.removing}
+    broker_count = world.cluster.replicas if world.cluster is not None else 0
+    return (world.leases.keys() - removed) | set(range(broker_count))
 
 
 def _absent_brokers(world: World) -> list[int]:
@@ -258,23 +289,19 @@ def is_write_back_due(world: World) -> bool:
 
 
 def record_abandoned(world: World, losses: Collection[Loss]) -> list[Action]:
-    """Return the write that lists the topics that were given up or replaced, and no longer those that have returned."""
+    """Return the write that updates the list of abandoned topics, if it is outdated.
+
+    The list gains the lost topics that were given up or replaced, and loses those that are in the store again.
+    """
     state = world.state
     if state is None:
         return []
-    abandonable = _abandonable(losses)
-    if abandonable and is_accepted(world.cluster, _abandonment_incident(abandonable)):
-        given_up = abandonable
-    else:
-        given_up = [
-            loss
-            for loss in losses
-            if (topic := world.owner(loss.topic_name)) is not None and is_deleted_by(world, topic, loss)
-        ]
+    given_up = _given_up(world, losses)
     topic_ids = [topic_id for topic_id in state.abandoned_topic_ids if topic_id not in world.inventory.by_id]
     topic_ids += sorted(loss.topic_id for loss in given_up if loss.topic_id is not None)
     topic_ids += sorted(_replaced_ids(world))
-    wanted = tuple(dict.fromkeys(topic_ids))[-MAX_ABANDONED_TOPICS:]
+    unique_ids = tuple(dict.fromkeys(topic_ids))
+    wanted = unique_ids[-MAX_ABANDONED_TOPICS:]
     if wanted == state.abandoned_topic_ids:
         return []
     tests, operations = patch_annotation(
@@ -289,16 +316,29 @@ def record_abandoned(world: World, losses: Collection[Loss]) -> list[Action]:
     return [Patch(CLUSTER_STATE, state.name, state.uid, tuple(tests), tuple(operations), notices=notices)]
 
 
+def _given_up(world: World, losses: Collection[Loss]) -> list[Loss]:
+    """Return the losses that an administrator has accepted on the Cluster, or else those whose Topics were deleted."""
+    abandonable = _abandonable(losses)
+    if abandonable and is_accepted(world.cluster, _abandonment_incident(abandonable)):
+        return abandonable
+    deleted = []
+    for loss in losses:
+        topic = world.owner(loss.topic_name)
+        if topic is not None and is_deleted_by(world, topic, loss):
+            deleted.append(loss)
+    return deleted
+
+
 def _replaced_ids(world: World) -> set[UUID]:
-    """Return the lost topics whose names other topics have, which earlier versions allowed."""
-    return {
-        lost.topic_id
-        for name, slices in world.reported_slices.items()
-        for lost in slices
-        if world.live_sets(name) is not None
-        and lost.topic_id not in world.inventory.by_id
-        and not _has_ended(world, lost.topic_id)
-    }
+    """Return the lost topics whose names now belong to other topics. Earlier versions allowed that."""
+    replaced = set()
+    for name, slices in world.reported_slices.items():
+        if world.live_sets(name) is None:
+            continue
+        for lost in slices:
+            if lost.topic_id not in world.inventory.by_id and not _has_ended(world, lost.topic_id):
+                replaced.add(lost.topic_id)
+    return replaced
 
 
 # -- the Cluster's status --
@@ -318,7 +358,8 @@ def cluster_problems(world: World, losses: Mapping[str, Loss]) -> list[Problem]:
     ]
     if world.state is not None and world.state.leaving:
         sentences.append("No broker is removed until then")
-    if abandonable := _abandonable(confirmed):
+    abandonable = _abandonable(confirmed)
+    if abandonable:
         names = first_names([loss.topic_name for loss in abandonable], _MAX_NAMED)
         sentences.append(
             f"To give up the records of {names} instead, annotate the Cluster with "
@@ -334,13 +375,15 @@ def _write_back_advice(world: World) -> str:
         return "Wait a few seconds for the brokers to offer their copies. If none does, restore the objects from a backup"
     incident = write_back_incident(world)
     advice = f"To let the brokers write their copies back, annotate the Cluster with {ANNOTATION_ACCEPT}={incident}"
-    if absent := _absent_brokers(world):
+    absent = _absent_brokers(world)
+    if absent:
         advice += f". The write-back waits for {name_brokers(absent)}"
     return advice
 
 
 def _unnamed_partitions(world: World, losses: Iterable[Loss]) -> int:
     """Return the number of lost partitions whose topics no witness names."""
+    # The partitions that a broker's report omits may be those that the other witnesses name.
     named_by_others = sum(loss.missing for loss in losses if loss.topic_name not in world.reported_slices)
     return max(0, omitted_partitions(world) - named_by_others)
 
@@ -354,4 +397,5 @@ def add_to_totals(world: World, losses: Iterable[Loss], status: dict[str, Any]) 
     for loss in confirmed:
         if loss.topic_name not in INTERNAL_TOPICS:
             status["partitions"] += loss.missing
-            status["topics"] += loss.stored is None
+            if loss.stored is None:
+                status["topics"] += 1

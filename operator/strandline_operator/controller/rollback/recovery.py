@@ -1,7 +1,16 @@
 """The controller's part of a recovery from an older store: it waits for the brokers and names the donors. Pure.
 
-`strandline_cluster.model.recovery` has the phases and the terms, and design section 11.5 the rules. The donors record their
-own progress, and the last one starts the hold. Until then, the controller makes no other decision.
+After the store was restored from a backup, the brokers may have a newer state than the store. A recovery has these steps:
+
+1. The controller begins an *incident*. Each broker freezes its *view* of the cluster, and announces the view in its Lease.
+   A view has *evidence* if its broker has itself seen that the store is older.
+2. When all brokers have announced, the controller takes the history of the newest view. The brokers that share this history
+   are the *witnesses*. An administrator can instead *choose* a broker, and the controller then waits for no other broker.
+3. For each kind of object, the controller names the witness with the newest copies as the *donor*, which writes them back.
+4. The donors record their own progress, and the last one starts the hold (see `hold`).
+
+Until the hold, the controller makes no other decision. `strandline_cluster.model.recovery` defines the records, and design
+section 11.5 has the rules.
 
 A recovery of lost PartitionSets (design section 11.9) has no donor and no hold, because the store is not older.
 """
@@ -44,12 +53,9 @@ _Views = Mapping[int, FrozenView]
 
 def is_recovering(world: World) -> bool:
     """Return whether the store is older than the brokers' state, or has lost a cluster whose volumes may exist."""
-    if (
-        world.state is None
-        and world.has_volumes
-        and world.cluster is not None
-        and not world.cluster.status.get("clusterId")
-    ):
+    cluster = world.cluster
+    looks_new = world.state is None and cluster is not None and not cluster.status.get("clusterId")
+    if looks_new and world.has_volumes:
         return True
     return is_store_older(world.state, world.leases)
 
@@ -62,25 +68,28 @@ def decide_recovery(world: World) -> list[Action]:
     # A view of a later era may mean that this recovery and its announcements come from a backup themselves.
     if not recovery.is_frozen or _highest_era(world) > recovery.view_era:
         return [begin_recovery(world)]
-    views, chosen = _ready_views(world), _chosen_broker(world)
+    views = _ready_views(world)
+    chosen = _chosen_broker(world)
     if chosen is None and _missing_brokers(world):
         return []
-    if recovery.lost_phase and not any(view.evidence for view in views.values()):
+    if recovery.lost_phase and not _has_evidence(views):
         return _decide_lost(world, views)
     # A chosen view is written back even without evidence, because its new epochs fence the missing brokers.
-    has_donor = (
-        bool(views[chosen].versions) if chosen is not None else any(view.evidence for view in views.values())
-    )
+    has_donor = _has_evidence(views) if chosen is None else bool(views[chosen].versions)
     if not has_donor:
         return [_end_without_write_back(world, views)]
     planned = _plan(recovery, views, chosen)
-    if (planned.donors, planned.witnesses, planned.is_chosen) == (
-        recovery.donors,
-        recovery.witnesses,
-        recovery.is_chosen,
-    ):
-        return []
-    return [_patch(world, planned)]
+    is_already_stored = (
+        planned.donors == recovery.donors
+        and planned.witnesses == recovery.witnesses
+        and planned.is_chosen == recovery.is_chosen
+    )
+    return [] if is_already_stored else [_patch(world, planned)]
+
+
+def _has_evidence(views: _Views) -> bool:
+    """Return whether any of these brokers has itself seen that the store is older."""
+    return any(view.evidence for view in views.values())
 
 
 def _decide_lost(world: World, views: _Views) -> list[Action]:
@@ -88,7 +97,9 @@ def _decide_lost(world: World, views: _Views) -> list[Action]:
     recovery = world.recovery
     if recovery.lost_phase is LostPhase.FREEZING:
         return [_patch(world, replace(recovery, lost_phase=LostPhase.WRITING))]
-    return [] if _writing_brokers(world) else [_end_without_write_back(world, views)]
+    if _writing_brokers(world):
+        return []
+    return [_end_without_write_back(world, views)]
 
 
 def _writing_brokers(world: World) -> list[int]:
@@ -108,16 +119,16 @@ def begin_recovery(world: World, lost_phase: LostPhase = LostPhase.NONE) -> Acti
     """Return the write that makes all brokers freeze their views."""
     assert world.cluster is not None
     # A restored store repeats UIDs and versions, so the time keeps an annotation in Git from matching a later incident.
-    incident = (
-        "r"
-        + hashlib.sha256(
-            f"{world.cluster.uid} {world.now_ms} {world.recovery.incident}".encode()
-        ).hexdigest()[:7]
-    )
+    seed = f"{world.cluster.uid} {world.now_ms} {world.recovery.incident}"
+    incident = "r" + hashlib.sha256(seed.encode()).hexdigest()[:7]
     recovery = Recovery(
-        incident, RecoveryPhase.GATHERING, world.recovery.era, _highest_era(world), hold=world.recovery.hold
+        incident,
+        RecoveryPhase.GATHERING,
+        world.recovery.era,
+        _highest_era(world),
+        hold=world.recovery.hold,
+        lost_phase=lost_phase,
     )
-    recovery = replace(recovery, lost_phase=lost_phase)
     message = f"{_cause(world, recovery)}; recovery {incident} begins"
     notices = (Notice(CLUSTER, world.cluster_name, Reason.STORE_IS_OLDER, message, warning=True),)
     if world.state is not None:
@@ -127,8 +138,12 @@ def begin_recovery(world: World, lost_phase: LostPhase = LostPhase.NONE) -> Acti
 
 
 def _has_announced(world: World, broker_id: int) -> bool:
-    frozen = world.leases[broker_id].frozen if broker_id in world.alive else None
-    return frozen is not None and frozen.incident == world.recovery.incident != ""
+    """Return whether a running broker has announced a frozen view for the current incident."""
+    incident = world.recovery.incident
+    if not incident or broker_id not in world.alive:
+        return False
+    view = world.leases[broker_id].frozen
+    return view is not None and view.incident == incident
 
 
 def _ready_views(world: World) -> _Views:
@@ -141,10 +156,10 @@ def _missing_brokers(world: World) -> list[int]:
     """Return the brokers that may have a newer view, or may still act on the older store."""
     assert world.cluster is not None
     views = frozen_views(world.state, world.leases)
-    expected = set(world.alive).union(
-        named_brokers(world.state, world.leases) or range(world.cluster.replicas)
-    )
-    if not any(view.evidence for view in views.values()):
+    named = named_brokers(world.state, world.leases)
+    expected = set(world.alive)
+    expected.update(named if named else range(world.cluster.replicas))
+    if not _has_evidence(views):
         if world.recovery.lost_phase:
             expected = expected_writers(world) | world.alive
         # Brokers of an earlier version never announce a view.
@@ -155,6 +170,7 @@ def _missing_brokers(world: World) -> list[int]:
 
 
 def _requested_choice(world: World) -> str:
+    """Return the `recover-from` annotation, which should have the form `<incident>/<broker id>`."""
     assert world.cluster is not None
     return world.cluster.meta.annotations.get(ANNOTATION_RECOVER_FROM, "").strip().lower()
 
@@ -162,16 +178,18 @@ def _requested_choice(world: World) -> str:
 def _chosen_broker(world: World) -> int | None:
     """Return the broker that `recover-from` names for this incident, if that broker can be a donor."""
     views = _ready_views(world)
-    needs_donor = any(view.evidence for view in views.values())
+    needs_donor = _has_evidence(views)
     for broker_id, view in views.items():
-        if _requested_choice(world) == f"{world.recovery.incident}/{broker_id}" and (
-            view.versions or not needs_donor
-        ):
+        is_requested = _requested_choice(world) == f"{world.recovery.incident}/{broker_id}"
+        # A broker without a view has nothing to write back.
+        can_donate = bool(view.versions)
+        if is_requested and (can_donate or not needs_donor):
             return broker_id
     return None
 
 
 def _newest(views: _Views, kind: str = PARTITION_SET) -> int:
+    """Return the broker whose view has the newest objects of a kind."""
     return max(views, key=lambda broker_id: views[broker_id].rank(kind))
 
 
@@ -183,19 +201,15 @@ def _donor_of_slices(witnesses: _Views) -> int:
     """
     newest = _newest(witnesses)
     digest = witnesses[newest].slices_digest
-    equals = [broker_id for broker_id, view in witnesses.items() if view.slices_digest == digest]
-    return max(equals, key=lambda broker_id: (witnesses[broker_id].lost_epochs, broker_id == newest))
+    up_to_date = [broker_id for broker_id, view in witnesses.items() if view.slices_digest == digest]
+    # The newest copies of lost slices decide, and `newest` wins a tie.
+    return max(up_to_date, key=lambda broker_id: (witnesses[broker_id].lost_epochs, broker_id == newest))
 
 
 def _plan(recovery: Recovery, views: _Views, chosen: int | None) -> Recovery:
     """Name the witnesses of the newest or the chosen history, and the donors among them."""
     leading = views[chosen if chosen is not None else _newest(views)]
-    history = leading.era, leading.evidence, leading.cluster_id
-    witnesses = {
-        broker_id: view
-        for broker_id, view in views.items()
-        if (view.era, view.evidence, view.cluster_id) == history
-    }
+    witnesses = {broker_id: view for broker_id, view in views.items() if _has_same_history(view, leading)}
     donors = {}
     for kind in WRITTEN_BACK_KINDS:
         donor = _donor_of_slices(witnesses) if kind == PARTITION_SET else _newest(witnesses, kind)
@@ -213,32 +227,44 @@ def _plan(recovery: Recovery, views: _Views, chosen: int | None) -> Recovery:
     return replace(planned, phase=RecoveryPhase.WRITING, divergence="")
 
 
+def _has_same_history(view: FrozenView, other: FrozenView) -> bool:
+    return view.era == other.era and view.evidence == other.evidence and view.cluster_id == other.cluster_id
+
+
 def _end_without_write_back(world: World, views: _Views) -> Patch:
     """Let the brokers follow the store, because none knows more. If all volumes are empty, the cluster is new."""
-    assert world.cluster is not None
     assert world.state is not None
     recovery = world.recovery
     phase = RecoveryPhase.HELD if recovery.hold is not None else RecoveryPhase.DONE
     era = next_era(world.state, world.leases, world.now_ms)
-    operations: list[Operation] = []
-    if not world.state.cluster_id:
-        on_volumes = next((view.cluster_id for view in views.values() if view.cluster_id), "")
-        cluster_id = on_volumes or world.cluster.status.get("clusterId") or world.cluster.uid
-        operations.append({"op": "add", "path": "/spec/clusterId", "value": cluster_id})
-        if not on_volumes and (status := restore.initial_status(world)) is not None:
-            path = pointer("metadata", "annotations", ANNOTATION_RESTORE)
-            operations.append({"op": "add", "path": path, "value": status.text})
-    return _patch(
-        world,
-        Recovery(recovery.incident, phase, era, witnesses=tuple(views), hold=recovery.hold),
-        *operations,
-    )
+    ended = Recovery(recovery.incident, phase, era, witnesses=tuple(views), hold=recovery.hold)
+    if world.state.cluster_id:
+        return _patch(world, ended)
+    return _patch(world, ended, *_initialize_state(world, views))
 
 
-def _patch(world: World, recovery: Recovery, *more: Operation) -> Patch:
+def _initialize_state(world: World, views: _Views) -> list[Operation]:
+    """Complete a ClusterState that this recovery has created. A cluster id on the brokers' volumes takes precedence."""
+    assert world.cluster is not None
+    id_on_volumes = next((view.cluster_id for view in views.values() if view.cluster_id), "")
+    cluster_id = id_on_volumes or world.cluster.status.get("clusterId") or world.cluster.uid
+    operations: list[Operation] = [{"op": "add", "path": "/spec/clusterId", "value": cluster_id}]
+    if id_on_volumes:
+        return operations
+    # All volumes are empty, so the Cluster may still be restored from its bucket.
+    restore_status = restore.initial_status(world)
+    if restore_status is not None:
+        path = pointer("metadata", "annotations", ANNOTATION_RESTORE)
+        operations.append({"op": "add", "path": path, "value": restore_status.text})
+    return operations
+
+
+def _patch(world: World, recovery: Recovery, *extra_operations: Operation) -> Patch:
     assert world.state is not None
     tests, operations = recovery_patch(world.state, recovery)
-    return Patch(CLUSTER_STATE, world.state.name, world.state.uid, tuple(tests), (*operations, *more))
+    return Patch(
+        CLUSTER_STATE, world.state.name, world.state.uid, tuple(tests), (*operations, *extra_operations)
+    )
 
 
 # -- status --
@@ -264,7 +290,7 @@ def recovery_statuses(world: World) -> list[StatusWrite]:
 
 def _cause(world: World, recovery: Recovery) -> str:
     views = frozen_views(world.state, world.leases)
-    if not any(view.evidence for view in views.values()):
+    if not _has_evidence(views):
         if recovery.lost_phase:
             return "the brokers write lost PartitionSets back"
         return "the brokers' volumes may have a newer state than the cluster's objects"
@@ -272,41 +298,68 @@ def _cause(world: World, recovery: Recovery) -> str:
 
 
 def _problem(world: World) -> Problem:
+    """Return the Cluster's problem, which says what the recovery waits for."""
     recovery, views = world.recovery, _ready_views(world)
-    choice = f"{ANNOTATION_RECOVER_FROM}={recovery.incident}/"
-    ignored = ""
-    if (requested := _requested_choice(world)) and _chosen_broker(world) is None:
-        ignored = f'. The current value "{requested[:40]}" does not name this recovery and a broker that takes part in it'
     if recovery.phase is RecoveryPhase.DIVERGED:
-        return Problem(Reason.HISTORIES_DIVERGED, _divergence_message(recovery, views, choice) + ignored)
-    message = f"{_cause(world, recovery)}, so failovers and changes have stopped"
-    if _chosen_broker(world) is None and (missing := _missing_brokers(world)):
-        message += f". The recovery waits for {name_brokers(missing)}"
-        will_announce = any(
-            world.leases[broker_id].format_version >= FORMAT_7
-            for broker_id in world.alive.intersection(missing)
+        return Problem(
+            Reason.HISTORIES_DIVERGED, _divergence_message(recovery, views) + _invalid_choice_note(world)
         )
-        if views and not will_announce:
+
+    message = f"{_cause(world, recovery)}, so failovers and changes have stopped"
+    missing = _missing_brokers(world) if _chosen_broker(world) is None else []
+    if missing:
+        message += f". The recovery waits for {name_brokers(missing)}"
+        if views and not _will_any_announce(world, missing):
             message += (
                 f". Start every missing broker with its volume. If that is impossible, annotate the Cluster with "
-                f"{choice}{_newest(views)}, which gives up the changes and records that only missing brokers have"
+                f"{_choice_of(recovery, _newest(views))}, which gives up the changes and records that only missing brokers "
+                "have"
             )
-            return Problem(
-                Reason.STORE_IS_OLDER, message + ignored, Effect.BLOCKED if world.gathered else None
-            )
-    elif recovery.lost_phase is LostPhase.WRITING and (writing := _writing_brokers(world)):
-        message += f". The recovery waits for the copies of {name_brokers(writing)}"
-    elif recovery.phase is RecoveryPhase.WRITING:
-        message += f". Broker {recovery.donors[recovery.due_kind].broker_id} writes the {recovery.due_kind} objects back"
+            effect = Effect.BLOCKED if world.gathered else None
+            return Problem(Reason.STORE_IS_OLDER, message + _invalid_choice_note(world), effect)
+    else:
+        message += _write_back_note(world)
     for broker_id, view in frozen_views(world.state, world.leases).items():
         if view.error:
-            return Problem(
-                Reason.STORE_IS_OLDER, f"{message}. Broker {broker_id} retries after an error: {view.error}"
-            )
+            message += f". Broker {broker_id} retries after an error: {view.error}"
+            break
     return Problem(Reason.STORE_IS_OLDER, message)
 
 
-def _divergence_message(recovery: Recovery, views: _Views, choice: str) -> str:
+def _will_any_announce(world: World, missing: list[int]) -> bool:
+    """Return whether one of the missing brokers is running, and is new enough to announce a view."""
+    running = world.alive.intersection(missing)
+    return any(world.leases[broker_id].format_version >= FORMAT_7 for broker_id in running)
+
+
+def _write_back_note(world: World) -> str:
+    """Return the sentence that names the brokers that are writing objects back, or an empty string."""
+    recovery = world.recovery
+    if recovery.lost_phase is LostPhase.WRITING:
+        writing = _writing_brokers(world)
+        if writing:
+            return f". The recovery waits for the copies of {name_brokers(writing)}"
+    if recovery.phase is RecoveryPhase.WRITING:
+        donor = recovery.donors[recovery.due_kind]
+        return f". Broker {donor.broker_id} writes the {recovery.due_kind} objects back"
+    return ""
+
+
+def _invalid_choice_note(world: World) -> str:
+    """Return the sentence that explains why a `recover-from` annotation is ignored, or an empty string."""
+    requested = _requested_choice(world)
+    if not requested or _chosen_broker(world) is not None:
+        return ""
+    return f'. The current value "{requested[:40]}" does not name this recovery and a broker that takes part in it'
+
+
+def _choice_of(recovery: Recovery, broker_id: int) -> str:
+    """Return the annotation with which an administrator chooses a broker's history."""
+    return f"{ANNOTATION_RECOVER_FROM}={recovery.incident}/{broker_id}"
+
+
+def _divergence_message(recovery: Recovery, views: _Views) -> str:
+    """Describe two histories that contradict each other, and how to choose one."""
     others = {
         broker_id: view
         for broker_id, view in views.items()
@@ -317,8 +370,8 @@ def _divergence_message(recovery: Recovery, views: _Views, choice: str) -> str:
     message = (
         f"the cluster's objects are older than the state of {witnesses}, but {overruled} "
         f"may have {recovery.divergence} with these objects. Failovers and changes have stopped. Annotate the Cluster with "
-        f"{choice}{recovery.donors[PARTITION_SET].broker_id} to keep the history of {witnesses}"
+        f"{_choice_of(recovery, recovery.donors[PARTITION_SET].broker_id)} to keep the history of {witnesses}"
     )
     if others:
-        message += f", or with {choice}{_newest(others)} to keep the other history"
+        message += f", or with {_choice_of(recovery, _newest(others))} to keep the other history"
     return f"{message}. Logs that contradict the chosen history stay on the volumes, in directories that end in -diverged"

@@ -1,7 +1,9 @@
 """Compares Topics with the recovered PartitionSets during a hold (see `hold`). Pure.
 
-No manifest would ever correct a Topic that a Kafka client created. Such a Topic is *rewritten* from its PartitionSets,
-once for each incident. It is current from then on, so the client's later changes apply.
+A Topic that differs from its PartitionSets is not applied, and reports its differences until its manifest is corrected.
+
+A Topic that a Kafka client created has no manifest. The controller therefore *rewrites* its spec from its PartitionSets,
+once for each incident. The Topic is current from then on, so the client's later changes apply.
 """
 
 from __future__ import annotations
@@ -38,20 +40,20 @@ def decide_held(world: World, topic: Topic) -> Outcome | None:
     if not world.recovery.is_held or world.cluster is None or world.owner(topic.topic_name) is not topic:
         return None
     sets = world.live_sets(topic.topic_name)
-    if (
-        not topic.deleting
-        and not needs_rewrite(world, topic)
-        and find_loss(world, topic.topic_name) is not None
-    ):
-        return None  # The usual rules adopt and change nothing.
     if needs_rewrite(world, topic):
         return Outcome([_rewrite(world, topic, sets)])
+    if not topic.deleting and find_loss(world, topic.topic_name) is not None:
+        return None  # The usual rules neither adopt nor change a topic that has lost partitions.
     changes = _changes(world, topic, sets)
     if not changes:
         return None
-    # An adoption changes only the Topic, and may resolve the differences.
-    adoption = prepare(world, topic, sets) if sets is not None and not topic.deleting else None
-    return Outcome([adoption] if adoption is not None else [], [held_problem(changes)])
+    outcome = Outcome(problems=[held_problem(changes)])
+    if sets is not None and not topic.deleting:
+        # An adoption changes only the Topic, and may resolve the differences.
+        adoption = prepare(world, topic, sets)
+        if adoption is not None:
+            outcome.actions.append(adoption)
+    return outcome
 
 
 def permit_if_current(world: World, topic: Topic, action: Action) -> Action:
@@ -71,23 +73,32 @@ def differences(world: World, name: str) -> list[str]:
     """Return what the end of the hold would do to the topic of this name."""
     topic, sets = world.owner(name), world.live_sets(name)
     changes = _changes(world, topic, sets) if topic is not None else []
-    if sets is not None and (owner := sets.head.owner) is not None:
+    owner = sets.head.owner if sets is not None else None
+    if owner is not None:
         declared = tenancy.next_owner(world.tenancy, name, owner, topic, world.listed_tenants)
         readers = declared.shared_with if declared is not None else ()
         if readers != owner.shared_with:
             changes.append(describe_change("spec.sharedWith", owner.shared_with, readers))
-    label = f"{topic.foreign_namespace}/{topic.name}".removeprefix("/") if topic is not None else name
+    label = _qualified_name(topic) if topic is not None else name
     return [f"Topic {label}: {change}" for change in changes]
+
+
+def _qualified_name(topic: Topic) -> str:
+    """Return a Topic's name, with its namespace if it belongs to a tenant."""
+    return f"{topic.foreign_namespace}/{topic.name}" if topic.foreign_namespace else topic.name
 
 
 def needs_rewrite(world: World, topic: Topic) -> bool:
     """Return whether a Topic of a Kafka client may still have its spec from the backup."""
     if not _is_from_client(topic) or topic.deleting or _is_rewritten(world, topic):
         return False
-    # Without its status, a restored Topic looks like a client's request for a new topic under a deleted name.
-    name, hold = topic.topic_name, world.recovery.hold
-    is_hidden = world.live_sets(name) is None and bool(world.deleted_sets(name))
-    return not (is_hidden and hold is not None and hold.is_recreated)
+    hold = world.recovery.hold
+    if hold is None or not hold.is_recreated:
+        return True
+    # Recreated objects have no status. If its topic is deleted, such a Topic looks like a client's request for a new
+    # topic of the same name. It is therefore compared like any other Topic.
+    is_deleted = world.live_sets(topic.topic_name) is None and bool(world.deleted_sets(topic.topic_name))
+    return not is_deleted
 
 
 def _is_from_client(topic: Topic) -> bool:
@@ -138,7 +149,9 @@ def _changes_to_deleted_topic(world: World, topic: Topic) -> list[str]:
 
 
 def _spec_changes(world: World, topic: Topic, sets: TopicSets) -> Iterator[str]:
-    replicas, current = current_replicas(sets), sets.head.config
+    """Yield the changes of the partition count, the replication factor and the config."""
+    replicas = current_replicas(sets)
+    current = sets.head.config
     if not topic.declares_replicas:
         topic = replace(topic, replicas=replicas)
     if topic.partitions != sets.partition_count:
@@ -157,6 +170,7 @@ def _spec_changes(world: World, topic: Topic, sets: TopicSets) -> Iterator[str]:
 
 
 def _rewrite(world: World, topic: Topic, sets: TopicSets | None) -> Action:
+    """Return the write that copies the recovered values into a Topic, or that removes the Topic of a deleted topic."""
     unchanged = (("/metadata/resourceVersion", topic.resource_version),)
     if sets is None and was_deleted(world, topic):
         # The topic is already deleted. Only the backup has brought its Topic back.
@@ -166,12 +180,14 @@ def _rewrite(world: World, topic: Topic, sets: TopicSets | None) -> Action:
     }
     if sets is not None:
         values["/spec/partitions"] = max(topic.partitions, sets.partition_count)
-        values["/spec/config"] = {
+        # A value that the topic only inherits from the Cluster stays out of the spec.
+        config = {
             name: value
             for name, value in sets.head.config.items()
             if name in topic.config or value != world.topic_defaults.get(name)
         }
-        if topic.declares_replicas or not may_omit_replicas(sets.head.default_factor, values["/spec/config"]):
+        values["/spec/config"] = config
+        if topic.declares_replicas or not may_omit_replicas(sets.head.default_factor, config):
             values["/spec/replicas"] = current_replicas(sets)
     operations = tuple({"op": "add", "path": path, "value": value} for path, value in values.items())
     return Patch(TOPIC, topic.name, topic.uid, unchanged, operations)

@@ -5,13 +5,14 @@
     edited during the hold      lose the Allow rules that the spec lacks, and gain its Deny rules
     deleted during the hold     are removed
 
-A restarted operator takes all Users as restored. A revocation that it missed is then reported as a difference.
+A restarted operator treats all Users as restored. A revocation that it missed is then reported as a difference.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
+from typing import NamedTuple
 
 from strandline_cluster.acl import AclRule, PatternType, Permission
 from strandline_cluster.model import MAX_RULES
@@ -20,15 +21,23 @@ from strandline_operator.controller.status.conditions import first_names
 from strandline_operator.controller.users.user_plans import Plan, StoredRules, owner_namespace
 
 
+class _Version(NamedTuple):
+    """Identifies one spec of a User. An edit changes the generation, and a recreation changes the UID."""
+
+    uid: str
+    generation: int
+
+
 class UserHold:
     """The hold of one era. Create it after the Users were listed in that era."""
 
     def __init__(self, era: int) -> None:
         self.era = era
-        # The UID and generation with which each User was first seen, by key.
-        self._restored: dict[str, tuple[str, int]] = {}
+        # The version with which each User was first seen, by key.
+        self._restored: dict[str, _Version] = {}
         # The Users in the first list of each namespace. Any other User may have been created during the hold.
         self._initial_uids: set[str] = set()
+        # The namespaces whose first list has been added to `_initial_uids`.
         self._compared_namespaces: frozenset[str] = frozenset()
 
     def restrict(
@@ -38,21 +47,17 @@ class UserHold:
 
         `listed` holds the namespaces whose Users were known when the plans were made.
         """
-        self._restored = {
-            key: version for key, version in self._restored.items() if key in plans or key in stored
-        }
-        for key, plan in plans.items():
-            if plan.user is not None and owner_namespace(key) not in self._compared_namespaces:
-                self._initial_uids.add(plan.user.uid)
-        self._compared_namespaces |= listed
+        self._forget_removed_users(plans, stored)
+        self._record_initial_users(plans, listed)
         differences = []
         for key, plan in sorted(plans.items()):
             if plan.user is None and key in self._restored:
-                continue
+                continue  # The User was deleted during the hold, so its ACLs are removed as planned.
             is_edited = False
             if plan.user is not None:
-                version = plan.user.uid, plan.user.meta.generation
-                is_edited = self._restored.setdefault(key, version) != version
+                version = _Version(plan.user.uid, plan.user.meta.generation)
+                restored_version = self._restored.setdefault(key, version)
+                is_edited = version != restored_version
             if plan.rules is None or plan.narrows is not None:
                 continue  # These plans keep the stored rules, within the limits of the recovered tenants.
             # Deny rules and quotas must precede a password, and a new User may be meant to block a client at once.
@@ -60,11 +65,23 @@ class UserHold:
                 is_edited or plan.user.has_password or plan.user.uid not in self._initial_uids
             )
             held = _held_plan(plan, stored.get(key), is_edited=is_edited, needs_limits=needs_limits)
-            if changes := list(_changes(held, plan)):
+            changes = list(_changes(held, plan))
+            if changes:
                 plans[key] = replace(held, problem=plan.problem or held_problem(changes))
                 label = plan.owner if plan.user is not None else f"{plan.owner} is missing"
                 differences += [f"User {label}: {change}" for change in changes]
         return differences
+
+    def _forget_removed_users(self, plans: Mapping[str, Plan], stored: Mapping[str, StoredRules]) -> None:
+        self._restored = {
+            key: version for key, version in self._restored.items() if key in plans or key in stored
+        }
+
+    def _record_initial_users(self, plans: Mapping[str, Plan], listed: frozenset[str]) -> None:
+        for key, plan in plans.items():
+            if plan.user is not None and owner_namespace(key) not in self._compared_namespaces:
+                self._initial_uids.add(plan.user.uid)
+        self._compared_namespaces |= listed
 
 
 def _held_plan(plan: Plan, stored: StoredRules | None, *, is_edited: bool, needs_limits: bool) -> Plan:
@@ -72,26 +89,33 @@ def _held_plan(plan: Plan, stored: StoredRules | None, *, is_edited: bool, needs
     declared = plan.rules or ()
     rules = stored.enforced.rules if stored is not None else ()
     if is_edited or (needs_limits and not rules):
-        denying = (rule for rule in (*rules, *declared) if rule.permission is Permission.DENY)
-        kept = (rule for rule in rules if rule in declared)
-        rules = tuple(dict.fromkeys([*denying, *kept]))[:MAX_RULES]
-    first_quotas = plan.quotas if needs_limits else ()
-    quotas = stored.enforced.quotas if stored is not None else first_quotas
-    groups = stored.enforced.groups if stored is not None else ()
-    return replace(plan, rules=rules, quotas=quotas, groups=groups, narrows=stored)
+        # Only restrictions take effect: all Deny rules apply, and a stored Allow rule stays only if it is still declared.
+        deny_rules = [rule for rule in (*rules, *declared) if rule.permission is Permission.DENY]
+        still_declared = [rule for rule in rules if rule in declared]
+        rules = tuple(dict.fromkeys(deny_rules + still_declared))[:MAX_RULES]
+    if stored is None:
+        quotas = plan.quotas if needs_limits else ()
+        return replace(plan, rules=rules, quotas=quotas, groups=(), narrows=None)
+    return replace(
+        plan, rules=rules, quotas=stored.enforced.quotas, groups=stored.enforced.groups, narrows=stored
+    )
 
 
 def _changes(held: Plan, declared: Plan) -> Iterator[str]:
-    before, after = set(held.rules or ()), set(declared.rules or ())
-    for verb, rules in (("gains", after - before), ("loses", before - after)):
+    """Yield what the end of the hold would change in a User's ACLs, quota and group configs."""
+    held_rules = set(held.rules or ())
+    declared_rules = set(declared.rules or ())
+    for verb, rules in (("gains", declared_rules - held_rules), ("loses", held_rules - declared_rules)):
         if rules:
             yield f"it {verb} {first_names(sorted(map(_describe, rules)))}"
+
     if held.quotas != declared.quotas:
-        old, new = (plan.quotas[0].to_object() if plan.quotas else None for plan in (held, declared))
-        yield describe_change("its quota", old, new)
-    held_configs, declared_configs = (
-        {group.name: dict(group.config) for group in plan.groups} for plan in (held, declared)
-    )
+        held_quota = held.quotas[0].to_object() if held.quotas else None
+        declared_quota = declared.quotas[0].to_object() if declared.quotas else None
+        yield describe_change("its quota", held_quota, declared_quota)
+
+    held_configs = {group.name: dict(group.config) for group in held.groups}
+    declared_configs = {group.name: dict(group.config) for group in declared.groups}
     for name in sorted(held_configs.keys() | declared_configs.keys()):
         if held_configs.get(name) != declared_configs.get(name):
             yield describe_change(f"its group {name}", held_configs.get(name), declared_configs.get(name))
