@@ -1,8 +1,10 @@
 """The results of decisions: writes to the cluster store, and notices for users.
 
 Every write carries the UID and the fields that it was decided from, so it is harmless if it is applied late, twice, or by
-two controllers. Notices are sent only after their write succeeds, because decisions repeat. A write that has an `owner`
-belongs to that key in the work queue, which orders it and backs it off; any other write belongs to the Cluster.
+two controllers. Notices are sent only after their write succeeds, because decisions repeat.
+
+The *owner* of a write is a key in the work queue, usually that of a Topic. The queue orders the owner's writes, and delays
+them after a failure. A write without an owner belongs to the Cluster.
 """
 
 from __future__ import annotations
@@ -63,7 +65,9 @@ class Patch:
     kind: str
     name: str
     uid: str
+    # Each test is a JSON pointer, and the value that the field must still have.
     tests: tuple[tuple[str, Any], ...]
+    # The operations of a JSON Patch (RFC 6902).
     operations: tuple[dict[str, Any], ...]
     subresource: Literal["status"] | None = None
     priority: Priority = Priority.CHANGE
@@ -114,4 +118,5 @@ def permit_during_hold(action: Patch | Delete) -> Patch | Delete:
 
 def target_of(action: Action) -> Key:
     """Return the object that an action writes. The namespace is empty for the Cluster's own."""
-    return Key(action.kind, action.namespace if isinstance(action, Patch) else "", action.name)
+    namespace = action.namespace if isinstance(action, Patch) else ""
+    return Key(action.kind, namespace, action.name)

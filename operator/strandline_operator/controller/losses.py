@@ -1,4 +1,8 @@
-"""Describes ambiguous settings, and what a change of a Cluster gives up: records, brokers or access control. Pure."""
+"""Writes the warnings that a user should read before a manifest is applied. Pure.
+
+`ambiguous_settings` finds topic settings that are valid but probably mistaken, such as `retention.ms=7` for seven days.
+`cluster_losses` describes what a change of a Cluster gives up: records, brokers or access control.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +16,8 @@ from strandline_cluster.validation.quantity import duration_in_words
 
 _KAFKA_ADMIN = ("None", "CreatedByKafka", "All")
 """The values of `spec.kafkaAdmin`, the strictest first."""
-_HOUR_S, _DAY_S = 3_600, 86_400
+_HOUR_S = 3_600
+_DAY_S = 86_400
 _USUAL_MONTHS = frozenset({1, 2, 3, 4, 6, 9, 12, 13, 18, 24, 36})
 """Counts that are more likely to mean months than minutes."""
 
@@ -20,10 +25,13 @@ _USUAL_MONTHS = frozenset({1, 2, 3, 4, 6, 9, 12, 13, 18, 24, 36})
 def ambiguous_settings(config: Mapping[str, str]) -> Iterator[str]:
     """Yield a sentence for each valid value that probably does not mean what its author expects."""
     for name, value in config.items():
-        if topic_config.Unit.of(name) is topic_config.Unit.TIME and re.fullmatch(r"[\d.\s]+M\s*", value):
+        is_duration = topic_config.Unit.of(name) is topic_config.Unit.TIME
+        if is_duration and re.fullmatch(r"[\d.\s]+M\s*", value):
             yield f"{name}={value} means minutes, not months or millions; write days instead, as in 180d"
-        if name == "retention.ms" and (warning := _ambiguous_retention(value.strip())):
-            yield f"{name}={value.strip()} {warning}"
+        if name == "retention.ms":
+            warning = _ambiguous_retention(value.strip())
+            if warning:
+                yield f"{name}={value.strip()} {warning}"
         if name == "cleanup.policy" and not value.strip():
             yield "cleanup.policy is empty, so retention does not apply and the topic grows without limit"
 
@@ -47,29 +55,43 @@ def _ambiguous_retention(value: str) -> str | None:
 
 def _tenant_limits(cluster: Cluster, name: str) -> dict[str, float]:
     """Return one limit of each entry of `spec.tenants`, by the entry's namespace or selector."""
-    return {
-        str(entry.get("namespace") or entry.get("namespaceSelector")): (entry.get("limits") or {}).get(
-            name, math.inf
-        )
-        for entry in cluster.spec.get("tenants") or ()
-    }
+    limit_by_tenant: dict[str, float] = {}
+    for entry in cluster.spec.get("tenants") or ():
+        tenant = str(entry.get("namespace") or entry.get("namespaceSelector"))
+        limits = entry.get("limits") or {}
+        limit_by_tenant[tenant] = limits.get(name, math.inf)
+    return limit_by_tenant
 
 
 def cluster_losses(old: Cluster, new: Cluster) -> Iterator[str]:
     """Yield a sentence for each change of a Cluster that removes brokers or access control."""
     if new.replicas < old.replicas:
         yield f"spec.replicas falls from {old.replicas} to {new.replicas}, which removes brokers"
-    before, after = old.authorization, new.authorization
-    if before is not None and after is None:
-        yield "spec.authorization is removed, so every client may do everything"
-    elif before is not None and after is not None:
-        if after.allow_if_no_rule and not before.allow_if_no_rule:
-            yield "allowEveryoneIfNoAclFound is enabled, so resources without an ACL become public"
-        if added := sorted(after.super_users - before.super_users):
-            yield f"spec.authorization.superUsers gains {', '.join(added)}, to which no ACL applies"
-    for name in ("retentionMs", "retentionBytes"):
-        was, now = (_tenant_limits(cluster, name) for cluster in (old, new))
-        for tenant in (one for one in was if one in now and now[one] < was[one]):
-            yield f"limits.{name} of tenant {tenant} falls to {now[tenant]}, so records beyond it may be deleted"
+    yield from _authorization_losses(old, new)
+    yield from _tenant_retention_losses(old, new)
     if _KAFKA_ADMIN.index(new.kafka_admin) > _KAFKA_ADMIN.index(old.kafka_admin):
         yield f"spec.kafkaAdmin changes from {old.kafka_admin} to {new.kafka_admin}, so clients may change more topics"
+
+
+def _authorization_losses(old: Cluster, new: Cluster) -> Iterator[str]:
+    before, after = old.authorization, new.authorization
+    if before is None:
+        return
+    if after is None:
+        yield "spec.authorization is removed, so every client may do everything"
+        return
+    if after.allow_if_no_rule and not before.allow_if_no_rule:
+        yield "allowEveryoneIfNoAclFound is enabled, so resources without an ACL become public"
+    added_users = sorted(after.super_users - before.super_users)
+    if added_users:
+        yield f"spec.authorization.superUsers gains {', '.join(added_users)}, to which no ACL applies"
+
+
+def _tenant_retention_losses(old: Cluster, new: Cluster) -> Iterator[str]:
+    for name in ("retentionMs", "retentionBytes"):
+        old_limits = _tenant_limits(old, name)
+        new_limits = _tenant_limits(new, name)
+        for tenant, old_limit in old_limits.items():
+            if tenant in new_limits and new_limits[tenant] < old_limit:
+                new_limit = new_limits[tenant]
+                yield f"limits.{name} of tenant {tenant} falls to {new_limit}, so records beyond it may be deleted"

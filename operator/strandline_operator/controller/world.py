@@ -1,4 +1,11 @@
-"""The input of a decision, as one frozen value. Nothing here reads a clock."""
+"""The input of a decision, as one frozen value. Nothing here reads a clock.
+
+A topic is stored in one or more PartitionSets, called its *slices*. `TopicSets` groups the slices of one topic id. A topic
+is *visible* until it is deleted, then *hidden* during its grace period, and finally *purged*. One name can therefore belong
+to a visible topic and to several hidden ones. A `Topic`, with a capital letter, is the resource that declares a topic.
+
+`Inventory` indexes the Topics and the slices, and is updated one object at a time. `World` adds all other inputs.
+"""
 
 from __future__ import annotations
 
@@ -108,7 +115,8 @@ class TopicSets:
     @property
     def deleted_at_ms(self) -> int:
         """Wall-clock milliseconds when the topic was deleted; only meaningful while deleting."""
-        return parse_time_ms(self.head.deleting_since or "") if self.head.deleting_since else 0
+        deleting_since = self.head.deleting_since
+        return parse_time_ms(deleting_since) if deleting_since else 0
 
     @property
     def purge_at_ms(self) -> int:
@@ -137,6 +145,7 @@ class Inventory:
 
     def __init__(self) -> None:
         self.changed: set[str] = set()
+        """The Kafka names whose Topics or slices have changed since `clear_changes`."""
         self.topics_named: dict[str, tuple[Topic, ...]] = {}
         """Topic objects by Kafka name, in the order of `Topic.precedence`."""
         self.by_id: dict[UUID, TopicSets] = {}
@@ -153,9 +162,13 @@ class Inventory:
         """The deleted topics of each owning namespace."""
         self.shared: dict[UUID, TopicSets] = {}
         """Visible topics that their owners share."""
+        # By namespace and object name.
         self._objects: dict[tuple[str, str], Topic] = {}
+        # By object name.
         self._slices: dict[str, PartitionSet] = {}
-        self._served: dict[str, tuple[TopicSets, ...]] = {}
+        # By Kafka name, oldest first.
+        self._sets_by_name: dict[str, tuple[TopicSets, ...]] = {}
+        # Sorted by `_sort_key`.
         self._sets: list[TopicSets] = []
 
     @classmethod
@@ -164,14 +177,14 @@ class Inventory:
         inventory = cls()
         for topic in topics:
             inventory.put_topic(topic.name, topic, topic.meta.namespace)
-        for one in sets:
-            inventory._put(None, one)
+        for topic_sets in sets:
+            inventory._replace_topic(None, topic_sets)
         return inventory
 
     @property
     def names(self) -> set[str]:
         """Every name that a Topic or a slice has."""
-        return self.topics_named.keys() | self._served.keys()
+        return self.topics_named.keys() | self._sets_by_name.keys()
 
     @property
     def topics(self) -> tuple[Topic, ...]:
@@ -185,7 +198,7 @@ class Inventory:
 
     def sets_named(self, name: str) -> tuple[TopicSets, ...]:
         """Return the stored topics with this name, including deleted ones, oldest first."""
-        return self._served.get(name, ())
+        return self._sets_by_name.get(name, ())
 
     def clear_changes(self) -> None:
         """Reset `changed`, after a decision has covered those names."""
@@ -196,74 +209,95 @@ class Inventory:
         former = self._objects.pop((namespace, object_name), None)
         if topic is not None:
             self._objects[namespace, object_name] = topic
-        for name in {one.topic_name for one in (former, topic) if one is not None}:
-            others = [one for one in self.topics_named.get(name, ()) if one is not former]
+        # If the Kafka name has changed, the object moves from one name to another.
+        for name in {version.topic_name for version in (former, topic) if version is not None}:
+            topics = [other for other in self.topics_named.get(name, ()) if other is not former]
             if topic is not None and topic.topic_name == name:
-                others.append(topic)
-            others.sort(key=lambda one: one.precedence)
-            _put_or_drop(self.topics_named, name, tuple(others))
+                topics.append(topic)
+            topics.sort(key=lambda candidate: candidate.precedence)
+            _put_or_drop(self.topics_named, name, tuple(topics))
             self.changed.add(name)
 
     def put_slice(
         self, object_name: str, slice_: PartitionSet | None, grace_period_ms: int | None = None
     ) -> None:
         """Store a PartitionSet, or remove it if `slice_` is None. Without `grace_period_ms`, the known period stays."""
+        if slice_ is self._slices.get(object_name):
+            return
         former = self._slices.pop(object_name, None)
         if slice_ is not None:
             self._slices[object_name] = slice_
-        for one in (former, slice_):
-            if one is None or (one is slice_ and former is not None and former.topic_id == one.topic_id):
-                continue
-            old = self.by_id.get(one.topic_id)
-            slices = [other for other in old.slices if other.name != object_name] if old is not None else []
-            if slice_ is not None and slice_.topic_id == one.topic_id:
-                slices.append(slice_)
-            slices.sort(key=lambda other: other.slice_index)
-            grace = grace_period_ms
-            if grace is None:
-                grace = old.grace_period_ms if old is not None else DEFAULT_GRACE_PERIOD_MS
-            self._put(old, TopicSets(one.topic_id, tuple(slices), grace) if slices else None)
+        if former is not None and (slice_ is None or slice_.topic_id != former.topic_id):
+            self._replace_slice(former.topic_id, object_name, None, grace_period_ms)
+        if slice_ is not None:
+            self._replace_slice(slice_.topic_id, object_name, slice_, grace_period_ms)
 
-    def _put(self, old: TopicSets | None, new: TopicSets | None) -> None:
+    def _replace_slice(
+        self, topic_id: UUID, object_name: str, slice_: PartitionSet | None, grace_period_ms: int | None
+    ) -> None:
+        """Add, replace or remove one slice of a topic. A topic is removed with its last slice."""
+        old = self.by_id.get(topic_id)
+        slices = [other for other in old.slices if other.name != object_name] if old is not None else []
+        if slice_ is not None:
+            slices.append(slice_)
+        slices.sort(key=lambda other: other.slice_index)
+        if grace_period_ms is None:
+            grace_period_ms = old.grace_period_ms if old is not None else DEFAULT_GRACE_PERIOD_MS
+        new = TopicSets(topic_id, tuple(slices), grace_period_ms) if slices else None
+        self._replace_topic(old, new)
+
+    def _replace_topic(self, old: TopicSets | None, new: TopicSets | None) -> None:
+        """Replace one version of a topic with the next in all indexes and totals. None means that it does not exist."""
         if old is not None:
-            del self.by_id[old.topic_id], self._sets[bisect_left(self._sets, _sort_key(old), key=_sort_key)]
-            self.deleted.pop(old.topic_id, None)
-            named = tuple(one for one in self.sets_named(old.topic_name) if one.topic_id != old.topic_id)
-            _put_or_drop(self._served, old.topic_name, named)
+            self._remove(old)
         if new is not None:
-            self.by_id[new.topic_id] = new
-            insort(self._sets, new, key=_sort_key)
-            if new.deleting:
-                self.deleted[new.topic_id] = new
-            named = (*self.sets_named(new.topic_name), new)
-            by_age = sorted(named, key=lambda one: (one.head.creation_timestamp, one.topic_id))
-            self._served[new.topic_name] = tuple(by_age)
-        self.changed.update(one.topic_name for one in (old, new) if one is not None)
-        before, after = _served_slices(old), _served_slices(new)
-        self.partitions += sum(len(one.partitions) for one in after) - sum(
-            len(one.partitions) for one in before
-        )
-        self.replicas += sum(map(count_replicas, after)) - sum(map(count_replicas, before))
-        self.load.replace(before, after)
-        for sets, sign in ((old, -1), (new, 1)):
-            if sets is not None and sets.head.owner is not None:
-                self._count_for(sets.head.owner, sets, sign)
+            self._add(new)
+        self.load.replace(_visible_slices(old), _visible_slices(new))
 
-    def _count_for(self, owner: TopicOwner, sets: TopicSets, sign: int) -> None:
-        usage = self.hidden_usage if sets.deleting else self.usage
-        used = usage.pop(owner.namespace, Usage()).plus(sign, sign * sets.partition_count)
-        if used.topics:
-            usage[owner.namespace] = used
+    def _remove(self, sets: TopicSets) -> None:
+        del self.by_id[sets.topic_id]
+        del self._sets[bisect_left(self._sets, _sort_key(sets), key=_sort_key)]
+        self.deleted.pop(sets.topic_id, None)
         self.shared.pop(sets.topic_id, None)
-        if sign > 0 and owner.shared_with and not sets.deleting:
+        remaining = tuple(
+            other for other in self.sets_named(sets.topic_name) if other.topic_id != sets.topic_id
+        )
+        _put_or_drop(self._sets_by_name, sets.topic_name, remaining)
+        self._update_totals(sets, sign=-1)
+        self.changed.add(sets.topic_name)
+
+    def _add(self, sets: TopicSets) -> None:
+        self.by_id[sets.topic_id] = sets
+        insort(self._sets, sets, key=_sort_key)
+        if sets.deleting:
+            self.deleted[sets.topic_id] = sets
+        elif sets.head.owner is not None and sets.head.owner.shared_with:
             self.shared[sets.topic_id] = sets
+        with_same_name = [*self.sets_named(sets.topic_name), sets]
+        with_same_name.sort(key=lambda other: (other.head.creation_timestamp, other.topic_id))
+        self._sets_by_name[sets.topic_name] = tuple(with_same_name)
+        self._update_totals(sets, sign=1)
+        self.changed.add(sets.topic_name)
+
+    def _update_totals(self, sets: TopicSets, *, sign: int) -> None:
+        """Add a topic to the totals and to its owner's usage if `sign` is 1, or subtract the topic if it is -1."""
+        if not sets.deleting:
+            self.partitions += sign * sets.partition_count
+            self.replicas += sign * sets.replica_count
+        owner = sets.head.owner
+        if owner is None:
+            return
+        usage_by_namespace = self.hidden_usage if sets.deleting else self.usage
+        usage = usage_by_namespace.pop(owner.namespace, Usage()).plus(sign, sign * sets.partition_count)
+        if usage.topics:
+            usage_by_namespace[owner.namespace] = usage
 
 
 def _sort_key(sets: TopicSets) -> tuple[str, UUID]:
     return sets.topic_name, sets.topic_id
 
 
-def _served_slices(sets: TopicSets | None) -> tuple[PartitionSet, ...]:
+def _visible_slices(sets: TopicSets | None) -> tuple[PartitionSet, ...]:
     return sets.slices if sets is not None and not sets.deleting else ()
 
 
@@ -276,22 +310,20 @@ def _put_or_drop(table: dict[str, tuple[Any, ...]], name: str, values: tuple[Any
 
 @dataclass(frozen=True)
 class World:
-    """A snapshot of one Cluster.
-
-    `live` brokers may lead, and `alive` brokers run in any phase. `known_brokers` counts the held Leases, and `leases`
-    includes released ones. `settled` allows the placement of new partitions: all expected brokers run, or the wait for them
-    has ended. `now_ms` is the wall clock. `returning` is how many leaderships may return to preferred replicas now.
-    `outside` holds the problems that the platform reports about the brokers' processes.
-    """
+    """A snapshot of one Cluster."""
 
     cluster_name: str
+    # The wall clock.
     now_ms: int
     cluster: Cluster | None = None
     topics: tuple[Topic, ...] = ()
     sets: tuple[TopicSets, ...] = ()
     state: ClusterState | None = None
+    # The brokers that may lead and follow.
     live: tuple[BrokerIdentity, ...] = ()
+    # The number of Leases that have not been released.
     known_brokers: int = 0
+    # The addresses and the image that the platform reports. `bootstrap` is empty until its first report.
     bootstrap: str = ""
     listeners: tuple[Mapping[str, Any], ...] = ()
     image: str = ""
@@ -299,11 +331,15 @@ class World:
     bootstrap_ready: bool = True
     # The default of `auto.create.topics.enable` for a new cluster.
     auto_create_topics: bool = True
+    # The problems that the platform reports about the brokers' processes.
     outside: tuple[Problem, ...] = ()
     # Brokers that have a process or will get one. None if there was no report since the leaving brokers changed.
     present: frozenset[int] | None = None
+    # New partitions may be placed: all expected brokers run, or the wait for them has ended.
     settled: bool = True
+    # The brokers whose processes run, in any phase. Unlike `live`, this includes brokers that are still starting.
     alive: frozenset[int] = frozenset()
+    # All Leases by broker id, including released ones.
     leases: Mapping[int, BrokerLease] = field(default_factory=dict)
     # None if Rebalances cannot be watched.
     rebalances: tuple[Rebalance, ...] | None = ()
@@ -313,6 +349,7 @@ class World:
     gathered: bool = False
     # Brokers that are not alive, but have not been watched long enough to count as down.
     awaited: frozenset[int] = frozenset()
+    # How many leaderships may return to their preferred replicas now.
     returning: int = 0
     # The live brokers' reports on their bucket and disk, by id.
     storage: Mapping[int, StorageReport] = field(default_factory=dict)
@@ -354,11 +391,9 @@ class World:
     @cached_property
     def inventory(self) -> Inventory:
         """Topics and slices by name."""
-        return (
-            self.shared_inventory
-            if self.shared_inventory is not None
-            else Inventory.of(self.topics, self.sets)
-        )
+        if self.shared_inventory is not None:
+            return self.shared_inventory
+        return Inventory.of(self.topics, self.sets)
 
     @cached_property
     def topic_defaults(self) -> dict[str, str]:
@@ -395,6 +430,7 @@ class World:
         return resolve(self.cluster, recorded, self.namespaces, self._topic_owners, self.format_version)
 
     def _topic_owners(self) -> Iterator[tuple[str, TopicOwner | None]]:
+        """Yield the name and owner of each stored topic, and of each topic that the Cluster's namespace only declares."""
         for sets in self.sets:
             if sets.topic_id not in self.purged:
                 yield sets.topic_name, sets.head.owner
@@ -410,39 +446,46 @@ class World:
     @cached_property
     def usable(self) -> tuple[BrokerIdentity, ...]:
         """The brokers that accept new replicas: live, not draining, and not `closed`."""
-        return tuple(b for b in self.live if not b.draining and b.broker_id not in self.closed)
+        return tuple(
+            broker for broker in self.live if not broker.draining and broker.broker_id not in self.closed
+        )
 
     @cached_property
     def emptied(self) -> frozenset[int]:
         """The brokers that must be emptied, because they are leaving or drained."""
         leaving = self.state.leaving if self.state is not None else {}
-        return frozenset(leaving) | (self.cluster.drained if self.cluster is not None else frozenset())
+        drained = self.cluster.drained if self.cluster is not None else frozenset()
+        return frozenset(leaving) | drained
 
     @cached_property
     def closed(self) -> frozenset[int]:
         """The brokers that get no new replicas. This includes surplus brokers even before they are marked as leaving."""
         if self.cluster is None:
             return self.emptied
-        surplus = {b.broker_id for b in self.live if b.broker_id >= self.cluster.replicas}
+        surplus = {broker.broker_id for broker in self.live if broker.broker_id >= self.cluster.replicas}
         return self.emptied | self.cluster.cordoned | surplus
 
     @cached_property
     def sizes(self) -> Sizes:
         """The known sizes for the planner. All partitions of a topic are assumed to be equally large."""
-        tails: dict[tuple[str, int], int] = {}
+        # By topic name and partition: the bytes that a new replica copies, and the bytes that stay in the bucket.
+        copied: dict[tuple[str, int], int] = {}
         tiered: dict[tuple[str, int], int] = {}
         for sets in self.sets:
-            known = self.tiers.get(sets.topic_id)
-            if known is None or known.size is None or sets.deleting:
+            reported = self.tiers.get(sets.topic_id)
+            if reported is None or reported.size is None or sets.deleting:
                 continue
-            # A new replica of a compacted topic copies the whole log, although the bucket has it too.
-            is_local = is_compacted(sets.slices[0].config)
-            tail = known.size if is_local or known.unprotected is None else known.unprotected
-            stored = 0 if is_local else known.stored or 0
+            if is_compacted(sets.head.config):
+                # A new replica of a compacted topic copies the whole log, although the bucket has it too.
+                copied_bytes = reported.size
+                tiered_bytes = 0
+            else:
+                copied_bytes = reported.size if reported.unprotected is None else reported.unprotected
+                tiered_bytes = reported.stored or 0
             for number in range(sets.partition_count):
-                tails[sets.topic_name, number] = tail // sets.partition_count
-                tiered[sets.topic_name, number] = stored // sets.partition_count
-        return Sizes(local=tails, stored=tails, tiered=tiered, free=self.room)
+                copied[sets.topic_name, number] = copied_bytes // sets.partition_count
+                tiered[sets.topic_name, number] = tiered_bytes // sets.partition_count
+        return Sizes(local=copied, stored=copied, tiered=tiered, free=self.room)
 
     @cached_property
     def without_room(self) -> Mapping[str, Shortage]:
@@ -455,7 +498,11 @@ class World:
             for number in problem.partitions:
                 state = sets.partition(number)
                 # A report is a few seconds old, so the replica may have caught up or been removed since.
-                if state is not None and problem.broker in set(state.replicas).difference(state.isr_ids):
+                if (
+                    state is not None
+                    and problem.broker in state.replicas
+                    and problem.broker not in state.isr_ids
+                ):
                     shortages[f"{sets.topic_name}-{number}"] = Shortage(problem.cause, state)
         return shortages
 
@@ -472,10 +519,12 @@ class World:
     @cached_property
     def loss_reports(self) -> Mapping[int, LossReport]:
         """The reports of the brokers that have copies of this cluster's lost slices, by broker id."""
+        if self.state is None:
+            return {}
         return {
             broker_id: lease.losses
             for broker_id, lease in sorted(self.leases.items())
-            if self.state is not None and lease.losses.slices and lease.losses.state_uid == self.state.uid
+            if lease.losses.slices and lease.losses.state_uid == self.state.uid
         }
 
     @cached_property
@@ -505,10 +554,9 @@ class World:
 
     def deleted_sets(self, topic_name: str) -> tuple[TopicSets, ...]:
         """Return the deleted topics of this name that await their purge, the most recently deleted first."""
-        waiting = [sets for sets in self.sets_named(topic_name) if sets.deleting]
-        return tuple(
-            sorted(waiting, key=lambda s: (s.deleted_at_ms, s.head.creation_timestamp), reverse=True)
-        )
+        hidden = [sets for sets in self.sets_named(topic_name) if sets.deleting]
+        hidden.sort(key=lambda sets: (sets.deleted_at_ms, sets.head.creation_timestamp), reverse=True)
+        return tuple(hidden)
 
     def owner(self, topic_name: str) -> Topic | None:
         """Return the Topic object that manages a Kafka name. The others get a condition."""
@@ -523,10 +571,13 @@ class World:
     def may_be_undeleted(self, sets: TopicSets) -> bool:
         """Return whether a deleted topic belongs to a tenant whose Topics are unknown, so that one may request it."""
         owner = sets.head.owner
-        return owner is not None and owner.namespace in self.tenancy.tenants.keys() - self.listed_tenants
+        if owner is None:
+            return False
+        return owner.namespace in self.tenancy.tenants and owner.namespace not in self.listed_tenants
 
 
 def _by_topic_name(slices: Iterable[LostSlice]) -> dict[str, list[LostSlice]]:
+    """Group slices by topic name, without the duplicates that several brokers report."""
     by_name: dict[str, list[LostSlice]] = {}
     for lost in dict.fromkeys(slices):
         by_name.setdefault(lost.topic_name, []).append(lost)
@@ -545,24 +596,21 @@ def group_sets(
     by_id: dict[UUID, list[PartitionSet]] = {}
     for slice_ in partition_sets:
         by_id.setdefault(slice_.topic_id, []).append(slice_)
-    found = [
-        TopicSets(
-            topic_id,
-            tuple(sorted(slices, key=lambda s: s.slice_index)),
-            grace_periods_ms.get(topic_id, DEFAULT_GRACE_PERIOD_MS),
-        )
-        for topic_id, slices in by_id.items()
-    ]
-    return tuple(sorted(found, key=_sort_key))
+    topics = []
+    for topic_id, slices in by_id.items():
+        slices.sort(key=lambda slice_: slice_.slice_index)
+        grace_period_ms = grace_periods_ms.get(topic_id, DEFAULT_GRACE_PERIOD_MS)
+        topics.append(TopicSets(topic_id, tuple(slices), grace_period_ms))
+    return tuple(sorted(topics, key=_sort_key))
 
 
 def unopened_partitions(leases: Iterable[BrokerLease]) -> dict[str, frozenset[int]]:
     """Return, by topic, the partitions whose logs the brokers with these Leases cannot open."""
-    found: dict[str, frozenset[int]] = {}
+    numbers_by_topic: dict[str, frozenset[int]] = {}
     for lease in leases:
         for topic, numbers in parse_partitions(lease.unopened).items():
-            found[topic] = found.get(topic, frozenset()) | numbers
-    return found
+            numbers_by_topic[topic] = numbers_by_topic.get(topic, frozenset()) | numbers
+    return numbers_by_topic
 
 
 def read_grace_period_ms(partition_set: Object) -> int:

@@ -18,7 +18,7 @@ _PIECE_BYTES: Final = 1 << 16
 
 
 class BrokerHttp:
-    """`endpoint_of` returns a broker's HTTP endpoint, or None if it has none."""
+    """An HTTP client for brokers. `endpoint_of` returns a broker's HTTP endpoint, or None if it has none."""
 
     def __init__(
         self, endpoint_of: Callable[[BrokerLease], Endpoint | None], timeout_s: float = TIMEOUT_S
@@ -35,7 +35,8 @@ class BrokerHttp:
         # The import is late and in a thread, so that it does not delay the start of `strandline dev`.
         aiohttp = await asyncio.to_thread(importlib.import_module, "aiohttp")
         host = f"[{endpoint.host}]" if ":" in endpoint.host else endpoint.host
-        url, timeout = f"http://{host}:{endpoint.port}{path}", aiohttp.ClientTimeout(total=self._timeout_s)
+        url = f"http://{host}:{endpoint.port}{path}"
+        timeout = aiohttp.ClientTimeout(total=self._timeout_s)
         body = bytearray()
         try:
             # The request follows no redirects and ignores proxy environment variables.
@@ -53,6 +54,7 @@ class BrokerHttp:
                         raise ValueError("the response is too long")
         except aiohttp.ClientError as error:
             raise ConnectionError(repr(error)) from error
-        if not isinstance(document := orjson.loads(body), dict):
+        document = orjson.loads(body)
+        if not isinstance(document, dict):
             raise ValueError("the response is not a JSON object")
         return document

@@ -1,6 +1,7 @@
 """Polls the brokers over HTTP for their problems, repairs and scrubs (design 4.1).
 
-A broker that does not respond keeps its last report, and counts as silent after `SILENT_AFTER_S`.
+A *round* requests one report from every live broker. A broker that does not respond keeps its last report. After
+`SILENT_AFTER_S` without a response the broker is *silent*, and the statuses say that its problems are unknown.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ logger = logging.getLogger(__name__)
 
 INTERVAL_S: Final = 10.0
 MIN_INTERVAL_S: Final = 0.5
-"""A Lease that announces a failing bucket operation causes an earlier poll."""
+"""The shortest time between two rounds. A Lease that announces a failing bucket operation starts a round early."""
 SILENT_AFTER_S: Final = 30.0
 """Covers the time between a broker's start and that of its HTTP port."""
 VERIFIED_EVERY: Final = 6
@@ -35,11 +36,16 @@ Fetch = Callable[["BrokerLease", str], Awaitable[Any]]
 
 @dataclass(slots=True)
 class _Polled:
-    """One incarnation of a broker. `failing_since` is the monotonic time of the first poll that has failed in a row."""
+    """What is known about one incarnation of a broker."""
 
     incarnation: str
     report: Report | None = None
+    """The last report, or None if the broker has never responded."""
     failing_since: float | None = None
+    """The monotonic time of the first failed request since the last response."""
+
+    def is_silent(self, now: float) -> bool:
+        return self.failing_since is not None and now - self.failing_since >= SILENT_AFTER_S
 
 
 class HealthPoller:
@@ -51,6 +57,7 @@ class HealthPoller:
         self._monotonic = monotonic
         self._brokers: dict[int, _Polled] = {}
         self._rounds = 0
+        # Whether there has been a round after which every broker had responded or was silent.
         self._is_known = False
 
     async def run(self) -> None:
@@ -82,26 +89,29 @@ class HealthPoller:
         """Poll every live broker once, and pass the result to the controller."""
         view = self._controller.view
         leases = [view.leases[broker_id] for broker_id in self._controller.live() if broker_id in view.leases]
-        self._brokers = {
-            lease.broker_id: known
-            if (known := self._brokers.get(lease.broker_id)) and known.incarnation == lease.incarnation
-            else _Polled(lease.incarnation)
-            for lease in leases
-        }
-        path = "/v1/problems" if self._rounds % VERIFIED_EVERY else "/v1/problems?verified"
+        self._brokers = {lease.broker_id: self._state_of(lease) for lease in leases}
+        path = "/v1/problems?verified" if self._rounds % VERIFIED_EVERY == 0 else "/v1/problems"
         self._rounds += 1
         await asyncio.gather(*(self._poll_broker(lease, path) for lease in leases))
+
         now = self._monotonic()
-        silent = frozenset(
-            broker_id
-            for broker_id, polled in self._brokers.items()
-            if polled.failing_since is not None and now - polled.failing_since >= SILENT_AFTER_S
-        )
-        reports = {key: polled.report for key, polled in self._brokers.items() if polled.report is not None}
+        silent = frozenset(broker_id for broker_id, polled in self._brokers.items() if polled.is_silent(now))
         # Until every broker is accounted for, the statuses keep the problems that the previous operator wrote.
-        self._is_known |= view.fresh_since is not None and self._brokers.keys() <= reports.keys() | silent
+        are_all_accounted_for = all(
+            polled.report is not None or polled.is_silent(now) for polled in self._brokers.values()
+        )
+        if view.fresh_since is not None and are_all_accounted_for:
+            self._is_known = True
         if self._is_known:
-            self._controller.reports.set_health(Health.of(reports.values(), silent))
+            reports = [polled.report for polled in self._brokers.values() if polled.report is not None]
+            self._controller.reports.set_health(Health.of(reports, silent))
+
+    def _state_of(self, lease: BrokerLease) -> _Polled:
+        """Return what is known about a broker's current process. Nothing is known after a restart."""
+        polled = self._brokers.get(lease.broker_id)
+        if polled is not None and polled.incarnation == lease.incarnation:
+            return polled
+        return _Polled(lease.incarnation)
 
     async def _poll_broker(self, lease: BrokerLease, path: str) -> None:
         polled, began_at = self._brokers[lease.broker_id], self._monotonic()
@@ -115,5 +125,6 @@ class HealthPoller:
                 logger.info("broker %d did not report its problems: %r", lease.broker_id, error)
             return
         if report.verified is None and polled.report is not None:
+            # This round has not requested the times of scrubs, so the previous times stay.
             report = report._replace(verified=polled.report.verified)
         polled.report, polled.failing_since = report, None

@@ -1,8 +1,11 @@
 """Feeds a LivenessTracker from a view of one Cluster's Leases, and lists the Leases when the tracker needs a list.
 
-Every controller has a monitor. A standby operator runs one without a controller and hands its `Observation` to the
-controller that it starts on takeover, so a broker's Lease and the operator's Lease expire at the same time instead of
-one after the other (design section 4).
+A broker is dead when this process has seen no renewal of its Lease for the Lease's duration. Time in which the process
+could not have seen a renewal, because it was paused or the store was unavailable, is *discounted*.
+
+Every controller has a monitor. A standby operator runs a monitor without a controller. On takeover, it hands its
+`Observation` to the new controller. If a broker and the active operator fail together, their Leases therefore expire at the
+same time instead of one after the other (design section 4).
 """
 
 from __future__ import annotations
@@ -55,6 +58,7 @@ class LeaseMonitor:
         self.liveness.list_failed()
         # When this process first listed the Leases.
         self.started_at = previous.started_at if previous is not None else None
+        # When the previous monitor stopped watching. None once that gap has been discounted.
         self._resume_from = previous.ended_at if previous is not None else None
         self._view = view
         self._monotonic = monotonic
@@ -62,11 +66,12 @@ class LeaseMonitor:
         self._wake = asyncio.Event()
         # The view's `fresh_since` at the last check. It changes when the store was unavailable.
         self._fresh_since: float | None = None
+        # The loop time of the last `check_clock`.
         self._clock_checked_at: float | None = None
 
     async def run(self) -> None:
         """Run until cancelled. Start it before the view, or it misses changes."""
-        stop_listening = self._view.on_change(self._take_change)
+        stop_listening = self._view.on_change(self._observe_change)
         try:
             async with asyncio.TaskGroup() as group:
                 group.create_task(self._list_when_due(), name="lease-monitor-lists")
@@ -86,7 +91,7 @@ class LeaseMonitor:
         """Wait until the view is fresh, and discount the time in which renewals could not be seen."""
         await self._view.wait_fresh()
         if self._view.fresh_since == self._fresh_since:
-            return
+            return  # The view has been fresh without interruption since the last call.
         self._fresh_since = self._view.fresh_since
         now = self._monotonic()
         self.liveness.observe(self._view.leases.values(), now)
@@ -101,7 +106,7 @@ class LeaseMonitor:
     def check_clock(self) -> None:
         """Discount the time since the last call if the process was paused."""
         now = asyncio.get_running_loop().time()
-        gap_s = now - (self._clock_checked_at if self._clock_checked_at is not None else now)
+        gap_s = 0.0 if self._clock_checked_at is None else now - self._clock_checked_at
         self._clock_checked_at = now
         if gap_s > 2 * CLOCK_INTERVAL_S:
             level = logging.WARNING if gap_s > LONG_PAUSE_S else logging.INFO
@@ -131,23 +136,24 @@ class LeaseMonitor:
                     await self._wake.wait()
 
     async def _list(self) -> None:
-        before = self.liveness.live()
+        live_before = self.liveness.live()
         self.liveness.list_started(self._monotonic())
-        if not await self._view.refresh(LEASE):
+        has_listed = await self._view.refresh(LEASE)
+        if not has_listed:
             self.liveness.list_failed()
             return
         now = self._monotonic()
         self.liveness.observe(self._view.leases.values(), now)
         self.liveness.list_succeeded(now)
-        if self.liveness.live() != before:
+        if self.liveness.live() != live_before:
             self._on_change()
 
-    def _take_change(self, change: Change) -> None:
+    def _observe_change(self, change: Change) -> None:
         if change.kind != LEASE:
             return
-        before = self.liveness.live()
+        live_before = self.liveness.live()
         self.liveness.observe(self._view.leases.values(), self._monotonic())
         self._wake.set()
         # A late renewal revives a broker whose Lease had expired.
-        if self.liveness.live() != before:
+        if self.liveness.live() != live_before:
             self._on_change()

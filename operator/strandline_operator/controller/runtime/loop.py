@@ -2,8 +2,9 @@
 
 All state is in the store, so a controller may be killed at any moment and another one continues.
 
-Topics share placement and limits, so one pass decides about all changed topics together. The work queue determines when a
-pass runs and which of its writes are sent:
+A *pass* takes a snapshot of the cluster (a `World`), calls `decide`, and writes the resulting actions. Topics share
+placement and limits, so one pass decides about all changed topics together. The work queue determines when a pass runs and
+which of its writes are sent. Its keys have three priorities:
 
     ELECTION  keys of the Cluster: a change, a change of the live brokers, or a timer. Its writes are always sent first.
     CHANGE    one key per Topic. Its writes yield to elections, and back off if the store rejects them.
@@ -21,7 +22,7 @@ import logging
 import random
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Iterable, Mapping
-from typing import Any
+from typing import Any, NamedTuple
 from uuid import UUID
 
 from strandline_cluster import cluster_settings, tenancy
@@ -34,6 +35,7 @@ from strandline_cluster.model import (
     REBALANCE,
     TOPIC,
     BrokerIdentity,
+    BrokerLease,
     ClusterState,
     PartitionSet,
     Topic,
@@ -97,11 +99,25 @@ RECOVERY_POLL_S = 2.0
 # The minimum delay after a failed pass, so that constant changes do not turn a failure into a busy loop.
 MIN_RETRY_S = 0.02
 
-# The Cluster's keys in its own queue. Each starts a pass, and the last four also restrict decisions while they are delayed.
-_PASS, _ELECT, _DEADLINE, _PREFERRED_LEADERS, _PLACEMENT, _GATHERING, _EARLY_PURGE, _TOPIC_STATUSES = (
-    Key(CLUSTER, "", "", task)
-    for task in ("pass", "elect", "deadline", "leaders", "placement", "gathering", "purge", "statuses")
-)
+# The Cluster's keys in its own queue. Each key starts a pass when it becomes ready.
+_PASS = Key(CLUSTER, "", "", "pass")
+# While this key is ready, the writes of Topics yield to the next pass.
+_ELECT = Key(CLUSTER, "", "", "elect")
+_DEADLINE = Key(CLUSTER, "", "", "deadline")
+_PREFERRED_LEADERS = Key(CLUSTER, "", "", "leaders")
+# These keys also serve as timers. While one of them is delayed, `_observe` restricts the decisions.
+_PLACEMENT = Key(CLUSTER, "", "", "placement")
+_GATHERING = Key(CLUSTER, "", "", "gathering")
+_EARLY_PURGE = Key(CLUSTER, "", "", "purge")
+_TOPIC_STATUSES = Key(CLUSTER, "", "", "statuses")
+
+
+class _PlanRequest(NamedTuple):
+    """A Rebalance to plan, by its key in the queue of plans, and the pass that found that it needs a plan."""
+
+    key: Key
+    world: World
+    decision: Decision
 
 
 class Controller:
@@ -154,13 +170,18 @@ class Controller:
         self.fallbacks = 0
         """How often a full decision has replaced an incremental one that differed. Each time is a bug."""
         rng = rng or random.SystemRandom()
-        self._has_listed_restore = self._was_recovering = False
-        self._listed_losses: frozenset[str] = frozenset()  # topic names that a list has confirmed
+        # Whether the Topics and PartitionSets were listed after the restore from the bucket had completed.
+        self._has_listed_restore = False
+        # Whether the store was older than the brokers' state in the previous pass.
+        self._was_recovering = False
+        # The names of the lost topics that a list has confirmed.
+        self._listed_losses: frozenset[str] = frozenset()
         self._queue = WorkQueue(monotonic, rng, priority_of=_priority_of, first_retry_s=MIN_RETRY_S)
         self._plans = WorkQueue(monotonic, rng)
         self._confine = confine
         self._has_volumes = has_volumes
         self._has_users = has_users
+        # The era of recoveries in which all objects were last listed.
         self._listed_era = 0
         self._dismiss = dismiss
         self._tenants = TenantWatches(store, open_store, rng, on_topic=self.view.relay, wake=self._enqueue)
@@ -176,11 +197,14 @@ class Controller:
         self._inventory = Inventory()
         self._cache = DecisionCache()
         # The request for the plan that is being computed.
-        self._to_plan: tuple[Key, World, Decision] | None = None
+        self._to_plan: _PlanRequest | None = None
         # The Topics and PartitionSets that changed since the last pass. None means that the object is gone.
         self._changed: OrderedDict[Key, Topic | PartitionSet | None] = OrderedDict()
+        # The grace periods of deleted topics, by topic id.
         self._grace_periods_ms: dict[UUID, int] = {}
+        # The brokers that were live at the last observation. None before the first one.
         self._running: frozenset[int] | None = None
+        # The brokers that were live at some time since this controller started, or since the last recovery.
         self._ever_live: set[int] = set()
 
     @property
@@ -251,28 +275,38 @@ class Controller:
 
     def _on_change(self, change: Change) -> None:
         old, new = change.old, change.new
-        if isinstance(topic := new or old, Topic):
-            key = Key(TOPIC, topic.meta.namespace, topic.name)
-            self._changed[key] = topic if new is not None else None
-            for task in (key, key._replace(task="status")):
-                if change.substantial and self._queue.is_failing(task):  # The new spec may be accepted.
-                    self._queue.finish(task, Result(requeue_after_s=0.0))
+        changed = new if new is not None else old
+        if isinstance(changed, Topic):
+            self._on_topic_change(changed, change)
         elif change.kind == PARTITION_SET:
-            self._changed[Key(PARTITION_SET, "", change.name)] = (
-                new if isinstance(new, PartitionSet) else None
-            )
-        elif isinstance(new, ClusterState) and new.leaving != (
-            old.leaving if isinstance(old, ClusterState) else {}
-        ):
-            self.reports.forget_present()
-        if isinstance(new, ClusterState) and not (isinstance(old, ClusterState) and old.uid == new.uid):
-            self.view.forget_lost(PARTITION_SET)  # They belonged to an earlier cluster of this name.
-        if isinstance(old, ClusterState) and isinstance(new, ClusterState):
-            for namespace in tenancy.recorded_tenants(old).keys() - tenancy.recorded_tenants(new).keys():
-                self._dismiss(namespace)
+            key = Key(PARTITION_SET, "", change.name)
+            self._changed[key] = new if isinstance(new, PartitionSet) else None
+        elif isinstance(new, ClusterState):
+            self._on_state_change(old if isinstance(old, ClusterState) else None, new)
         # `outsiders` may reject a Topic from a stale view. That changes only the status, which a pass must correct.
         if change.substantial or (isinstance(new, Topic) and is_rejected_as_outsider(new.status)):
             self._enqueue()
+
+    def _on_topic_change(self, topic: Topic, change: Change) -> None:
+        key = Key(TOPIC, topic.meta.namespace, topic.name)
+        self._changed[key] = topic if change.new is not None else None
+        if not change.substantial:
+            return
+        # The store may accept the writes for the new spec, so a backoff ends now.
+        for task in (key, key._replace(task="status")):
+            if self._queue.is_failing(task):
+                self._queue.finish(task, Result(requeue_after_s=0.0))
+
+    def _on_state_change(self, old: ClusterState | None, new: ClusterState) -> None:
+        old_leaving = old.leaving if old is not None else {}
+        if new.leaving != old_leaving:
+            self.reports.forget_present()
+        if old is None or old.uid != new.uid:
+            self.view.forget_lost(PARTITION_SET)  # They belonged to an earlier cluster of this name.
+        if old is not None:
+            former_tenants = tenancy.recorded_tenants(old).keys() - tenancy.recorded_tenants(new).keys()
+            for namespace in former_tenants:
+                self._dismiss(namespace)
 
     async def _run_passes(self) -> None:
         await self._leases.wait_fresh()
@@ -303,8 +337,42 @@ class Controller:
 
     async def _pass(self, applied: Applied) -> None:
         """Decide and write once."""
+        world = await self._observe_after_lists()
+        if world.recovery.is_held and world.recovery.era != self._listed_era:
+            return  # The hold began during this pass, and its event has enqueued the next one.
+        decision = self._decide(world)
+        is_outdated = await self._list_for_new_losses(decision)
+        if is_outdated:
+            return
+        self._start_timers(world, decision)
+
+        self._writer.begin_pass([*decision.actions, *decision.later], is_held=world.recovery.is_held)
+        due_actions = [action for action in decision.actions if not self._is_backing_off(action)]
+        await self._apply(due_actions, Priority.CHANGE, applied)
+        election_count = sum(action.priority is Priority.ELECTION for action in decision.actions)
+        if election_count >= ELECTION_BATCH_SIZE:
+            self._queue.add_after(_TOPIC_STATUSES, AFTER_ELECTIONS_S)
+
+        if applied.is_idle:
+            self._request_plan(world, decision)
+        is_making_progress = applied.clean and not applied.is_idle
+        if not is_making_progress or self._monotonic() >= self._statuses_written_at + STATUS_DELAY_MAX_S:
+            await self._write_statuses(decision, applied)
+        # This check also covers the statuses that were just written.
+        if applied.is_idle:
+            if decision.quiet:
+                self.quiet.set()
+            await self._writer.apply(decision.later, applied)
+        if applied.written:
+            await self._writer.wait_until_seen(applied)
+            self._queue.add(_PASS)  # The writes may allow the next step.
+
+    async def _observe_after_lists(self) -> World:
+        """Return the world, after listing the objects whose watches may lag because of a recovery or a restore."""
         await self._follow_recovery()
-        has_volumes = self.view.state is None and self._has_volumes is not None and await self._has_volumes()
+        has_volumes = False
+        if self.view.state is None and self._has_volumes is not None:
+            has_volumes = await self._has_volumes()
         await self._update_inventory()
         if not self._has_listed_restore and is_restored(self.view.state):
             # Watches of different kinds are not ordered. A Topic that missed its PartitionSets would adopt nothing,
@@ -314,34 +382,22 @@ class Controller:
             await self._update_inventory()
         world = await self._observe_with_tenants()
         if has_volumes and world.state is None:
-            world = dataclasses.replace(world, has_volumes=True)
-        if world.recovery.is_held and world.recovery.era != self._listed_era:
-            return  # The hold began during this pass, and its event has enqueued the next one.
-        decision = self._decide(world)
-        if await self._list_for_new_losses(decision):
+            return dataclasses.replace(world, has_volumes=True)
+        return world
+
+    def _is_backing_off(self, action: Action) -> bool:
+        return action.owner is not None and self._queue.is_delayed(action.owner)
+
+    def _request_plan(self, world: World, decision: Decision) -> None:
+        """Start to plan the decision's Rebalance, unless its key is delayed or another plan is being computed."""
+        rebalance = decision.unplanned
+        if rebalance is None:
             return
-        self._start_timers(world, decision)
-        self._writer.begin_pass([*decision.actions, *decision.later], is_held=world.recovery.is_held)
-        due = (one for one in decision.actions if one.owner is None or not self._queue.is_delayed(one.owner))
-        await self._apply(due, Priority.CHANGE, applied)
-        if sum(action.priority is Priority.ELECTION for action in decision.actions) >= ELECTION_BATCH_SIZE:
-            self._queue.add_after(_TOPIC_STATUSES, AFTER_ELECTIONS_S)
-        is_busy = applied.clean and bool(applied.written or applied.postponed)
-        if applied.clean and not is_busy and (rebalance := decision.unplanned) is not None:
-            # The key includes the UID, so that a recreated Rebalance starts without a delay.
-            key = Key(REBALANCE, rebalance.meta.namespace, rebalance.name, rebalance.uid)
-            if not self._plans.is_delayed(key) and self._to_plan is None:
-                self._to_plan = key, world, decision
-                self._plans.add(key)
-        if not is_busy or self._monotonic() >= self._statuses_written_at + STATUS_DELAY_MAX_S:
-            await self._write_statuses(decision, applied)
-        if applied.clean and not applied.written and not applied.postponed:
-            if decision.quiet:
-                self.quiet.set()
-            await self._writer.apply(decision.later, applied)
-        if applied.written:
-            await self._writer.wait_until_seen(applied)
-            self._queue.add(_PASS)  # The writes may allow the next step.
+        # The key includes the UID, so that a recreated Rebalance starts without a delay.
+        key = Key(REBALANCE, rebalance.meta.namespace, rebalance.name, rebalance.uid)
+        if not self._plans.is_delayed(key) and self._to_plan is None:
+            self._to_plan = _PlanRequest(key, world, decision)
+            self._plans.add(key)
 
     async def _follow_recovery(self) -> None:
         """List instead of relying on watches, which may hang after a restore of the store. Raises Unavailable."""
@@ -349,7 +405,9 @@ class Controller:
         if is_store_older(view.state, view.leases):
             self._queue.add_after(_DEADLINE, RECOVERY_POLL_S)
             await self._refresh(CLUSTER, CLUSTER_STATE)
-        if (era := recovery_of(view.state).era) != self._listed_era:
+        era = recovery_of(view.state).era
+        if era != self._listed_era:
+            # The watches outside the Cluster's namespace stop here, and this pass starts them again with new lists.
             self._tenants.follow_namespaces(is_needed=False)
             self._tenants.follow_tenants("", ())
             await self._refresh(CLUSTER, TOPIC, PARTITION_SET)
@@ -387,7 +445,10 @@ class Controller:
             if action.owner is not None:
                 self._queue.add(action.owner)
         owners = [key for key in self._queue.drain(priority) if key in by_owner]
-        await self._writer.apply([action for key in (None, *owners) for action in by_owner[key]], applied)
+        ordered_actions = list(by_owner[None])
+        for key in owners:
+            ordered_actions += by_owner[key]
+        await self._writer.apply(ordered_actions, applied)
         for key in owners:
             if key in applied.postponed:
                 self._queue.add(key)
@@ -395,29 +456,35 @@ class Controller:
             if key in applied.rejected and not self._queue.is_failing(key):
                 self._queue.add(_PASS)  # The next pass reports the rejection in a condition.
             pause_s = STATUS_INTERVAL_S if priority is Priority.STATUS else None
-            self._queue.finish(key, Result(key in applied.rejected, pause_s))
+            self._queue.finish(key, Result(retry=key in applied.rejected, requeue_after_s=pause_s))
 
     async def _write_statuses(self, decision: Decision, applied: Applied) -> None:
+        """Write the statuses that their rate limit allows. A flipped condition skips the limit, but not a backoff."""
         self._statuses_written_at = self._monotonic()
         due = []
         for patch, flips in decision.statuses:
             key = patch.owner or Key(patch.kind, "", patch.name, "status")
-            if not self._queue.is_delayed(key) or (flips and not self._queue.is_failing(key)):
-                due.append(patch)
-                if patch.owner is None:
-                    self._queue.add_after(key, STATUS_INTERVAL_S)
+            is_urgent = flips and not self._queue.is_failing(key)
+            if self._queue.is_delayed(key) and not is_urgent:
+                continue
+            due.append(patch)
+            if patch.owner is None:  # `_apply` starts the interval only for statuses that have an owner.
+                self._queue.add_after(key, STATUS_INTERVAL_S)
         await self._apply(due, Priority.STATUS, applied)
 
     def _start_timers(self, world: World, decision: Decision) -> None:
         if decision.returned:
             self._balance.returned(self._monotonic())
-        is_waiting = decision.returned or not world.returning
-        if is_waiting and (wait_s := self._preferred_leaders_wait_s()) is not None:
-            self._queue.add_after(_PREFERRED_LEADERS, wait_s)
+        if decision.returned or not world.returning:
+            # Leaderships have just returned to preferred replicas, or must still wait. Schedule the next batch.
+            wait_s = self._preferred_leaders_wait_s()
+            if wait_s is not None:
+                self._queue.add_after(_PREFERRED_LEADERS, wait_s)
         if decision.purges_early:
             self._queue.add_after(_EARLY_PURGE, EARLY_PURGE_INTERVAL_S)
         if decision.wake_at_ms is not None:
-            self._queue.add_after(_DEADLINE, max(MIN_RETRY_S, (decision.wake_at_ms - self._now_ms()) / 1000))
+            remaining_s = (decision.wake_at_ms - self._now_ms()) / 1000
+            self._queue.add_after(_DEADLINE, max(MIN_RETRY_S, remaining_s))
 
     def _decide(self, world: World) -> Decision:
         """Decide incrementally, and periodically verify the result against a full decision."""
@@ -425,28 +492,32 @@ class Controller:
         if self._monotonic() >= self._checked_at + self._check_interval_s:
             self._checked_at = self._monotonic()
             sets = group_sets(self.view.partition_sets(), self._grace_periods_ms)
-            whole = dataclasses.replace(world, topics=self.topic_objects(), sets=sets, shared_inventory=None)
-            if (full := decide(whole)) != decision:
+            rebuilt_world = dataclasses.replace(
+                world, topics=self.topic_objects(), sets=sets, shared_inventory=None
+            )
+            full_decision = decide(rebuilt_world)
+            if full_decision != decision:
                 message = "using a full decision, because the incremental one differs; please report this: %s, not %s"
-                logger.error(message, _summary(decision), _summary(full))
+                logger.error(message, _summary(decision), _summary(full_decision))
                 self.fallbacks += 1
-                self._inventory, decision = whole.inventory, full
+                self._inventory = rebuilt_world.inventory
+                decision = full_decision
         self._cache = decision.cache
         self._inventory.clear_changes()
         return decision
 
     async def _plan(self, key: Key) -> Result:
         """Plan a Rebalance in a thread. When the key's delay ends, a pass decides whether a plan is still needed."""
-        if self._to_plan is None or self._to_plan[0] != key:
+        if self._to_plan is None or self._to_plan.key != key:
             self._queue.add(_PASS)
             return Result()
-        (_, world, decision), applied = self._to_plan, Applied()
+        world, decision = self._to_plan.world, self._to_plan.decision
         assert decision.unplanned is not None
         try:
             writes, has_failed = await asyncio.to_thread(
                 make_plan, world, decision.unplanned, decision.factors
             )
-            await self._writer.apply([write.patch for write in writes], applied)
+            await self._writer.apply([write.patch for write in writes], Applied())
         finally:
             self._to_plan = None
             self._queue.add(_PASS)
@@ -455,14 +526,16 @@ class Controller:
 
     async def _observe_with_tenants(self) -> World:
         """Return the world, after adjusting the watches to its tenants."""
-        # The world would otherwise call a tenant listed, and lack the Topics of that list.
+        # With unprocessed changes, the world could show a tenant as listed while it lacks the Topics of that list.
         assert not self._changed, "nothing is awaited between the update of the inventory and the observation"
         cluster = self.view.cluster
         self._tenants.follow_namespaces(is_needed=tenancy.uses_selectors(cluster))
         world = self._observe()
-        while world.cluster is not None and self._tenants.follow_tenants(
-            f"{tenancy.own_namespace(world.cluster)}/{world.cluster_name}", world.tenancy.tenants
-        ):
+        while world.cluster is not None:
+            cluster_address = f"{tenancy.own_namespace(world.cluster)}/{world.cluster_name}"
+            has_dropped_tenants = self._tenants.follow_tenants(cluster_address, world.tenancy.tenants)
+            if not has_dropped_tenants:
+                break
             await self._update_inventory()  # This removes the Topics of former tenants.
             world = self._observe()
         self._confine(confinements(world))
@@ -470,25 +543,28 @@ class Controller:
         return world
 
     def _observe(self) -> World:
+        """Update what is known about the brokers' liveness, and return a snapshot of the cluster."""
         self._leases.check_clock()
         now, leases, cluster = self._monotonic(), self.view.leases, self.view.cluster
         self.liveness.observe(leases.values(), now)
         live = self.liveness.live()
-        expected = cluster.replicas if cluster is not None else 0
+        broker_count = cluster.replicas if cluster is not None else 0
         running = frozenset(broker.broker_id for broker in live)
         if running != self._running:
             self._running = running
             self._ever_live |= running
             self._queue.add_after(_GATHERING, GATHERING_S)
-        self._balance.observe(live, expected_brokers(expected, leases, self.view.state), now)
-        is_complete, is_starting = running.issuperset(range(expected)), self._queue.is_delayed(_PLACEMENT)
-        is_gathered = is_complete or not self._queue.is_delayed(_GATHERING)
-        # The first brokers may start long after the controller. No Rebalance would move partitions to the rest of them.
+        self._balance.observe(live, expected_brokers(broker_count, leases, self.view.state), now)
+
+        are_all_running = running.issuperset(range(broker_count))
+        is_starting = self._queue.is_delayed(_PLACEMENT)
+        is_gathered = are_all_running or not self._queue.is_delayed(_GATHERING)
+        is_settled = are_all_running or not is_starting
         is_first_start = bool(running) and (self.view.state is None or self.view.state.spread_over is None)
-        reports = [leases[broker_id] for broker_id in running if broker_id in leases]
-        full = (
-            lease.broker_id for lease in reports if lease.full or lease.storage.producers != PRODUCERS_FREE
-        )
+        if is_first_start and not is_gathered:
+            # The first brokers may start long after the controller. No Rebalance would move partitions to the others.
+            is_settled = False
+        running_leases = [leases[broker_id] for broker_id in running if broker_id in leases]
         return World(
             cluster_name=self.view.cluster_name,
             now_ms=self._now_ms(),
@@ -508,7 +584,7 @@ class Controller:
             bootstrap_ready=self.reports.platform.bootstrap_ready,
             auto_create_topics=self._auto_create_topics,
             present=self.reports.present,
-            settled=(is_complete or not is_starting) and (is_gathered or not is_first_start),
+            settled=is_settled,
             alive=frozenset(filter(self.liveness.holds, leases)),
             leases=dict(leases),
             rebalances=tuple(self.view.rebalances()) if self.view.follows(REBALANCE) else None,
@@ -527,9 +603,19 @@ class Controller:
             record_checks=self.reports.record_checks,
             user_differences=self.reports.user_differences(self._listed_era) if self._has_users else (),
             defer_topic_statuses=self._queue.is_delayed(_TOPIC_STATUSES),
-            full_brokers=frozenset(() if self._queue.is_delayed(_EARLY_PURGE) else full),
-            storage={lease.broker_id: lease.storage for lease in reports},
-            unopened=unopened_partitions(reports),
+            full_brokers=self._full_brokers(running_leases),
+            storage={lease.broker_id: lease.storage for lease in running_leases},
+            unopened=unopened_partitions(running_leases),
+        )
+
+    def _full_brokers(self, running_leases: Iterable[BrokerLease]) -> frozenset[int]:
+        """Return the brokers whose disks are full or nearly full, unless an early purge is still freeing space."""
+        if self._queue.is_delayed(_EARLY_PURGE):
+            return frozenset()
+        return frozenset(
+            lease.broker_id
+            for lease in running_leases
+            if lease.full or lease.storage.producers != PRODUCERS_FREE
         )
 
     def _preferred_leaders_wait_s(self) -> float | None:
@@ -543,6 +629,7 @@ class Controller:
         return self._balance.wait_s(self._monotonic(), stable_s)
 
     async def _update_inventory(self) -> None:
+        """Move the changed Topics and PartitionSets into the inventory, in the order of their changes."""
         for topic_id in self._grace_periods_ms.keys() - self._inventory.deleted.keys():
             del self._grace_periods_ms[topic_id]
         while self._changed:
@@ -578,5 +665,5 @@ def _priority_of(key: Key) -> Priority:
 
 def _summary(decision: Decision) -> str:
     writes = [*decision.actions, *(status.patch for status in decision.statuses), *decision.later]
-    shown = ", ".join(f"{type(one).__name__.lower()} {one.kind} {one.name}" for one in writes[:5])
+    shown = ", ".join(f"{type(write).__name__.lower()} {write.kind} {write.name}" for write in writes[:5])
     return f"{len(writes)} writes ({shown})"

@@ -46,13 +46,14 @@ class Environment(NamedTuple):
 
 def build_controllers(cluster: str, env: Environment) -> tuple[Controller, Tasks]:
     """Return the Cluster's controller, and the tasks to run by name. Each task runs until it is cancelled."""
-    store, rng, now_ms = env.store, random.SystemRandom(), lambda: time.time_ns() // 1_000_000
+    store = env.store
+    rng = random.SystemRandom()
     users = UserController(
         store,
         cluster,
         env.passwords,
         env.connection,
-        now_ms=now_ms,
+        now_ms=_now_ms,
         rng=rng,
         open_store=env.open_store,
         dismiss=env.dismiss,
@@ -63,7 +64,7 @@ def build_controllers(cluster: str, env: Environment) -> tuple[Controller, Tasks
         store,
         cluster,
         monotonic=env.monotonic,
-        now_ms=now_ms,
+        now_ms=_now_ms,
         notify=env.notify,
         auto_create_topics=env.auto_create_topics,
         observed=env.observed,
@@ -78,11 +79,19 @@ def build_controllers(cluster: str, env: Environment) -> tuple[Controller, Tasks
     users.follow_brokers(controller.view)
     fetch = BrokerHttp(env.http_endpoint).fetch
     poller = tier_poller.TierPoller(controller, fetch, interval_s=env.poll_interval_s, rng=rng)
-    tasks: Tasks = {"controller": controller.run, "tiers": poller.run, "users": users.run}
-    tasks["health"] = HealthPoller(controller, fetch, env.monotonic).run
-    tasks["records"] = RecordChecker(controller, fetch, now_ms).run
+    tasks: Tasks = {
+        "controller": controller.run,
+        "tiers": poller.run,
+        "users": users.run,
+        "health": HealthPoller(controller, fetch, env.monotonic).run,
+        "records": RecordChecker(controller, fetch, _now_ms).run,
+    }
     for kind, info in KINDS.items():
         if info.reconciler:
             module = importlib.import_module(f"strandline_operator.controller.{info.reconciler}")
-            tasks[info.plural] = partial(run_objects, store, cluster, kind, module.reconcile, now_ms)
+            tasks[info.plural] = partial(run_objects, store, cluster, kind, module.reconcile, _now_ms)
     return controller, tasks
+
+
+def _now_ms() -> int:
+    return time.time_ns() // 1_000_000

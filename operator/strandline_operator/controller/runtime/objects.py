@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from strandline_cluster.cache import Change
@@ -44,30 +44,38 @@ async def run_objects(
     queue = WorkQueue(asyncio.get_running_loop().time, random.SystemRandom())
 
     def enqueue(change: Change) -> None:
-        for obj in view.objects(kind).values() if change.kind == CLUSTER else (change.new,):
-            if change.substantial and isinstance(obj, Resource):
+        if not change.substantial:
+            return
+        affected: Iterable[object] = view.objects(kind).values() if change.kind == CLUSTER else [change.new]
+        for obj in affected:
+            if isinstance(obj, Resource):
                 queue.add(Key(kind, obj.meta.namespace, obj.meta.name))
 
     async def reconcile_key(key: Key) -> Result:
         await view.wait_fresh()
-        obj, failed = view.objects(kind).get(key.name), False
+        obj = view.objects(kind).get(key.name)
         if not isinstance(obj, Resource):
-            return Result()
+            return Result()  # The object has been deleted.
+        has_failed = False
         try:
             outcome = await reconcile(obj, view, store)
         except StoreError:
             raise
         except Exception as error:
             logger.exception("cannot reconcile %s %s", kind, key.name)
-            outcome, failed = Outcome(obj.status, [internal_error(error)]), True
-        generation, previous = obj.meta.generation, obj.status.get("conditions") or ()
-        found = conditions(
-            outcome.problems, ready_message="", generation=generation, previous=previous, now_ms=now_ms()
+            outcome = Outcome(obj.status, [internal_error(error)])
+            has_failed = True
+        status: dict[str, Any] = {**outcome.status, "observedGeneration": obj.meta.generation}
+        status["conditions"] = conditions(
+            outcome.problems,
+            ready_message="",
+            generation=obj.meta.generation,
+            previous=obj.status.get("conditions") or (),
+            now_ms=now_ms(),
         )
-        status = {**outcome.status, "observedGeneration": generation, "conditions": found}
         if status != obj.status:
             await write(store, status_patch(kind, obj.meta, status))
-        return Result(failed, outcome.requeue_after_s)
+        return Result(retry=has_failed, requeue_after_s=outcome.requeue_after_s)
 
     view.on_change(enqueue)
     async with asyncio.TaskGroup() as group:

@@ -21,11 +21,11 @@ async def write_probes(store: ClusterStore, view: ClusterView, now_ms: Callable[
     while True:
         await view.wait_until(lambda _: view.probed_slice is not None)
         await asyncio.sleep(PROBE_INTERVAL_S)
-        part, cluster = view.probed_slice, view.cluster
-        if part is None or cluster is None or is_paused(cluster.meta):
+        slice_, cluster = view.probed_slice, view.cluster
+        if slice_ is None or cluster is None or is_paused(cluster.meta):
             continue
         try:
-            obj = await store.get(PARTITION_SET, part.name)
+            obj = await store.get(PARTITION_SET, slice_.name)
             await swap_annotation(store, PARTITION_SET, obj, ANNOTATION_WATCH_PROBE, str(now_ms()))
         except StoreError as error:
             logger.info(

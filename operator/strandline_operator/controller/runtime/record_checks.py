@@ -1,4 +1,7 @@
-"""Asks the leaders whether a topic has ever had a record, while an undelete waits to replace that topic (`undelete`).
+"""Requests from the leaders whether a topic has ever had a record.
+
+An undelete is blocked if a new topic has taken the deleted topic's name. The controller may replace the new topic only if
+that topic has never had a record (see `topics.undelete`).
 
 The store does not have this fact. A partition has never had a record if its log ends at offset 0, whatever retention has
 deleted since. A topic counts as empty only if the current leader of every partition reports that.
@@ -53,16 +56,23 @@ class RecordChecker:
         self._written = {topic_id: check for topic_id, check in self._written.items() if topic_id in wanted}
         self._tried_at_ms = {topic_id: self._tried_at_ms.get(topic_id, 0) for topic_id in wanted}
         unknown = [topic_id for topic_id in wanted if topic_id not in self._written]
-        due = sorted(unknown, key=self._tried_at_ms.__getitem__)[:MAX_TOPICS]
-        empty: dict[UUID, RecordCheck] = {}
+        due = sorted(unknown, key=lambda topic_id: self._tried_at_ms[topic_id])[:MAX_TOPICS]
         checks = await asyncio.gather(*(self._check(wanted[topic_id]) for topic_id in due)) if due else []
+        # An empty topic can get a record at any time, so such a result is reported only for this round.
+        empty: dict[UUID, RecordCheck] = {}
         for topic_id, check in zip(due, checks, strict=True):
-            if check is not None:
-                (self._written if check.has_records else empty)[topic_id] = check
+            if check is None:
+                continue
+            if check.has_records:
+                self._written[topic_id] = check
+            else:
+                empty[topic_id] = check
         self._controller.reports.set_record_checks(self._written | empty)
 
     async def _check(self, sets: TopicSets) -> RecordCheck | None:
-        started_at_ms = self._tried_at_ms[sets.topic_id] = self._now_ms()
+        """Query the leaders of a topic. Return None if their reports are incomplete or malformed."""
+        started_at_ms = self._now_ms()
+        self._tried_at_ms[sets.topic_id] = started_at_ms
         leaders = sorted({state.leader for slice_ in sets.slices for state, _ in slice_.groups})
         reports = await asyncio.gather(*(self._request_rows(leader, sets.topic_name) for leader in leaders))
         try:
@@ -87,7 +97,7 @@ class RecordChecker:
 
 def has_records(sets: TopicSets, rows_by_broker: Mapping[int, Rows]) -> bool | None:
     """Return whether a topic has ever had a record, or None if a leader's report is missing. Raises `MALFORMED`."""
-    led = {
+    leader_rows = {
         (broker_id, row["partition"]): row
         for broker_id, rows in rows_by_broker.items()
         for row in rows
@@ -96,8 +106,8 @@ def has_records(sets: TopicSets, rows_by_broker: Mapping[int, Rows]) -> bool | N
     is_complete = True
     for slice_ in sets.slices:
         for number, state in enumerate(slice_.partitions, slice_.first_partition):
-            row = led.get((state.leader, number))
-            # A recovering leader may have lost its log, and has not yet looked into the bucket.
+            row = leader_rows.get((state.leader, number))
+            # A recovering leader may have lost its log, and has not yet read the bucket.
             if row is None or row["leaderEpoch"] != state.leader_epoch or state.recovering:
                 is_complete = False
             elif row["logEndOffset"] > 0:

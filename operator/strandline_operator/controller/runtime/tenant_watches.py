@@ -18,6 +18,8 @@ from strandline_cluster.view import ClusterView
 
 
 class _Watch(NamedTuple):
+    """An informer (`view`), the store that it reads, and the task that runs it."""
+
     store: ClusterStore
     view: ClusterView
     task: asyncio.Task[None]
@@ -44,8 +46,10 @@ class TenantWatches:
         self._rng = rng
         self._on_topic = on_topic
         self._wake = wake
+        # The watches of Topics, by namespace.
         self._tenants: dict[str, _Watch] = {}
         self._namespaces: _Watch | None = None
+        # The cancelled tasks that have not finished yet.
         self._stopping: set[asyncio.Task[None]] = set()
 
     @property
@@ -57,8 +61,10 @@ class TenantWatches:
         """Return the labels of all Namespaces, or None if they are unknown."""
         if self._namespaces is None or not self._namespaces.view.knows(NAMESPACE):
             return None
-        found = self._namespaces.view.objects(NAMESPACE).values()
-        return {one.name: one.labels for one in found if isinstance(one, Namespace)}
+        namespaces = self._namespaces.view.objects(NAMESPACE).values()
+        return {
+            namespace.name: namespace.labels for namespace in namespaces if isinstance(namespace, Namespace)
+        }
 
     def topics(self) -> Iterator[Topic]:
         """Yield the Topics of all tenants."""
@@ -83,6 +89,7 @@ class TenantWatches:
         for name in dropped:
             watch = self._tenants.pop(name)
             self._stop(watch)
+            # A former tenant's Topics no longer concern the Cluster, so they are reported as deleted.
             for topic in watch.view.topic_objects():
                 self._on_topic(Change(TOPIC, topic.name, topic, None, substantial=True))
         for name in namespaces:
@@ -96,7 +103,8 @@ class TenantWatches:
         """Stop all informers."""
         self.follow_namespaces(is_needed=False)
         while self._tenants:
-            self._stop(self._tenants.popitem()[1])
+            _namespace, watch = self._tenants.popitem()
+            self._stop(watch)
         if self._stopping:  # An empty gather() creates an event loop if none is running.
             await asyncio.gather(*self._stopping, return_exceptions=True)
 

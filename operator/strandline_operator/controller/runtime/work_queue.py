@@ -8,7 +8,6 @@ priority the namespaces take turns, so many objects in one namespace do not dela
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import heapq
 import logging
 import random
@@ -37,6 +36,11 @@ class Result(NamedTuple):
     requeue_after_s: float | None = None
 
 
+class _Timer(NamedTuple):
+    due_at: float
+    key: Key
+
+
 class WorkQueue:
     """Ready and delayed keys for one consumer. A key that is added while it is reconciled is reconciled again."""
 
@@ -51,11 +55,13 @@ class WorkQueue:
     ) -> None:
         self._monotonic = monotonic
         self._priority_of = priority_of
-        # By priority, then by namespace in the order of their turns.
+        # By priority, then by namespace in the order of their turns. The innermost dict serves as an ordered set.
         self._ready: dict[int, OrderedDict[str, OrderedDict[Key, None]]] = defaultdict(OrderedDict)
-        # The heap may contain outdated entries; `_due_at` is authoritative.
+        # The monotonic time at which each delayed key becomes ready.
         self._due_at: dict[Key, float] = {}
-        self._heap: list[tuple[float, Key]] = []
+        # The same times in order. When a delay is replaced or cancelled, its entry stays here and is *outdated*.
+        self._heap: list[_Timer] = []
+        # Only the keys whose last result was a retry have an entry.
         self._backoffs: dict[Key, Backoff] = defaultdict(
             lambda: Backoff(rng, first_s=first_retry_s, cap_s=max_retry_s)
         )
@@ -64,15 +70,18 @@ class WorkQueue:
     def add(self, key: Key) -> None:
         """Make a key ready now, and cancel its delay."""
         self._due_at.pop(key, None)
-        self._ready[self._priority_of(key)].setdefault(key.namespace, OrderedDict())[key] = None
+        namespaces = self._ready[self._priority_of(key)]
+        ready_keys = namespaces.setdefault(key.namespace, OrderedDict())
+        ready_keys[key] = None
         self._changed.set()
 
     def add_after(self, key: Key, delay_s: float) -> None:
         """Make a key ready after a delay, which replaces any previous delay."""
         self._due_at[key] = self._monotonic() + delay_s
-        heapq.heappush(self._heap, (self._due_at[key], key))
+        heapq.heappush(self._heap, _Timer(self._due_at[key], key))
         if len(self._heap) > 2 * len(self._due_at):
-            self._heap = sorted((due_at, one) for one, due_at in self._due_at.items())
+            # Most entries are outdated, so rebuild the heap. A sorted list is a valid heap.
+            self._heap = sorted(_Timer(due_at, delayed_key) for delayed_key, due_at in self._due_at.items())
         self._changed.set()
 
     def finish(self, key: Key, result: Result) -> None:
@@ -104,33 +113,53 @@ class WorkQueue:
         namespace, keys = namespaces.popitem(last=False)
         key, _ = keys.popitem(last=False)
         if keys:
-            namespaces[namespace] = keys
+            namespaces[namespace] = keys  # The namespace goes to the back of the line.
         return key
 
     def drain(self, priority: int) -> list[Key]:
         """Remove and return all ready keys of a priority, in order."""
-        return list(iter(lambda: self.pop(priority), None))
+        keys: list[Key] = []
+        while True:
+            key = self.pop(priority)
+            if key is None:
+                return keys
+            keys.append(key)
 
     async def wait(self) -> int:
         """Wait until a key is ready, and return the most urgent priority that has one."""
         now = self._monotonic()
         while True:
-            while self._heap and (
-                self._heap[0][0] <= now or self._due_at.get(self._heap[0][1]) != self._heap[0][0]
-            ):
-                due_at, key = heapq.heappop(self._heap)
-                if self._due_at.get(key) == due_at:
-                    self.add(key)
-            if priorities := [priority for priority, namespaces in self._ready.items() if namespaces]:
-                return min(priorities)
-            self._changed.clear()
-            next_at = self._heap[0][0] if self._heap else None
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(None if next_at is None else next_at - now):
-                    await self._changed.wait()
-                next_at = None
+            self._release_due_keys(now)
+            ready_priorities = [priority for priority, namespaces in self._ready.items() if namespaces]
+            if ready_priorities:
+                return min(ready_priorities)
+            now = await self._wait_for_change_or_timer(now)
+
+    def _release_due_keys(self, now: float) -> None:
+        """Make the keys ready whose delays have ended. Afterwards, the heap is empty or starts with a running timer."""
+        while self._heap:
+            timer = self._heap[0]
+            is_outdated = self._due_at.get(timer.key) != timer.due_at
+            if timer.due_at > now and not is_outdated:
+                return
+            heapq.heappop(self._heap)
+            if not is_outdated:
+                self.add(timer.key)
+
+    async def _wait_for_change_or_timer(self, now: float) -> float:
+        """Wait until a key is added or the first timer fires, and return the monotonic time afterwards."""
+        self._changed.clear()
+        if not self._heap:
+            await self._changed.wait()
+            return self._monotonic()
+        due_at = self._heap[0].due_at
+        try:
+            async with asyncio.timeout(due_at - now):
+                await self._changed.wait()
+        except TimeoutError:
             # A timer may fire slightly early by `monotonic`. Its key is due nevertheless.
-            now = self._monotonic() if next_at is None else max(self._monotonic(), next_at)
+            return max(self._monotonic(), due_at)
+        return self._monotonic()
 
     async def run(self, reconcile: Callable[[Key], Awaitable[Result]]) -> None:
         """Reconcile keys one at a time until cancelled. An exception is logged and delays only its own key."""
@@ -140,7 +169,9 @@ class WorkQueue:
             try:
                 result = await reconcile(key)
             except Exception:
-                logger.exception("reconciling %s %s/%s failed and will be retried", *key[:3])
+                logger.exception(
+                    "reconciling %s %s/%s failed and will be retried", key.kind, key.namespace, key.name
+                )
                 result = Result(retry=True)
             self.finish(key, result)
             await asyncio.sleep(0)  # A reconciler that never blocks must not starve the other controllers.

@@ -1,4 +1,11 @@
-"""Applies actions to the cluster store in priority order, and waits until the informer shows the writes."""
+"""Applies actions to the cluster store in priority order, and waits until the informer shows the writes.
+
+Decisions are made from the informer's cache, which can lag behind the store. The tests in each write protect against an
+outdated object, but they cannot protect against an object that the cache lacks. Before an action that relies on the absence
+of an object, the writer therefore *confirms* that absence with a list from the store.
+
+During a hold, the writer also rejects destructive actions (`rollback.hold_guard`).
+"""
 
 from __future__ import annotations
 
@@ -7,6 +14,7 @@ import contextlib
 import logging
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import NamedTuple
 from uuid import UUID
 
 from strandline_cluster.cache import Change
@@ -18,6 +26,7 @@ from strandline_cluster.model import (
     MALFORMED,
     PARTITION_SET,
     TOPIC,
+    Object,
     Topic,
     topic_label,
 )
@@ -49,19 +58,33 @@ MAX_NAME_LOOKUPS = 4
 MAX_REJECTIONS = 1_000
 
 
+class _Version(NamedTuple):
+    """One version of a stored object."""
+
+    key: Key
+    resource_version: str
+    """Empty if the object is gone."""
+
+
 @dataclass(slots=True)
 class Applied:
     """The outcome of a series of writes."""
 
-    # The object and resulting resourceVersion of each write. The version is empty if the object is gone.
-    written: set[tuple[Key, str]] = field(default_factory=set)
+    # The version that each successful write has produced.
+    written: set[_Version] = field(default_factory=set)
     # False if the pass must be retried. The rejection of a write that has an owner affects only that owner.
     clean: bool = True
     # Whether a write failed for a reason other than a conflict.
     failed: bool = False
-    # The owners whose writes the store rejected, and those whose writes yielded to more urgent work.
+    # The owners whose writes were rejected, and which must back off.
     rejected: set[Key] = field(default_factory=set)
+    # The owners whose writes yielded to more urgent work.
     postponed: set[Key] = field(default_factory=set)
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether nothing was written or postponed, and the pass needs no retry."""
+        return self.clean and not self.written and not self.postponed
 
 
 async def write(store: ClusterStore, action: Action) -> str:
@@ -86,7 +109,7 @@ async def write(store: ClusterStore, action: Action) -> str:
     return "" if is_gone else str(obj["metadata"]["resourceVersion"])
 
 
-def _retry(action: Action, applied: Applied) -> None:
+def _schedule_retry(action: Action, applied: Applied) -> None:
     """Arrange another attempt. A failure in a tenant's namespace delays only that Topic, and any other the whole pass."""
     if target_of(action).namespace and action.owner is not None:
         applied.rejected.add(action.owner)
@@ -138,9 +161,12 @@ class Writer:
         self._is_preempted = is_preempted
         # The store's error message for each rejected write, by object, until the write succeeds.
         self.rejections: dict[Key, str] = {}
+        # The resourceVersion of each object that the informer shows.
         self._versions: dict[Key, str] = {}
-        self._seen_in_pass: set[tuple[Key, str]] = set()
-        self._unseen: set[tuple[Key, str]] = set()
+        # The versions that the informer has shown since `begin_pass`, including those that were replaced since.
+        self._seen_in_pass: set[_Version] = set()
+        # The written versions that `wait_until_seen` still waits for.
+        self._unseen: set[_Version] = set()
         # Whether the current pass has made its decision during a hold.
         self._is_held = False
         view.on_change(self._record_change)
@@ -160,12 +186,13 @@ class Writer:
         limit = asyncio.Semaphore(WRITE_CONCURRENCY)
         for priority in sorted({action.priority for action in actions}):
             wanted = [action for action in actions if action.priority is priority]
-            group = await self._confirm(wanted)
-            applied.clean &= len(group) == len(wanted)
-            group = await self._confirm_no_heirs(group, applied)
+            confirmed = await self._confirm_absences(wanted)
+            if len(confirmed) < len(wanted):
+                applied.clean = False
+            confirmed = await self._confirm_no_heirs(confirmed, applied)
             yield_at = asyncio.get_running_loop().time() + TIME_SLICE_S
             async with asyncio.TaskGroup() as tasks:
-                for action in group:
+                for action in confirmed:
                     tasks.create_task(self._write(action, limit, yield_at, applied))
             if priority is Priority.RECORD_PURGE and not applied.clean:
                 break  # Nothing may be removed before its id is recorded.
@@ -173,7 +200,9 @@ class Writer:
     async def wait_until_seen(self, applied: Applied) -> None:
         """Wait until the informer shows the writes, so that the next pass does not repeat them."""
         self._unseen = {
-            one for one in applied.written - self._seen_in_pass if self._versions.get(one[0], "") != one[1]
+            version
+            for version in applied.written - self._seen_in_pass
+            if self._versions.get(version.key, "") != version.resource_version
         }
         with contextlib.suppress(TimeoutError):
             await self._view.wait_until(lambda _: not self._unseen, OWN_WRITES_TIMEOUT_S)
@@ -181,30 +210,35 @@ class Writer:
     def _record_change(self, change: Change) -> None:
         if change.kind == LEASE:
             return
-        version = change.new.resource_version if change.new is not None else ""
+        resource_version = change.new.resource_version if change.new is not None else ""
         changed = change.new or change.old
-        key = Key(change.kind, changed.foreign_namespace if isinstance(changed, Topic) else "", change.name)
-        self._versions[key] = version
-        if not version:
-            del self._versions[key]
-        self._seen_in_pass.add((key, version))
-        self._unseen.discard((key, version))
+        namespace = changed.foreign_namespace if isinstance(changed, Topic) else ""
+        key = Key(change.kind, namespace, change.name)
+        if resource_version:
+            self._versions[key] = resource_version
+        else:
+            self._versions.pop(key, None)
+        version = _Version(key, resource_version)
+        self._seen_in_pass.add(version)
+        self._unseen.discard(version)
 
     async def _write(
         self, action: Action, limit: asyncio.Semaphore, yield_at: float, applied: Applied
     ) -> None:
+        """Apply one action, or postpone it if it has an owner and its turn comes after the loop time `yield_at`."""
         key, owner = target_of(action), action.owner
-        label = f"{key.kind} {key.name}" + (f" in namespace {key.namespace}" if key.namespace else "")
+        label = f"{key.kind} {key.name}"
+        if key.namespace:
+            label += f" in namespace {key.namespace}"
         async with limit:
             if owner is not None and (self._is_preempted() or asyncio.get_running_loop().time() > yield_at):
                 applied.postponed.add(owner)
                 return
             try:
-                store = self._tenant_store(key.namespace) if key.namespace else self._store
-                applied.written.add((key, await write(store, action)))
+                resource_version = await write(self._store_of(key.namespace), action)
             except (Conflict, NotFound, AlreadyExists) as error:
                 logger.debug("%s changed concurrently; deciding again: %s", label, error)
-                _retry(action, applied)
+                _schedule_retry(action, applied)
             except (Invalid, Denied) as error:
                 logger.error("the cluster store rejected %s: %s", label, error)
                 if len(self.rejections) < MAX_REJECTIONS:
@@ -213,39 +247,58 @@ class Writer:
             except Unavailable as error:
                 logger.warning("the cluster store is unavailable; retrying: %s", error)
                 applied.failed = True
-                _retry(action, applied)
+                _schedule_retry(action, applied)
             else:
+                applied.written.add(_Version(key, resource_version))
                 self.rejections.pop(key, None)
                 for notice in action.notices:
                     self._notify(notice)
 
-    async def _confirm(self, actions: list[Action]) -> list[Action]:
-        """Drop the actions that rely on the absence of an object that the store has and the informer still lacks."""
-        creations = [one for one in actions if isinstance(one, Create) and one.needs_fresh_list]
-        taken = await self._topic_ids({one.object["spec"]["topicName"] for one in creations})
-        removes_brokers = any(isinstance(one, Patch) and one.unless_assigned for one in actions)
-        assigned = await self._assigned_brokers() if removes_brokers else set()
+    def _store_of(self, namespace: str) -> ClusterStore:
+        """Return the store of a tenant's namespace, or that of the Cluster's namespace for an empty string."""
+        return self._tenant_store(namespace) if namespace else self._store
+
+    async def _confirm_absences(self, actions: list[Action]) -> list[Action]:
+        """Drop the actions that rely on a free topic name or on an empty broker, if the store contradicts them."""
+        new_topic_names = {
+            action.object["spec"]["topicName"]
+            for action in actions
+            if isinstance(action, Create) and action.needs_fresh_list
+        }
+        stored_ids_by_name = await self._topic_ids(new_topic_names)
+        assigned: set[int] = set()
+        if any(isinstance(action, Patch) and action.unless_assigned for action in actions):
+            assigned = await self._assigned_brokers()
 
         def is_confirmed(action: Action) -> bool:
             if isinstance(action, Create) and action.needs_fresh_list:
                 spec = action.object["spec"]
-                return taken.get(spec["topicName"], set()) <= {UUID(spec["topicId"])}
-            return not isinstance(action, Patch) or assigned.isdisjoint(action.unless_assigned)
+                stored_ids = stored_ids_by_name.get(spec["topicName"], set())
+                # The other slices of the new topic itself may already exist.
+                return stored_ids <= {UUID(spec["topicId"])}
+            if isinstance(action, Patch):
+                return assigned.isdisjoint(action.unless_assigned)
+            return True
 
         return list(filter(is_confirmed, actions))
 
     async def _confirm_no_heirs(self, actions: list[Action], applied: Applied) -> list[Action]:
-        """Drop the deletions of topics whose heirs a lagging watch may hide. That delays only their own Topics."""
+        """Drop the deletion of a topic if the store has an *heir*: another Topic that declares the same topic.
+
+        A deletion is also dropped if the list fails. In both cases, only its own Topic is delayed.
+        """
         confirmed: list[Action] = []
-        listed: dict[str, Mapping[str, Sequence[Topic]] | None] = {}
+        topics_by_namespace: dict[str, Mapping[str, Sequence[Topic]] | None] = {}
         for action in actions:
             topic = action.unless_heir_of if isinstance(action, Patch) else None
             if topic is None:
                 confirmed.append(action)
                 continue
-            if topic.foreign_namespace not in listed:
-                listed[topic.foreign_namespace] = await self._topics_by_name(topic.foreign_namespace)
-            topics = listed[topic.foreign_namespace]
+            if topic.foreign_namespace not in topics_by_namespace:
+                topics_by_namespace[topic.foreign_namespace] = await self._topics_by_name(
+                    topic.foreign_namespace
+                )
+            topics = topics_by_namespace[topic.foreign_namespace]
             if topics is not None and find_heir(topic, topics.get(topic.topic_name, ())) is None:
                 confirmed.append(action)
             elif action.owner is not None:
@@ -254,7 +307,7 @@ class Writer:
 
     async def _topics_by_name(self, namespace: str) -> dict[str, list[Topic]] | None:
         """List the Topics of a tenant's namespace or the Cluster's, by topic name. Return None if the list fails."""
-        store = self._tenant_store(namespace) if namespace else self._store
+        store = self._store_of(namespace)
         try:
             objects, _ = await store.list(TOPIC)
         except Unavailable as error:
@@ -269,24 +322,29 @@ class Writer:
 
     async def _topic_ids(self, names: Collection[str]) -> dict[str, set[UUID]]:
         """Return the ids of the stored topics by name, for at least these names. Deleted topics are left out."""
-        labels = (
-            [(LABEL_TOPIC, topic_label(name)) for name in names] if len(names) <= MAX_NAME_LOOKUPS else [None]
-        )
-        ids: dict[str, set[UUID]] = {}
-        for label in labels:
+        selectors: list[tuple[str, str] | None] = [None]  # None selects all PartitionSets.
+        if len(names) <= MAX_NAME_LOOKUPS:
+            selectors = [(LABEL_TOPIC, topic_label(name)) for name in names]
+        ids_by_name: dict[str, set[UUID]] = {}
+        for selector in selectors:
+            objects, _ = await self._store.list(PARTITION_SET, selector)
             # The partitions are not parsed, because there may be very many.
-            for obj in (await self._store.list(PARTITION_SET, label))[0]:
+            for obj in objects:
                 with contextlib.suppress(*MALFORMED):  # The informer has logged the object.
-                    cluster, spec = (obj["metadata"].get("labels") or {}).get(LABEL_CLUSTER), obj["spec"]
-                    if cluster == self._view.cluster_name and not spec.get("deleting"):
-                        ids.setdefault(spec["topicName"], set()).add(UUID(spec["topicId"]))
-        return ids
+                    spec = obj["spec"]
+                    if self._belongs_to_cluster(obj) and not spec.get("deleting"):
+                        ids_by_name.setdefault(spec["topicName"], set()).add(UUID(spec["topicId"]))
+        return ids_by_name
 
     async def _assigned_brokers(self) -> set[int]:
         """Return the brokers that the stored PartitionSets assign replicas to, including those of deleted topics."""
         assigned: set[int] = set()
-        for obj in (await self._store.list(PARTITION_SET))[0]:
-            if (obj["metadata"].get("labels") or {}).get(LABEL_CLUSTER) == self._view.cluster_name:
-                for partition in obj["spec"]["partitions"]:
-                    assigned.update(partition["replicas"], partition.get("target") or ())
+        objects, _ = await self._store.list(PARTITION_SET)
+        for obj in filter(self._belongs_to_cluster, objects):
+            for partition in obj["spec"]["partitions"]:
+                assigned.update(partition["replicas"], partition.get("target") or ())
         return assigned
+
+    def _belongs_to_cluster(self, obj: Object) -> bool:
+        labels: Mapping[str, str] = obj["metadata"].get("labels") or {}
+        return labels.get(LABEL_CLUSTER) == self._view.cluster_name
