@@ -1,7 +1,8 @@
 """AppendMirrored (key 10001), version 0: Strandline's own request, which is not advertised (design section 6.8).
 
-The copier of a mirror appends the source's batches, with their offsets, to following topics. The request needs Write and
-AlterConfigs on each topic. Produce quotas and disk back-pressure apply, and the response waits as with `acks=all`.
+A *following* topic is a mirror of a topic in another cluster, its *source*. The mirror's *copier* reads the source's
+batches and appends them with this request, which keeps their offsets. The request needs Write and AlterConfigs on each
+topic. Produce quotas and disk back-pressure apply, and the response waits as with `acks=all`.
 
 A task handles each request while its connection is muted, so the appends of one connection keep their order.
 """
@@ -56,6 +57,7 @@ MAX_WAITING_BYTES: Final = 128 << 20
 MAX_AUDITED: Final = 10_000
 """The pairs of connection and topic that are remembered, so that each is audited once."""
 _SLICE_S: Final = 0.002
+"""Time after which a request yields to the event loop between two partitions."""
 
 
 class _Append:
@@ -67,6 +69,7 @@ class _Append:
         self.waits_below_min_isr = False
         self.request = request
         self.partition: Partition | None = None
+        """Set once the client is authorized and the local replica is found."""
         self.error: KafkaError | None = None
         self.committed: asyncio.Future[None] | None = None
         """Set once the last batches are written. It completes when they are committed or have failed."""
@@ -83,12 +86,16 @@ class _Append:
 
     def result(self) -> MirroredResult:
         """Return the row of the response."""
-        error, partition = self.error or KafkaError(ErrorCode.NONE), self.partition
+        error = self.error or KafkaError(ErrorCode.NONE)
         row = MirroredResult(
             self.request.topic_id, self.request.partition, error.code, error_message=error.message or None
         )
+        partition = self.partition
         if partition is None or not partition.is_leader or partition.recovery is Recovery.LOG:
-            return row if self.error else row._replace(error_code=ErrorCode.NOT_LEADER_OR_FOLLOWER)
+            # There are no offsets to report, so the row must have an error.
+            if self.error is None:
+                return row._replace(error_code=ErrorCode.NOT_LEADER_OR_FOLLOWER)
+            return row
         return row._replace(
             log_end=partition.log_end_offset,
             high_watermark=partition.high_watermark,
@@ -108,6 +115,7 @@ class AppendMirroredHandler:
         self._replicas = replicas
         self._pressure = pressure
         self._failures = failures
+        # The unfinished requests, with their sizes in bytes.
         self._tasks: dict[asyncio.Task[None], int] = {}
         self._waiting_bytes = 0
         self._audited: OrderedDict[tuple[Actor, bytes], None] = OrderedDict()
@@ -118,8 +126,10 @@ class AppendMirroredHandler:
         if quotas.on_produce and quotas.holds(connection, Limit.PRODUCE):
             return HOLD
         is_full = self._waiting_bytes > 0 and self._waiting_bytes + size > MAX_WAITING_BYTES
-        # The connection reuses its buffer, and the batches are patched in place.
-        request = decode_request(frame if is_full else memoryview(bytearray(frame)), header.body_offset)
+        if not is_full:
+            # Copy the frame, because the connection reuses its buffer and the batches are patched in place.
+            frame = memoryview(bytearray(frame))
+        request = decode_request(frame, header.body_offset)
         appends = [_Append(append) for append in request.appends]
         if is_full:
             text = "too many copied batches are waiting for their replicas; try again"
@@ -168,6 +178,7 @@ class AppendMirroredHandler:
     async def _append_all(
         self, connection: Connection, header: RequestHeader, appends: list[_Append], timeout_s: float
     ) -> None:
+        """Write the batches of all partitions, and wait for their commits. Each append receives its own error."""
         now = self._broker.clock.monotonic
         deadline, slice_end = now() + timeout_s, now() + _SLICE_S
         for append in appends:
@@ -181,9 +192,10 @@ class AppendMirroredHandler:
             if now() >= slice_end:
                 await asyncio.sleep(0)
                 slice_end = now() + _SLICE_S
-        waiting = [append.committed for append in appends if append.committed and not append.committed.done()]
-        if waiting:
-            await asyncio.wait(waiting, timeout=max(deadline - now(), 0))
+        commits = [append.committed for append in appends if append.committed is not None]
+        unfinished = [commit for commit in commits if not commit.done()]
+        if unfinished:
+            await asyncio.wait(unfinished, timeout=max(deadline - now(), 0))
         for append in appends:
             if append.partition is not None:
                 self._finish(append, append.partition)
@@ -203,7 +215,7 @@ class AppendMirroredHandler:
         request, log = append.request, partition.log
         _check_target(partition, request)
         if request.expected_end == QUERY:
-            return
+            return  # the copier only wants the partition's offsets
         if request.records and self._pressure.is_rejecting:
             raise self._pressure.reject_batch()
         if mirrored.has_no_copied_batch(log):
@@ -211,7 +223,9 @@ class AppendMirroredHandler:
         rest = memoryview(request.records)
         while True:
             batches = mirrored.validate_batches(rest, request.expected_end, log.config)
-            rest = rest[sum(header.size for header, _ in batches) :]
+            validated_bytes = sum(header.size for header, _ in batches)
+            rest = rest[validated_bytes:]
+            # A compacted topic's records get a further check. The partition may change during each await.
             unchecked: Sequence[mirrored.MirroredBatch] = batches if log.config.compact else ()
             while unchecked:
                 unchecked = await in_thread(partial(mirrored.validate_records, unchecked, log.config))
@@ -230,13 +244,15 @@ class AppendMirroredHandler:
         log = partition.log
         mirrored.check_open_transactions(log, batches)
         end_offset = batches[-1].header.next_offset if batches else log.end_offset
-        end_offset = max(end_offset, append.log_start if is_last else 0)
+        if is_last:
+            end_offset = max(end_offset, append.log_start)  # the log must reach its future start offset
         records = mirrored.join_batches(batches, log.end_offset, end_offset, partition.leader_epoch)
         partition.append_mirrored(append, new_result(partition.index), records, self._broker.clock.now_ms())
         append.has_written = True
         is_complete = log.end_offset == end_offset
         if is_last or not is_complete:
-            append.acks, append.committed = -1, asyncio.get_running_loop().create_future()
+            append.acks = -1
+            append.committed = asyncio.get_running_loop().create_future()
         if partition.commit():
             log.sync_soon()
         if not is_complete:
@@ -251,9 +267,7 @@ class AppendMirroredHandler:
             self._failures.produce_waits(partition)
         elif append.error is not None:
             self._failures.produce_failed(partition, append.error.code, append.error.message)
-        elif (
-            partition.is_leader and partition.log_start_offset < append.log_start <= partition.high_watermark
-        ):
+        elif _may_advance_log_start(partition, append.log_start):
             try:
                 partition.request_log_start(append.log_start)
             except KafkaError as error:
@@ -263,14 +277,17 @@ class AppendMirroredHandler:
         """Record a connection's first append to a topic, because the caller chooses offsets and ends transactions."""
         assert append.partition is not None, "the batches were written"
         key = (actor, append.request.topic_id)
-        if key not in self._audited:
-            self._audited[key] = None
-            if len(self._audited) > MAX_AUDITED:
-                self._audited.popitem(last=False)
-            change = Change(
-                "Topic", append.partition.topic, ErrorCode.NONE, {"source": append.request.source}
-            )
-            self._broker.audit.record_change(actor, "AppendMirrored", change)
+        if key in self._audited:
+            return
+        self._audited[key] = None
+        if len(self._audited) > MAX_AUDITED:
+            self._audited.popitem(last=False)
+        change = Change("Topic", append.partition.topic, ErrorCode.NONE, {"source": append.request.source})
+        self._broker.audit.record_change(actor, "AppendMirrored", change)
+
+
+def _may_advance_log_start(partition: Partition, offset: int) -> bool:
+    return partition.is_leader and partition.log_start_offset < offset <= partition.high_watermark
 
 
 def _check_target(partition: Partition, request: MirroredAppend) -> None:

@@ -1,7 +1,8 @@
 """Finds the offset at which a consumer resumes after a fetch below the log start (`replica.skips`).
 
-The client chooses that offset, usually by `auto.offset.reset`. The leader sees it in the connection's next fetch of the
-partition. Only connections that have just received OFFSET_OUT_OF_RANGE are examined.
+A consumer that fetches deleted records receives OFFSET_OUT_OF_RANGE. That is a *skip*, and the offset of the failed fetch
+is its start. The client then chooses where to resume, usually by `auto.offset.reset`. The leader sees the chosen offset in
+the connection's next fetch of the partition. Only connections that have just received the error are examined.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ _RESET_TIMEOUT_S: Final = 60.0
 """A fetch after this time is not the result of the error."""
 
 
-class _Awaited(NamedTuple):
+class _AwaitedResets(NamedTuple):
     """The resets that one connection has yet to complete."""
 
     skip_starts: dict[tuple[TopicKey, int], int]
@@ -35,7 +36,7 @@ class FetchResets:
 
     def __init__(self, replicas: ReplicaManager) -> None:
         self._replicas = replicas
-        self.awaited: dict[Connection, _Awaited] = {}
+        self.awaited: dict[Connection, _AwaitedResets] = {}
         """Usually empty. The fetch handler calls `note_fetch` only if it is not."""
 
     def note_out_of_range(
@@ -49,7 +50,7 @@ class FetchResets:
         earlier = self.awaited.get(connection)
         skip_starts = {} if earlier is None else earlier.skip_starts
         skip_starts[target.key, target.index] = target.fetch_offset
-        self.awaited[connection] = _Awaited(skip_starts, now + _RESET_TIMEOUT_S)
+        self.awaited[connection] = _AwaitedResets(skip_starts, now + _RESET_TIMEOUT_S)
 
     def note_fetch(self, connection: Connection, request: FetchRequest, now: float) -> None:
         """Note the new offsets in a request. An incremental fetch names each partition whose offset has changed."""
@@ -63,7 +64,7 @@ class FetchResets:
             for index, _, fetch_offset, *_ in parts:
                 skip_start = awaited.skip_starts.pop((key, index), None)
                 if skip_start is None or fetch_offset <= skip_start:
-                    continue
+                    continue  # the consumer has not jumped over anything
                 partition = self._replicas.find(key, index)
                 if partition is not None and fetch_offset <= partition.log.end_offset:
                     partition.skips.add_resumption(skip_start, fetch_offset, _readable_from(partition), now)

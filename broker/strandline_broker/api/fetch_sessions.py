@@ -53,7 +53,15 @@ _ROW_LEADER = 9
 _ROW_TIER = 11
 _ROW_COMPACTION = 12
 Row = tuple[object, ...]
-"""One partition of a response, in the layout of `wire.fetch.encode_fetch_response`."""
+"""One partition of a response, in the layout of `wire.fetch.encode_fetch_response`.
+
+Every fetch builds rows, so they are plain tuples, and the common fields are read with literal indexes:
+
+    0 partition index    2 high watermark        4 log start offset        6 preferred read replica
+    1 error code         3 last stable offset    5 aborted transactions    7 records
+
+Optional tagged fields follow, at the `_ROW_*` positions.
+"""
 
 FINAL_EPOCH = -1
 INITIAL_EPOCH = 0
@@ -62,6 +70,9 @@ MAX_TARGETS = 200_000
 _MAX_EPOCH = 2**31 - 1
 _MAX_SESSION_ID = 2**31 - 1
 TopicKey = str | bytes
+"""A topic's name or id, as the request's version gives it."""
+_PartitionEntry = tuple[int, int, int, int, int, int]
+"""One partition of a request. `FetchTarget.update` names the fields, and the first is the partition index."""
 
 
 def can_name_topic(key: TopicKey) -> bool:
@@ -90,10 +101,10 @@ class FetchTarget:
         "sent_tiered_through",
     )
 
-    def __init__(self, key: TopicKey, entry: tuple[int, int, int, int, int, int]) -> None:
+    def __init__(self, key: TopicKey, entry: _PartitionEntry) -> None:
         self.key = key
         self.checked_by: Leadership | None = None
-        """For a follower, the leader epoch that has found its log to match when it last scanned this partition."""
+        """For a follower: the `Leadership` under which the last scan found that its log matches the leader's."""
         self.forget_sent()
         self.index = entry[0]
         self.name = (key, self.index)
@@ -108,7 +119,7 @@ class FetchTarget:
         self.sent_start_offset = -1
         self.sent_tiered_through = -1
 
-    def update(self, entry: tuple[int, int, int, int, int, int]) -> None:
+    def update(self, entry: _PartitionEntry) -> None:
         """Copy the fetch position and limits from a request's partition entry."""
         (
             _,
@@ -130,7 +141,9 @@ class FetchSession:
     ) -> None:
         self.id = session_id
         self.owner = owner
+        """The principal that opened the session."""
         self.epoch = 1
+        """The epoch that the next request must have."""
         self.last_used = now
         self.uses_topic_ids = uses_topic_ids
         # The permissions under which all targets were authorized, or None if they must be checked again.
@@ -148,14 +161,15 @@ class FetchSession:
             for entry in entries:
                 target = targets.get((key, entry[0]))
                 if target is None:
-                    self.readable_by = None
+                    self.readable_by = None  # the new partition is not authorized yet
                     targets[(key, entry[0])] = FetchTarget(key, entry)
                     growth += 1
                 else:
                     target.update(entry)
         for key, indexes in request.forgotten:
             for index in indexes:
-                if (target := targets.pop((key, index), None)) is not None:
+                target = targets.pop((key, index), None)
+                if target is not None:
                     growth -= 1
                     if self.watch is not None:
                         self.watch.forget(target)
@@ -167,13 +181,13 @@ class FetchSession:
             for row in rows:
                 target = self.targets.get((key, row[0]))  # type: ignore[arg-type]
                 if target is None:
-                    continue
-                if row[1]:
+                    continue  # the partition has left the session
+                if row[1]:  # an error
                     target.forget_sent()
                     continue
                 target.sent_high_watermark = row[2]  # type: ignore[assignment]
                 target.sent_start_offset = row[4]  # type: ignore[assignment]
-                if len(row) > _ROW_DIVERGING:
+                if len(row) > _ROW_DIVERGING:  # the row has tagged fields
                     _remember_tags(target, row)
                 if row[7] is not NO_RECORDS:
                     self.targets.move_to_end(target.name)
@@ -194,6 +208,7 @@ class FetchSessionCache:
         self._slots = slots
         self._max_targets = max_targets
         self._eviction_seconds = eviction_seconds
+        # By id, with the least recently used session first.
         self._sessions: OrderedDict[int, FetchSession] = OrderedDict()
         self._target_count = 0
         self.evictions = 0
@@ -219,9 +234,12 @@ class FetchSessionCache:
             targets = [FetchTarget(key, entry) for key, entries in request.topics for entry in entries]
             if epoch == FINAL_EPOCH or not targets or not _has_only_topic_names(request):
                 return None, targets
-            if not self._make_room(len(targets), now):
+            has_room = self._make_room(len(targets), now)
+            if not has_room:
                 return None, targets
-            session = FetchSession(self._new_id(), owner, targets, now, uses_topic_ids=version >= 13)
+            session = FetchSession(
+                self._new_id(), owner, targets, now, uses_topic_ids=version >= FIRST_WITH_TOPIC_IDS
+            )
             self._sessions[session.id] = session
             self._target_count += len(session.targets)
             return session, targets
@@ -230,18 +248,20 @@ class FetchSessionCache:
     def _continue(
         self, request: FetchRequest, version: int, now: float, owner: str
     ) -> tuple[FetchSession, Collection[FetchTarget]]:
+        """Apply an incremental request to its session. Returns and raises as `open` does."""
         session = self._sessions.get(request.session_id)
         if session is None or session.owner != owner:
             raise KafkaError(ErrorCode.FETCH_SESSION_ID_NOT_FOUND)
         if request.session_epoch != session.epoch:
             raise KafkaError(ErrorCode.INVALID_FETCH_SESSION_EPOCH)
-        if session.uses_topic_ids != (version >= 13):
+        if session.uses_topic_ids != (version >= FIRST_WITH_TOPIC_IDS):
             raise KafkaError(ErrorCode.FETCH_SESSION_TOPIC_ID_ERROR)
         if not (session.uses_topic_ids or _has_only_topic_names(request)):
             # The client retries with a full request, which is served without a session.
             self._drop(session)
             raise KafkaError(ErrorCode.FETCH_SESSION_ID_NOT_FOUND)
-        if growth := session.update(request):
+        growth = session.update(request)
+        if growth:
             self._target_count += growth
             if growth > 0 and self._target_count > self._max_targets:
                 # The client retries with a full request, which is served without a session if the cache is full.
@@ -271,6 +291,7 @@ class FetchSessionCache:
             session.watch.close()
 
     def _make_room(self, target_count: int, now: float) -> bool:
+        """Evict sessions that have been unused for long enough, and return whether a new session now fits."""
         if target_count > self._max_targets:
             return False
         while len(self._sessions) >= self._slots or self._target_count + target_count > self._max_targets:
@@ -291,6 +312,7 @@ class FetchSessionCache:
 
 
 def _has_only_topic_names(request: FetchRequest) -> bool:
+    """Return whether every topic of a request has a key that a session may cache."""
     for key, _ in request.topics:  # noqa: SIM110 - a generator would slow down every fetch
         if not can_name_topic(key):
             return False
@@ -319,8 +341,12 @@ def encode_rows(
     leaders = set()
     for rows in topics.values():
         for row in rows:
-            if row[1] and (leader := cast("tuple[int, int] | None", row[_ROW_LEADER])) is not None:
-                leaders.add(leader[0])
+            if not row[1]:
+                continue  # only a row with an error has a leader hint
+            hint = cast("tuple[int, int] | None", row[_ROW_LEADER])
+            if hint is not None:
+                leader_id, _ = hint
+                leaders.add(leader_id)
     endpoints = leader_endpoints(view, connection.listener.name, leaders) if leaders else []
     return encode_fetch_response(
         version, correlation_id, 0, session_id, list(topics.items()), throttle_time_ms, endpoints
@@ -355,14 +381,14 @@ def error_row(
     return (
         target.index,
         int(error.code),
-        -1,
-        -1,
+        -1,  # high watermark
+        -1,  # last stable offset
         start_offset,
-        None,
+        None,  # aborted transactions
         NO_REPLICA,
         NO_RECORDS,
-        None,
+        None,  # diverging epoch
         leader,
-        None,
+        None,  # snapshot
         tier,
     )

@@ -9,8 +9,9 @@ includes its deletion and its move to another broker.
 Other changes send no notification, for example a new log start offset or a new preferred read replica. A full scan finds
 them. It runs every `FULL_SCAN_INTERVAL_S`, and for every fetch that ends without the records that it has waited for.
 
-A watch has at most one subscription per partition of its session. A subscription ends when it is notified while no fetch
-is parked, so a session that its client has abandoned costs each partition one notification.
+A fetch is *parked* while it waits for records. A watch has at most one subscription per partition of its session. A
+subscription ends when it is notified while no fetch is parked, so a session that its client has abandoned costs each
+partition one notification.
 """
 
 from __future__ import annotations
@@ -47,7 +48,9 @@ class _Subscription(Generic[Target]):
         watch.changed[self._target] = None
         if watch.parked is not None:
             watch.parked.data_arrived(byte_count)
-        if watch.parked is None or byte_count == 0:  # a partition whose role changes may be closing
+        # The call above may have completed the parked fetch. A count of 0 announces a change of role, after which the
+        # partition may be closing.
+        if watch.parked is None or byte_count == 0:
             watch.unsubscribe(self._target)
 
 
@@ -69,7 +72,10 @@ class FetchWatch(Generic[Target]):
     def targets_to_scan(
         self, request: FetchRequest, targets: Mapping[tuple[TopicKey, int], Target], now: float
     ) -> Collection[Target]:
-        """Return the partitions that a newly arrived incremental fetch must read, out of its session's `targets`."""
+        """Register a newly arrived incremental fetch, and return those of its session's `targets` that it must read.
+
+        It must read all of them if its isolation level is new, if a full scan is due, or if it will not wait.
+        """
         if request.isolation_level != self._isolation_level:
             self._unsubscribe_all()
             self._isolation_level = request.isolation_level
@@ -78,7 +84,7 @@ class FetchWatch(Generic[Target]):
             for key, entries in request.topics:
                 for entry in entries:
                     # A named partition has just been served, so the others go first if the response cannot hold all.
-                    target = targets.get((key, entry[0]))
+                    target = targets.get((key, entry[0]))  # an entry starts with the partition index
                     if target is not None:  # the same request may forget it
                         changed.pop(target, None)
                         changed[target] = None

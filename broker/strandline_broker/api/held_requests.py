@@ -40,7 +40,8 @@ _MAX_AWAITED: Final = 10_000
 PartitionName = tuple[str | bytes, int]
 """A topic name or id, and a partition index."""
 
-_ANY: Final = -1
+_WHOLE_TOPIC: Final = -1
+"""Takes the place of the partition index in a wait that all unknown partitions of a topic share."""
 
 REQUESTED_PARTITIONS: Final[Mapping[ApiKey, Callable[[Any], Iterable[PartitionName]]]] = {
     ApiKey.LIST_OFFSETS: lambda body: (
@@ -60,10 +61,14 @@ REQUESTED_PARTITIONS: Final[Mapping[ApiKey, Callable[[Any], Iterable[PartitionNa
 
 
 class _Held(NamedTuple):
+    """A held request. The entry outlives the hold, so that a request which is held again keeps its deadline."""
+
     correlation_id: int
     deadline: float
+    """The time at which the request's own timeout ends."""
     awaited: list[PartitionName]
     timer: asyncio.TimerHandle
+    """Resumes the connection. It is cancelled once the connection has been resumed."""
 
 
 class HeldRequests:
@@ -93,27 +98,34 @@ class HeldRequests:
         if connection.listener.internal:
             return False  # brokers retry on their own, and request many partitions at once
         now = self._loop.time()
-        awaited = [name for name in partitions if self._end_of_wait(name, now) > now]
+        awaited = []
+        for name in partitions:
+            wait_ends_at = self._track_wait(name, now)
+            if wait_ends_at > now:
+                awaited.append(name)
         former = self._held.pop(connection, None)
         if former is not None:
             former.timer.cancel()
         if not awaited:
             return False
-        is_same = former is not None and former.correlation_id == correlation_id
-        deadline = former.deadline if former is not None and is_same else now + timeout_s
+        deadline = now + timeout_s
+        if former is not None and former.correlation_id == correlation_id:
+            deadline = former.deadline  # the same request is held again
         if deadline <= now:
             return False
-        until = min(deadline, max(self._end_of_wait(name, now) for name in awaited))
-        timer = self._loop.call_at(until, self._resume, connection)
+        last_wait_ends_at = max(self._track_wait(name, now) for name in awaited)
+        timer = self._loop.call_at(min(deadline, last_wait_ends_at), self._resume, connection)
         self._held[connection] = _Held(correlation_id, deadline, awaited, timer)
         return True
 
-    def _end_of_wait(self, name: PartitionName, now: float) -> float:
-        """Return the time until which requests for a partition are held, or 0 if they are not held."""
-        if self._replicas.is_about_to_lead(*name):
+    def _track_wait(self, name: PartitionName, now: float) -> float:
+        """Start, continue or end the wait for a partition. Return the time at which it ends, or 0 if there is none."""
+        topic, index = name
+        if self._replicas.is_about_to_lead(topic, index):
             max_wait_s = PENDING_LEADER_WAIT_S
-        elif can_name_topic(name[0]) and self._replicas.may_be_new(*name):
-            name = (name[0], _ANY)  # one wait per topic, because a producer may try each partition in turn
+        elif can_name_topic(topic) and self._replicas.may_be_new(topic, index):
+            # One wait per topic, because a producer may try each partition in turn.
+            name = (topic, _WHOLE_TOPIC)
             max_wait_s = UNKNOWN_PARTITION_WAIT_S
         else:
             self._awaited_since.pop(name, None)
@@ -130,14 +142,20 @@ class HeldRequests:
         now = self._loop.time()
         for connection, held in list(self._held.items()):
             if held.timer.cancelled():
+                # The request has been resumed. Its entry is needed only until its deadline.
                 if held.deadline <= now:
                     del self._held[connection]
-            elif not any(self._end_of_wait(name, now) > now for name in held.awaited):
+            elif not any(self._track_wait(name, now) > now for name in held.awaited):
                 self._resume(connection)
+        self._forget_finished_waits(now)
+
+    def _forget_finished_waits(self, now: float) -> None:
         for name, since in list(self._awaited_since.items()):
-            if now - since > _WAIT_EXPIRY_S or not (
-                name[1] == _ANY or self._replicas.is_about_to_lead(*name)
-            ):
+            topic, index = name
+            if now - since > _WAIT_EXPIRY_S:
+                del self._awaited_since[name]
+                continue
+            if index != _WHOLE_TOPIC and not self._replicas.is_about_to_lead(topic, index):
                 del self._awaited_since[name]
 
     def _resume(self, connection: Connection) -> None:

@@ -55,8 +55,11 @@ class _Failure(NamedTuple):
 
 
 class _Target(NamedTuple):
+    """What a streak is about."""
+
     partition: Partition
     offset: int
+    """The fetch offset, or `PRODUCE`."""
 
 
 class Failures:
@@ -77,11 +80,11 @@ class Failures:
         )
 
     def _append_failed(self, partition: Partition, effect: str, code: ErrorCode, message: str) -> None:
-        entry = cause_of(ApiKey.PRODUCE, code)
+        cause = cause_of(ApiKey.PRODUCE, code)
         # PartitionsUnderMinIsr already names this cause.
         is_under_min_isr = code in _LACK_OF_REPLICAS and partition.isr_size < partition.min_isr
-        if entry.at_leader is Blame.CLUSTER and not is_under_min_isr:
-            self._record(partition, PRODUCE, f"{effect} with {_describe(code, message)}", entry.next_step)
+        if cause.at_leader is Blame.CLUSTER and not is_under_min_isr:
+            self._record(partition, PRODUCE, f"{effect} with {_describe(code, message)}", cause.next_step)
 
     def produce_waits(self, partition: Partition) -> None:
         """Record a batch that waits for its acknowledgement."""
@@ -95,10 +98,10 @@ class Failures:
 
     def fetch_failed(self, partition: Partition, offset: int, code: ErrorCode, message: str) -> None:
         """Record a fetch that returned an error, if the cluster is at fault."""
-        entry = cause_of(ApiKey.FETCH, code)
-        if offset >= 0 and entry.at_leader is Blame.CLUSTER:
+        cause = cause_of(ApiKey.FETCH, code)
+        if offset >= 0 and cause.at_leader is Blame.CLUSTER:
             self._record(
-                partition, offset, f"Fetch requests fail with {_describe(code, message)}", entry.next_step
+                partition, offset, f"Fetch requests fail with {_describe(code, message)}", cause.next_step
             )
 
     def fetch_waits(self, partition: Partition, offset: int) -> None:
@@ -126,13 +129,20 @@ def _describe(code: ErrorCode, message: str) -> str:
 
 @dataclass(slots=True)
 class _Streak:
-    """Failures of one target. `high_watermark` is the partition's value at the first failure."""
+    """Consecutive failures of one target."""
 
     failure: _Failure
+    """The first failure, which is the one that is reported."""
     high_watermark: int
+    """The partition's high watermark at the first failure."""
     first_at: float
     last_at: float
     failed_checks: int = 0
+
+    @property
+    def is_reportable(self) -> bool:
+        """Whether the streak is long enough to be a problem."""
+        return self.last_at - self.first_at >= REPORT_AFTER_S and self.failed_checks >= MIN_FAILED_CHECKS
 
 
 class OutcomeWatch:
@@ -149,17 +159,20 @@ class OutcomeWatch:
         """Add the new failures to the streaks, and report or clear the problems."""
         now = self._clock.monotonic()
         self._streaks = {
-            target: streak for target, streak in self._streaks.items() if self._lasts(target, streak, now)
+            target: streak
+            for target, streak in self._streaks.items()
+            if self._is_ongoing(target, streak, now)
         }
         for table in tables:
             for target, failure in table.take().items():
                 self._extend(target, failure, now)
+        self._update_problems()
+
+    def _update_problems(self) -> None:
+        """Report each partition that has a long streak, and clear the problems of the others."""
         failing: dict[PartitionId, _Failure] = {}
         for target, streak in self._streaks.items():
-            if (
-                streak.last_at - streak.first_at >= REPORT_AFTER_S
-                and streak.failed_checks >= MIN_FAILED_CHECKS
-            ):
+            if streak.is_reportable:
                 failing.setdefault(_id_of(target.partition), streak.failure)
         for partition in self._reported - failing.keys():
             self._problems.clear(Kind.REQUESTS_FAILING, partition)
@@ -169,7 +182,7 @@ class OutcomeWatch:
             )
         self._reported = set(failing)
 
-    def _lasts(self, target: _Target, streak: _Streak, now: float) -> bool:
+    def _is_ongoing(self, target: _Target, streak: _Streak, now: float) -> bool:
         if not self._is_led(_id_of(target.partition)):
             return False
         if target.offset != PRODUCE:
@@ -178,6 +191,7 @@ class OutcomeWatch:
         return not has_progressed and now - streak.last_at < PRODUCE_QUIET_S
 
     def _extend(self, target: _Target, failure: _Failure | None, now: float) -> None:
+        """Add a failure to the target's streak, or end the streak if `failure` is None."""
         if failure is None:
             self._streaks.pop(target, None)
             return

@@ -37,17 +37,19 @@ class ShareStateHandler:
         denial = None if connection.listener.internal else self._denial(connection)
         coordinator = self._broker.share_coordinator
         for position, operation in enumerate(operations):
-            done = functools.partial(response.set_result, position)
+            set_result = functools.partial(response.set_result, position)
             try:
                 if denial is None:
-                    coordinator.submit(coordinator.partition_of(operation.key), operation, ResultTicket(done))
+                    state_partition = coordinator.partition_of(operation.key)
+                    coordinator.submit(state_partition, operation, ResultTicket(set_result))
                 else:
-                    done(denial)
+                    set_result(denial)
             except KafkaError as error:
-                done(error)
+                set_result(error)
         return response
 
     def _denial(self, connection: Connection) -> KafkaError | None:
+        """Return the error if a client may not send this request, or None."""
         try:
             self._broker.access.check(connection, CLUSTER_ACTION)
             if self._api is not SUMMARIZE:  # a read is a change too, because it fences leaders

@@ -2,8 +2,12 @@
 
     acknowledging ──all writes finished──▶ fetching ──records, a new error, or the deadline──▶ responded
 
-A fetch acquires records only after its own acknowledgements are committed. They open the in-flight window for it, and no
-lock runs while the response waits for the share coordinator.
+A share consumer *acquires* records, which locks them for a limited time, and *acknowledges* them in a later request. The
+share coordinator stores the acknowledgements. A request that cannot respond at once is *parked*, and `retry` runs whenever
+something that it waits for has happened.
+
+A fetch acquires records only after its own acknowledgements are committed, for two reasons. The acknowledgements make room
+among the records in flight, and no lock duration is used up while the response waits for the share coordinator.
 
 Source: Apache Kafka 4.2, `KafkaApis.handleShareFetchRequest`, `DelayedShareFetch`.
 """
@@ -70,12 +74,30 @@ class ShareOperation(Pending):
         self._arrived_at = self._loop.time()
         max_wait_ms = min(request.max_wait_ms, service.env.config.request_timeout_max_ms)
         self._deadline = self._arrived_at + max_wait_ms / 1000
+
+        # `run` sets these four. A rejected request has no session.
         self._session: ShareSession
-        self._request_count = self._lock_duration_ms = self._unconfirmed = self._waiting_rows = 0
-        self._is_committed_only = self._is_overdue = self._is_finished = self._is_parked = False
-        self._may_wait_for_load, self._has_new_error = True, False
+        self._request_count = 0
+        """The session's request count when this request arrived. If the count has risen, this request is outdated."""
+        self._lock_duration_ms = 0
+        self._is_committed_only = False
+
         self._results: dict[TopicIdPartition, PartitionResult] = {}
+        self._unconfirmed = 0
+        """The number of partitions whose acknowledgements the share coordinator has not committed yet."""
+        self._has_new_error = False
+        """Whether a partition has a fetch error that the member does not know yet. That ends the wait."""
+
+        self._is_parked = False
+        self._is_finished = False
+        self._is_overdue = False
+        """Whether the timer has fired."""
+        self._may_wait_for_load = True
+        """Whether `LOAD_WAIT_S` has yet to pass."""
+        self._waiting_rows = 0
+        """This request's part of the service's `waiting_rows`."""
         self._watched: list[SharePartitionLeader] = []
+        """The share partitions that have this request as a waiter."""
         self._timer: asyncio.TimerHandle | None = None
 
     def run(self, session: ShareSession) -> Response | Pending:
@@ -94,7 +116,7 @@ class ShareOperation(Pending):
             self._finish()
         elif not self._unconfirmed:
             self.retry()
-        return self._result()
+        return self._response_or_park()
 
     def reject(self, error: KafkaError) -> Response | Pending:
         """Return an error response. At the session limit it is delayed, as in Kafka, because clients retry at once."""
@@ -104,12 +126,13 @@ class ShareOperation(Pending):
             self._timer = self._loop.call_at(self._deadline, self._respond, response)
         else:
             self._respond(response)
-        return self._result()
+        return self._response_or_park()
 
     def _count_error(self, error: KafkaError) -> None:
         self._service.errors[ApiKey(self._header.api_key), error.code] += 1
 
-    def _result(self) -> Response | Pending:
+    def _response_or_park(self) -> Response | Pending:
+        """Return the response if it is ready. Otherwise register this request as waiting, and return it."""
         if self.response is not None:
             return self.response
         # A waiting request keeps no memory for what it has applied.
@@ -120,6 +143,7 @@ class ShareOperation(Pending):
         return self
 
     def _row(self, name: TopicIdPartition) -> PartitionResult:
+        """Return the result of a partition, and add the partition to the response if it is not in it yet."""
         row = self._results.get(name)
         if row is None:
             row = self._results[name] = PartitionResult()
@@ -134,16 +158,19 @@ class ShareOperation(Pending):
     # -- acknowledging -------------------------------------------------------------------------------------------------
 
     def _acknowledge(self) -> None:
+        """Apply the acknowledgements of each partition, and count those that wait for the share coordinator."""
         request, session = self._request, self._session
         denied = self._denied_topics(request.partitions)
         renewed_deadline = self._arrived_at + self._lock_duration_ms / 1000
         for name, batches in request.partitions.items():
+            topic_id, _ = name
             if not batches:
+                # A request that fetches nothing still responds for each partition that it names.
                 if not self._wants_records:
-                    self._row(name).acknowledge_error = denied.get(name[0])
+                    self._row(name).acknowledge_error = denied.get(topic_id)
                 continue
             row = self._row(name)
-            row.acknowledge_error = denied.get(name[0])
+            row.acknowledge_error = denied.get(topic_id)
             if row.acknowledge_error is not None:
                 continue
             try:
@@ -151,14 +178,15 @@ class ShareOperation(Pending):
                 if request.is_renewal and not self._service.env.may_renew(session.group_id):
                     _reject_renewals(batches)
                 leader = self._service.partitions.get(session.group_id, name)
-                confirm = partial(self._confirmed, row)
-                if leader.acknowledge(session.member_id, batches, renewed_deadline, confirm):
-                    row.acknowledge_error = _UNCONFIRMED
+                confirm = partial(self._on_confirmed, row)
+                awaits_commit = leader.acknowledge(session.member_id, batches, renewed_deadline, confirm)
+                if awaits_commit:
+                    row.acknowledge_error = _UNCONFIRMED  # until `_on_confirmed` replaces it
                     self._unconfirmed += 1
             except KafkaError as error:
                 row.acknowledge_error = error.with_traceback(None)
 
-    def _confirmed(self, row: PartitionResult, error: KafkaError | None) -> None:
+    def _on_confirmed(self, row: PartitionResult, error: KafkaError | None) -> None:
         row.acknowledge_error = error
         self._unconfirmed -= 1
         if not self._unconfirmed:
@@ -185,20 +213,22 @@ class ShareOperation(Pending):
             self._connection.fail(error)
 
     def _fetch(self) -> None:
+        """Try to acquire records, and then either respond or wait."""
         session, access = self._session, self._service.access
-        if (
-            not self._wants_records
-            or session.request_count != self._request_count
-            or (access.is_on and not access.may(self._connection, READ_GROUP, session.group_id))
-        ):
+        is_outdated = session.request_count != self._request_count
+        if not self._wants_records or is_outdated:
             self._finish()
+            return
+        if access.is_on and not access.may(self._connection, READ_GROUP, session.group_id):
+            self._finish()  # the permission was revoked while the request waited
             return
         leaders = self._attach()
         now = self._loop.time()
         is_due = self._is_overdue or now >= self._deadline or self._has_new_error
         byte_count, awaits_coordinator = self._acquire(leaders, now, ignore_min_bytes=is_due)
         if byte_count:
-            self._finish(self._charge(leaders, byte_count))
+            throttle_ms = self._charge(leaders, byte_count)
+            self._finish(throttle_ms)
         elif self._has_new_error or not leaders:
             self._finish()
         elif not is_due:
@@ -217,19 +247,20 @@ class ShareOperation(Pending):
         for name, entry in session.partitions.items():
             leader = entry.leader
             if name in results and results[name].error is not None:
-                continue
+                continue  # an earlier attempt of this request has failed for the partition
             if leader is not None and not denied and leader.is_current:
                 leaders[name] = leader
             else:
                 try:
                     leaders[name] = self._replace_leader(name, entry, denied.get(name[0]))
                 except KafkaError as error:
-                    self._fail(name, error)
+                    self._set_fetch_error(name, error)
         return leaders
 
     def _replace_leader(
         self, name: TopicIdPartition, entry: SessionPartition, denial: KafkaError | None
     ) -> SharePartitionLeader:
+        """Return the partition's current share partition, and attach the session to it if needed. Raises KafkaError."""
         leader = entry.leader
         if leader is not None and leader.is_current and denial is None:
             return leader
@@ -242,7 +273,7 @@ class ShareOperation(Pending):
         entry.attach(leader)
         return leader
 
-    def _fail(self, name: TopicIdPartition, error: KafkaError) -> None:
+    def _set_fetch_error(self, name: TopicIdPartition, error: KafkaError) -> None:
         """Set the fetch error of a partition. An error that the member already knows does not end the wait."""
         self._row(name).error = error.with_traceback(None)
         if error.code is not self._session.partitions[name].reported:
@@ -269,12 +300,13 @@ class ShareOperation(Pending):
         byte_count, awaits_coordinator = 0, False
         for name, leader in leaders.items():
             if not self._session.partitions[name].is_served:
-                awaits_coordinator = True
+                awaits_coordinator = True  # the share partition's state is not loaded or not verified yet
                 continue
             offset = leader.next_offset(committed=committed)
             if offset is None or not service.partitions.has_room(leader, offset):
-                continue
-            if not leader.request_lease(self._arrived_at):
+                continue  # the partition cannot deliver a record now
+            has_lease = leader.request_lease(self._arrived_at)
+            if not has_lease:
                 awaits_coordinator = True
                 continue
             try:
@@ -282,7 +314,7 @@ class ShareOperation(Pending):
                     offset, demand, max_bytes - byte_count, committed=committed
                 )
             except KafkaError as error:
-                self._fail(name, error)
+                self._set_fetch_error(name, error)
                 continue
             if acquired:
                 row = self._row(name)
@@ -299,6 +331,7 @@ class ShareOperation(Pending):
         Records before the active segment suffice, as in Kafka's `DelayedShareFetch.isMinBytesSatisfied`.
         """
         committed = self._is_committed_only
+        available = 0
         for leader in leaders:
             offset, partition = leader.next_offset(committed=committed), leader.partition
             if offset is None:
@@ -310,17 +343,17 @@ class ShareOperation(Pending):
             try:
                 with partition.log.files.cold_reads:
                     end_position = active.size if end >= active.next_offset else active.position_of(end)
-                    wanted -= end_position - active.position_of(offset)
+                    available += end_position - active.position_of(offset)
             except (ColdRead, CorruptBatch, OSError):
                 return True  # the acquisition reports the error, or waits for the disk
-        return wanted <= 0
+        return available >= wanted
 
     def _charge(self, leaders: Mapping[TopicIdPartition, SharePartitionLeader], byte_count: int) -> int:
         """Charge the records to the client's quota, or withdraw them if they exceed it. Return the throttle time."""
         quotas = self._service.quotas
-        is_admitted, throttle_ms = (
-            quotas.admit_fetch(self._connection, byte_count) if quotas.on_fetch else (True, 0)
-        )
+        is_admitted, throttle_ms = True, 0
+        if quotas.on_fetch:
+            is_admitted, throttle_ms = quotas.admit_fetch(self._connection, byte_count)
         for name, row in self._results.items():
             if not row.acquired:
                 continue
@@ -343,15 +376,18 @@ class ShareOperation(Pending):
                 message = (
                     f"The state of the share partition is not available: {leader.error or 'it is loading'}"
                 )
-                self._fail(name, KafkaError(ErrorCode.OFFSET_NOT_AVAILABLE, message))
+                self._set_fetch_error(name, KafkaError(ErrorCode.OFFSET_NOT_AVAILABLE, message))
             elif is_bucket_failing and tier is not None:
                 offset = leader.next_offset(committed=self._is_committed_only)
                 if offset is not None and tier.holds(offset):
-                    self._fail(name, KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, "The bucket cannot be read."))
+                    self._set_fetch_error(
+                        name, KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, "The bucket cannot be read.")
+                    )
 
     # -- waiting and responding ----------------------------------------------------------------------------------------
 
     def _wait(self, leaders: Mapping[TopicIdPartition, SharePartitionLeader], until: float) -> None:
+        """Wait for a change of these share partitions, or until the loop time `until` if no timer is running yet."""
         watched = list(leaders.values())
         if watched != self._watched:
             for leader in set(self._watched).difference(watched):
@@ -369,6 +405,7 @@ class ShareOperation(Pending):
         self.retry()
 
     def _finish(self, throttle_ms: int = 0) -> None:
+        """Respond with the results so far. The response to a session's first request names every served partition."""
         service, partitions = self._service, self._session.partitions
         if self._request.session_epoch == INITIAL_EPOCH:
             for name, entry in partitions.items():
@@ -376,8 +413,9 @@ class ShareOperation(Pending):
                     self._row(name)
         leader_ids = set()
         for name, row in self._results.items():
-            if (known := partitions.get(name)) is not None:
-                known.reported = row.error.code if row.error is not None else None
+            session_partition = partitions.get(name)
+            if session_partition is not None:
+                session_partition.reported = row.error.code if row.error is not None else None
             for error in (row.error, row.acknowledge_error):
                 if error is None:
                     continue
@@ -385,7 +423,8 @@ class ShareOperation(Pending):
                 if error.code is ErrorCode.NOT_LEADER_OR_FOLLOWER:
                     row.leader = service.replicas.current_leader(*name)
             if row.leader is not None:
-                leader_ids.add(row.leader[0])
+                leader_id, _ = row.leader
+                leader_ids.add(leader_id)
         listener = self._connection.listener.name
         endpoints = leader_endpoints(service.env.view, listener, leader_ids) if leader_ids else ()
         self._respond(ShareResponse(self._results, self._lock_duration_ms, throttle_ms, endpoints))

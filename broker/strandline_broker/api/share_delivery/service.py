@@ -72,6 +72,7 @@ class ShareDelivery:
         self.waiting: dict[Connection, Callable[[], None]] = {}
         """For each connection with an unfinished request, a function that abandons the request."""
         self.waiting_rows = 0
+        """The partition results that those requests hold, which `operation.MAX_WAITING_ROWS` limits."""
         self._stop_listening = broker.view.on_change(self._on_change)
 
     def _on_change(self, change: Change) -> None:
@@ -95,7 +96,8 @@ class ShareDelivery:
 
     def connection_lost(self, connection: Connection) -> None:
         """Discard the request of a closed connection, and end its sessions."""
-        if (abandon := self.waiting.get(connection)) is not None:
+        abandon = self.waiting.get(connection)
+        if abandon is not None:
             abandon()
         self.sessions.connection_lost(connection)
 

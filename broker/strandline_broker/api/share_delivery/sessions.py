@@ -41,14 +41,17 @@ _MAX_EPOCH: Final = (1 << 31) - 1
 
 
 class SessionPartition:
-    """A partition of a session. `reported` is the fetch error that the member last got for it."""
+    """A partition of a session."""
 
     __slots__ = ("leader", "number", "reported")
 
     def __init__(self) -> None:
         self.leader: SharePartitionLeader | None = None
+        """The share partition that delivers the records, or None while the session is not attached to one."""
         self.number = 0
+        """The number that `leader` gave this session when it was attached."""
         self.reported: ErrorCode | None = None
+        """The fetch error that the member last received for this partition."""
 
     @property
     def is_served(self) -> bool:
@@ -57,12 +60,15 @@ class SessionPartition:
 
     def attach(self, leader: SharePartitionLeader) -> None:
         """Start using a share partition."""
-        self.leader, self.number = leader, leader.add_session()
+        self.number = leader.add_session()
+        self.leader = leader
 
     def detach(self, releasing_member_id: str | None = None) -> int:
         """Stop using the share partition. Release the records of the given member, and return their number."""
         leader, self.leader = self.leader, None
-        return leader.remove_session(releasing_member_id) if leader is not None else 0
+        if leader is None:
+            return 0
+        return leader.remove_session(releasing_member_id)
 
 
 class ShareSession:
@@ -96,6 +102,7 @@ class ShareSessions:
         self._log = log
         self._max_sessions = max_sessions
         self._sessions: dict[tuple[str, str], ShareSession] = {}
+        """By group id and member id."""
         self._by_connection: dict[Connection, dict[ShareSession, None]] = {}
         self._partition_count = 0
 
@@ -134,7 +141,7 @@ class ShareSessions:
                 ErrorCode.INVALID_SHARE_SESSION_EPOCH,
                 f"Expected epoch {session.next_epoch}, but got {epoch}.",
             )
-        session.next_epoch = session.next_epoch % _MAX_EPOCH + 1
+        session.next_epoch = session.next_epoch % _MAX_EPOCH + 1  # wraps to 1, because 0 opens a session
         session.request_count += 1
         return session
 
@@ -153,8 +160,8 @@ class ShareSessions:
                 ErrorCode.SHARE_SESSION_NOT_FOUND,
                 "Another principal has a share session with this member id.",
             )
-        held = self._by_connection.get(connection, ())
-        if len(held) >= MAX_SESSIONS_PER_CONNECTION and session not in held:
+        connection_sessions = self._by_connection.get(connection, ())
+        if len(connection_sessions) >= MAX_SESSIONS_PER_CONNECTION and session not in connection_sessions:
             raise LimitReached(
                 "share_sessions",
                 ErrorCode.SHARE_SESSION_LIMIT_REACHED,
@@ -184,7 +191,8 @@ class ShareSessions:
             partitions[name] = SessionPartition()
             self._partition_count += 1
         for name in forgotten:
-            if (entry := partitions.pop(name, None)) is not None:
+            entry = partitions.pop(name, None)
+            if entry is not None:
                 self._partition_count -= 1
                 entry.detach()
 
@@ -198,12 +206,16 @@ class ShareSessions:
             self.close(session, f"{connection} was closed")
 
     def _remove(self, session: ShareSession, reason: str, *, release: bool) -> None:
+        """End a session. Unless `release` is set, the member keeps its locks on records."""
         del self._sessions[session.group_id, session.member_id]
         self._unbind(session)
         session.request_count += 1
         self._partition_count -= len(session.partitions)
         member_id = session.member_id
-        released = sum(entry.detach(member_id if release else None) for entry in session.partitions.values())
+        releasing_member_id = member_id if release else None
+        released = 0
+        for entry in session.partitions.values():
+            released += entry.detach(releasing_member_id)
         session.partitions.clear()
         text = f"share group {quoted(session.group_id)}: the session of member {quoted(member_id)} ends, because {reason}"
         self._log.log(logging.INFO, "session-end", f"{text}; {released} records are released")
