@@ -44,6 +44,7 @@ def encode_limited_rows(
     encoded: list[EncodedRow] = []
     for row in rows:
         if row is None:
+            # A row needs a pause after all. Start with that pause, keep the finished rows, and continue with the rest.
             return _with_pauses(itertools.chain([None], encoded, rows), build_response)
         encoded.append(row)
     return build_response(encoded)
@@ -52,6 +53,7 @@ def encode_limited_rows(
 async def _with_pauses(
     rows: Iterator[EncodedRow | None], build_response: Callable[[list[EncodedRow]], Mapping[str, Any]]
 ) -> Mapping[str, Any]:
+    """Collect the rows, and yield to the event loop after each row or pause."""
     encoded = []
     for row in rows:
         if row is not None:
@@ -67,21 +69,31 @@ def _encode(
     describe: Callable[[_Item], _Row | Generator[None, None, _Row]],
     error_row: Callable[[_Item, KafkaError], _Row],
 ) -> Iterator[EncodedRow | None]:
+    """Yield the encoded row of each item, and None for each pause that `describe` requests."""
     size = 0
-    full: KafkaError | None = None
-    for item in items:
-        if full is None:
-            described = describe(item)
-            fields = (yield from described) if isinstance(described, Generator) else described
-            row = request.encode_row(path, fields)
-            size += len(row)
-            if size <= MAX_ANSWER_BYTES:
-                yield row
-                continue
-            full = LimitReached(
-                "answer_bytes",
-                ErrorCode.POLICY_VIOLATION,
-                f"The response to this {request.api_key.display_name} request would exceed {MAX_ANSWER_BYTES} bytes; "
-                "request fewer resources at a time.",
-            )
-        yield request.encode_row(path, error_row(item, full))
+    remaining_items = iter(items)
+    for item in remaining_items:
+        description = describe(item)
+        if isinstance(description, Generator):
+            fields = yield from description
+        else:
+            fields = description
+        row = request.encode_row(path, fields)
+        size += len(row)
+        if size <= MAX_ANSWER_BYTES:
+            yield row
+            continue
+        # The response is full. This item and all later ones get an error.
+        error = _response_is_full(request)
+        for rejected in itertools.chain([item], remaining_items):
+            yield request.encode_row(path, error_row(rejected, error))
+        return
+
+
+def _response_is_full(request: Request) -> KafkaError:
+    return LimitReached(
+        "answer_bytes",
+        ErrorCode.POLICY_VIOLATION,
+        f"The response to this {request.api_key.display_name} request would exceed {MAX_ANSWER_BYTES} bytes; "
+        "request fewer resources at a time.",
+    )

@@ -1,7 +1,10 @@
 """Describes administrative requests for the audit log: which resources they changed, how, and with which result.
 
-Each API has a function that joins the request with the response. The response is empty if the request ended without one.
-The functions copy fields by name, so a secret reaches the log only if a function names it. Error messages are never
+Each API has a *describer* in `DESCRIBERS`. It reads what the client wanted from the request body, reads the result from the
+response, and yields a `Change` for each line of the log. The response is empty if the request ended without one, and the
+result is then None.
+
+The describers copy fields by name, so a secret reaches the log only if a describer names it. Error messages are never
 copied, because they can quote a rejected value.
 """
 
@@ -10,7 +13,7 @@ from __future__ import annotations
 import logging
 from collections import OrderedDict, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 from strandline_broker.api.groups import id_of, name_of
 from strandline_broker.audit import Actor, Change
@@ -34,24 +37,36 @@ PARTITIONS_PER_LINE: Final = 100
 COMMIT_SERIES_GAP_S: Final = 60.0
 MAX_COMMIT_SERIES: Final = 50_000
 REDACTED: Final = "[redacted]"
-_PUBLIC_CONFIGS: Final = frozenset(
-    (
-        *(name for key in TABLE if not key.sensitive for name in (key.name, *key.broker_synonyms)),
-        *(name for name, key in {**CLUSTER_SETTINGS, **GROUP_CONFIGS}.items() if not key.sensitive),
-        "leader.replication.throttled.rate",
-        "follower.replication.throttled.rate",
-    )
-)
+
+
+def _public_config_names() -> frozenset[str]:
+    names = {"leader.replication.throttled.rate", "follower.replication.throttled.rate"}
+    for topic_setting in TABLE:
+        if not topic_setting.sensitive:
+            names.add(topic_setting.name)
+            names.update(topic_setting.broker_synonyms)
+    for name, setting in {**CLUSTER_SETTINGS, **GROUP_CONFIGS}.items():
+        if not setting.sensitive:
+            names.add(name)
+    return frozenset(names)
+
+
+def _acl_names(members: Iterable[ResourceType | PatternType | Operation | Permission]) -> dict[int, str]:
+    """Return the names of an ACL enum by wire value. In a filter, the value 1 matches any member."""
+    return {1: "Any", **{member.value: member.text for member in members}}
+
+
+_PUBLIC_CONFIGS: Final = _public_config_names()
 """The configs whose values are logged. Any other name may be one of Kafka's passwords."""
 _DENIALS: Final = frozenset(code for code in ErrorCode if code.name.endswith("_AUTHORIZATION_FAILED"))
 _COMMITS: Final = (ApiKey.OFFSET_COMMIT, ApiKey.TXN_OFFSET_COMMIT)
 _CONFIG_RESOURCES: Final = {2: "Topic", 4: "Broker", 8: "BrokerLogger", 16: "ClientMetrics", 32: "Group"}
 _CONFIG_OPERATIONS: Final = {0: "set", 1: "delete", 2: "append", 3: "subtract"}
 _MECHANISMS: Final = {1: "SCRAM-SHA-256", 2: "SCRAM-SHA-512"}
-_ACL_RESOURCES, _ACL_PATTERNS, _ACL_OPERATIONS, _ACL_PERMISSIONS = (
-    {1: "Any", **{member.value: member.text for member in names}}
-    for names in (ResourceType, PatternType, Operation, Permission)
-)
+_ACL_RESOURCES: Final = _acl_names(ResourceType)
+_ACL_PATTERNS: Final = _acl_names(PatternType)
+_ACL_OPERATIONS: Final = _acl_names(Operation)
+_ACL_PERMISSIONS: Final = _acl_names(Permission)
 _ACL_FIELDS: Final = ("resource_type", "resource_name", "pattern_type", "principal", "host")
 
 
@@ -71,17 +86,26 @@ def is_audited(request: Request) -> bool:
             # Versions before 3 have neither field.
             return not getattr(body, "member_id", "") or body.generation_id < 0
         case ApiKey.LEAVE_GROUP:
-            # Administrators remove static members by instance id. For other members, Kafka's admin client gives a reason.
             members = getattr(body, "members", ())
-            return len(members) > 1 or any(
-                not member.member_id or "by an admin" in (getattr(member, "reason", None) or "")
-                for member in members
-            )
+            return len(members) > 1 or any(_is_removed_by_admin(member) for member in members)
         case ApiKey.INIT_PRODUCER_ID:
+            # A transactional id without a producer id fences the previous producer.
             return body.transactional_id is not None and getattr(body, "producer_id", -1) < 0
         case ApiKey.WRITE_TXN_MARKERS:
             return not request.connection.listener.internal
     return not getattr(body, "validate_only", False)
+
+
+def _is_removed_by_admin(member: Any) -> bool:
+    if not member.member_id:
+        return True  # administrators remove static members by instance id
+    reason = getattr(member, "reason", None) or ""
+    return "by an admin" in reason  # the wording of Kafka's admin client
+
+
+class _LastCommit(NamedTuple):
+    offset: int
+    committed_at: float
 
 
 class CommitSeries:
@@ -92,8 +116,9 @@ class CommitSeries:
     """
 
     def __init__(self) -> None:
-        # The last offset and its time by series, oldest first. The key has a hash, because names can be long.
-        self._last: OrderedDict[tuple[int, int], tuple[int, float]] = OrderedDict()
+        # By series, oldest first. The key is a hash of the client, the group and the topic, and the partition index.
+        # It holds a hash because names can be long.
+        self._last: OrderedDict[tuple[int, int], _LastCommit] = OrderedDict()
 
     def extend(self, actor: Actor, commit: Change, now: float) -> bool:
         """Add a successful commit. Return whether it continues a series for each of its partitions."""
@@ -102,9 +127,9 @@ class CommitSeries:
         continues = True
         for index, offset in details["offsets"].items():
             last = self._last.pop((source, index), None)
-            if last is None or offset < last[0] or now - last[1] > COMMIT_SERIES_GAP_S:
+            if last is None or offset < last.offset or now - last.committed_at > COMMIT_SERIES_GAP_S:
                 continues = False
-            self._last[source, index] = offset, now
+            self._last[source, index] = _LastCommit(offset, now)
         while len(self._last) > MAX_COMMIT_SERIES:
             self._last.popitem(last=False)
         return continues
@@ -116,9 +141,10 @@ def record_changes(broker: BrokerApi, commits: CommitSeries, request: Request, r
     operation = request.api_key.display_name
     try:
         for change in DESCRIBERS[request.api_key](request.body, response, broker.view):
-            is_commit = request.api_key in _COMMITS and change.code == ErrorCode.NONE
-            if is_commit and commits.extend(actor, change, broker.clock.monotonic()):
-                continue
+            if request.api_key in _COMMITS and change.code == ErrorCode.NONE:
+                continues_series = commits.extend(actor, change, broker.clock.monotonic())
+                if continues_series:
+                    continue  # a consumer's normal progress
             if change.code not in _DENIALS:  # `Access` has recorded the denial
                 broker.audit.record_change(actor, operation, change)
     except Exception:
@@ -142,42 +168,58 @@ class _Codes:
         return self._error or self._codes.get(key)
 
 
-def _codes(response: Body, array: str, name: str) -> _Codes:
-    return _Codes(response, ((row[name], row) for row in response.get(array, ())))
-
-
-def _partition_codes(response: Body, array: str, name: str) -> _Codes:
-    topics = response.get(array, ())
-    rows = (((topic[name], row["partition_index"]), row) for topic in topics for row in topic["partitions"])
+def _codes_by_name(response: Body, array: str, name_field: str) -> _Codes:
+    """Return the codes of the rows in `response[array]`, by the value of their `name_field`."""
+    rows = [(row[name_field], row) for row in response.get(array, ())]
     return _Codes(response, rows)
 
 
-def _by_result(
-    template: Change, field: str, partitions: Iterable[tuple[int, int | None, object]]
-) -> _Changes:
-    """Group partitions, given as (index, code, new value), into lines that have one result each.
+def _partition_codes(response: Body, array: str, topic_field: str) -> _Codes:
+    """Return the codes of the topics in `response[array]`, by the topic's `topic_field` and the partition index."""
+    rows = []
+    for topic in response.get(array, ()):
+        for row in topic["partitions"]:
+            key = (topic[topic_field], row["partition_index"])
+            rows.append((key, row))
+    return _Codes(response, rows)
 
-    The details list the indexes if `field` is "partitions". Otherwise `field` maps each index to its new value.
+
+class _PartitionChange(NamedTuple):
+    partition: int
+    code: int | None
+    value: Any = None
+    """The partition's new offset or replicas, if the request sets any."""
+
+
+def _lines_by_result(template: Change, field: str, changes: Iterable[_PartitionChange]) -> _Changes:
+    """Group the changes of partitions into lines that have one result each.
+
+    Each line is `template` with one more detail, named `field`. If `field` is "partitions", the detail lists the indexes.
+    Otherwise it maps each index to its new value.
     """
-    grouped: defaultdict[int | None, list[tuple[int, object]]] = defaultdict(list)
-    for index, code, value in partitions:
-        grouped[code].append((index, value))
-    for code, items in grouped.items():
-        for first in range(0, len(items), PARTITIONS_PER_LINE):
-            values = dict(items[first : first + PARTITIONS_PER_LINE])
-            details = {**(template.details or {}), field: list(values) if field == "partitions" else values}
+    changes_by_code: defaultdict[int | None, list[_PartitionChange]] = defaultdict(list)
+    for change in changes:
+        changes_by_code[change.code].append(change)
+    for code, group in changes_by_code.items():
+        for start in range(0, len(group), PARTITIONS_PER_LINE):
+            values = {change.partition: change.value for change in group[start : start + PARTITIONS_PER_LINE]}
+            details: dict[str, Any] = dict(template.details or {})
+            details[field] = list(values) if field == "partitions" else values
             yield template._replace(code=code, details=details)
 
 
 def _config_value(config: Any) -> str | None:
-    return config.value if config.name in _PUBLIC_CONFIGS or config.value is None else REDACTED
+    if config.value is None or config.name in _PUBLIC_CONFIGS:
+        value: str | None = config.value
+        return value
+    return REDACTED
 
 
 # -- topics and partitions -----------------------------------------------------------------------------------------------
 
 
 def _create_topics(body: Any, response: Body, _: ClusterCache) -> _Changes:
-    codes = _codes(response, "topics", "name")
+    codes = _codes_by_name(response, "topics", "name")
     for topic in body.topics:
         details = {
             "partition_count": len(topic.assignments) or topic.num_partitions,
@@ -200,55 +242,66 @@ def _delete_topics(body: Any, response: Body, _: ClusterCache) -> _Changes:
 
 
 def _create_partitions(body: Any, response: Body, _: ClusterCache) -> _Changes:
-    codes = _codes(response, "results", "name")
+    codes = _codes_by_name(response, "results", "name")
     for topic in body.topics:
         yield Change("Topic", topic.name, codes[topic.name], {"partition_count": topic.count})
 
 
 def _delete_records(body: Any, response: Body, _: ClusterCache) -> _Changes:
     # Each entry of a repeated partition takes effect and has its own result, so results are matched by position.
-    for position, topic in enumerate(body.topics):
-        codes = _Codes(response, enumerate(response["topics"][position]["partitions"] if response else ()))
-        rows = [(p.partition_index, codes[number], p.offset) for number, p in enumerate(topic.partitions)]
+    for topic_position, topic in enumerate(body.topics):
+        results = response["topics"][topic_position]["partitions"] if response else ()
+        codes = _Codes(response, enumerate(results))
+        rows = [
+            _PartitionChange(entry.partition_index, codes[position], entry.offset)
+            for position, entry in enumerate(topic.partitions)
+        ]
         # A line keeps a partition's last offset, which must be the highest. -1 means the high watermark.
-        rows.sort(key=lambda row: (row[0], row[2] == -1, row[2]))
-        yield from _by_result(Change("Topic", topic.name, None), "offsets", rows)
+        rows.sort(key=lambda row: (row.partition, row.value == -1, row.value))
+        yield from _lines_by_result(Change("Topic", topic.name, None), "offsets", rows)
 
 
 def _reassign(body: Any, response: Body, _: ClusterCache) -> _Changes:
     codes = _partition_codes(response, "responses", "name")
     for topic in body.topics:
-        rows = (
-            (p.partition_index, codes[topic.name, p.partition_index], p.replicas) for p in topic.partitions
-        )
-        yield from _by_result(Change("Topic", topic.name, None), "replicas", rows)
+        rows = []
+        for entry in topic.partitions:
+            index = entry.partition_index
+            rows.append(_PartitionChange(index, codes[topic.name, index], entry.replicas))
+        yield from _lines_by_result(Change("Topic", topic.name, None), "replicas", rows)
 
 
 def _alter_log_dirs(body: Any, response: Body, _: ClusterCache) -> _Changes:
     codes = _partition_codes(response, "results", "topic_name")
     for directory in body.dirs:
         for topic in directory.topics:
-            rows = ((index, codes[topic.name, index], None) for index in topic.partitions)
+            rows = (_PartitionChange(index, codes[topic.name, index]) for index in topic.partitions)
             template = Change("Topic", topic.name, None, {"path": directory.path})
-            yield from _by_result(template, "partitions", rows)
+            yield from _lines_by_result(template, "partitions", rows)
 
 
 def _elect_leaders(body: Any, response: Body, _: ClusterCache) -> _Changes:
     details = {"election": "unclean" if getattr(body, "election_type", 0) else "preferred"}
     topics = response.get("replica_election_results")
-    if not topics and (not response or response.get("error_code")):
-        yield Change("Cluster", CLUSTER_NAME, response.get("error_code"), details)
-    for topic in topics or ():
-        rows = ((row["partition_id"], row["error_code"], None) for row in topic["partition_result"])
-        yield from _by_result(Change("Topic", topic["topic"], None, details), "partitions", rows)
+    if not topics:
+        # Without results for partitions, only a request that failed as a whole or has no response gets a line.
+        if not response or response.get("error_code"):
+            yield Change("Cluster", CLUSTER_NAME, response.get("error_code"), details)
+        return
+    for topic in topics:
+        rows = (_PartitionChange(row["partition_id"], row["error_code"]) for row in topic["partition_result"])
+        yield from _lines_by_result(Change("Topic", topic["topic"], None, details), "partitions", rows)
 
 
 # -- configs and features ------------------------------------------------------------------------------------------------
 
 
 def _alter_configs(body: Any, response: Body, _: ClusterCache) -> _Changes:
-    rows = response.get("responses", ())
-    codes = _Codes(response, (((row["resource_type"], row["resource_name"]), row) for row in rows))
+    rows = []
+    for row in response.get("responses", ()):
+        key = (row["resource_type"], row["resource_name"])
+        rows.append((key, row))
+    codes = _Codes(response, rows)
     for resource in body.resources:
         details: defaultdict[str, dict[str, str | None]] = defaultdict(dict)
         for config in resource.configs:
@@ -259,7 +312,7 @@ def _alter_configs(body: Any, response: Body, _: ClusterCache) -> _Changes:
 
 
 def _update_features(body: Any, response: Body, _: ClusterCache) -> _Changes:
-    codes = _codes(response, "results", "feature")
+    codes = _codes_by_name(response, "results", "feature")
     for update in body.feature_updates:
         yield Change("Feature", update.feature, codes[update.feature], {"level": update.max_version_level})
 
@@ -291,10 +344,10 @@ def _delete_acls(body: Any, response: Body, _: ClusterCache) -> _Changes:
     """Yield each ACL that matched, and each filter that failed."""
     results = response.get("filter_results", ())
     codes = _Codes(response, enumerate(results))
-    for position, wanted in enumerate(body.filters):
+    for position, acl_filter in enumerate(body.filters):
         if codes[position] != ErrorCode.NONE:
-            fields = [getattr(wanted, f"{field}_filter") for field in _ACL_FIELDS]
-            yield _acl(codes[position], fields, wanted.operation, wanted.permission_type)
+            fields = [getattr(acl_filter, f"{field}_filter") for field in _ACL_FIELDS]
+            yield _acl(codes[position], fields, acl_filter.operation, acl_filter.permission_type)
     for result in results:
         for row in result.get("matching_acls", ()):
             fields = [row[field] for field in _ACL_FIELDS]
@@ -302,21 +355,25 @@ def _delete_acls(body: Any, response: Body, _: ClusterCache) -> _Changes:
 
 
 def _alter_quotas(body: Any, response: Body, _: ClusterCache) -> _Changes:
-    rows = response.get("entries", ())
-    codes = _Codes(
-        response,
-        ((frozenset((p["entity_type"], p["entity_name"]) for p in row["entity"]), row) for row in rows),
-    )
+    rows = []
+    for row in response.get("entries", ()):
+        entity = frozenset((part["entity_type"], part["entity_name"]) for part in row["entity"])
+        rows.append((entity, row))
+    codes = _Codes(response, rows)
     for entry in body.entries:
         parts = [(part.entity_type, part.entity_name) for part in entry.entity]
-        name = ",".join(f"{kind}={'<default>' if name is None else name}" for kind, name in parts)
+        entity_name = ",".join(_entity_part_text(kind, name) for kind, name in parts)
         # The values are strings, because JSON has no NaN or infinity.
         quotas = {change.key: None if change.remove else str(change.value) for change in entry.ops}
-        yield Change("Quota", name, codes[frozenset(parts)], {"quotas": quotas})
+        yield Change("Quota", entity_name, codes[frozenset(parts)], {"quotas": quotas})
+
+
+def _entity_part_text(kind: str, name: str | None) -> str:
+    return f"{kind}=<default>" if name is None else f"{kind}={name}"
 
 
 def _alter_credentials(body: Any, response: Body, _: ClusterCache) -> _Changes:
-    codes = _codes(response, "results", "user")
+    codes = _codes_by_name(response, "results", "user")
     for action, entries in (("delete", body.deletions), ("set", body.upsertions)):
         for entry in entries:
             yield Change("User", entry.name, codes[entry.name], {action: _MECHANISMS.get(entry.mechanism)})
@@ -326,7 +383,7 @@ def _alter_credentials(body: Any, response: Body, _: ClusterCache) -> _Changes:
 
 
 def _delete_groups(body: Any, response: Body, _: ClusterCache) -> _Changes:
-    codes = _codes(response, "results", "group_id")
+    codes = _codes_by_name(response, "results", "group_id")
     for group_id in body.groups_names:
         yield Change("Group", group_id, codes[group_id])
 
@@ -343,11 +400,12 @@ def _commit_offsets(body: Any, response: Body, view: ClusterCache) -> _Changes:
     codes = _partition_codes(response, "topics", "topic_id" if by_id else "name")
     for topic in body.topics:
         key = id_of(topic) if by_id else topic.name
-        rows = (
-            (p.partition_index, codes[key, p.partition_index], p.committed_offset) for p in topic.partitions
-        )
+        rows = []
+        for entry in topic.partitions:
+            index = entry.partition_index
+            rows.append(_PartitionChange(index, codes[key, index], entry.committed_offset))
         template = Change("Group", body.group_id, None, {"topic": name_of(view, topic) or str(key)})
-        yield from _by_result(template, "offsets", rows)
+        yield from _lines_by_result(template, "offsets", rows)
 
 
 def _commit_in_transaction(body: Any, response: Body, view: ClusterCache) -> _Changes:
@@ -358,20 +416,27 @@ def _commit_in_transaction(body: Any, response: Body, view: ClusterCache) -> _Ch
 def _delete_offsets(body: Any, response: Body, _: ClusterCache) -> _Changes:
     codes = _partition_codes(response, "topics", "name")
     for topic in body.topics:
-        rows = ((p.partition_index, codes[topic.name, p.partition_index], None) for p in topic.partitions)
-        yield from _by_result(Change("Group", body.group_id, None, {"topic": topic.name}), "partitions", rows)
+        rows = []
+        for entry in topic.partitions:
+            index = entry.partition_index
+            rows.append(_PartitionChange(index, codes[topic.name, index]))
+        template = Change("Group", body.group_id, None, {"topic": topic.name})
+        yield from _lines_by_result(template, "partitions", rows)
 
 
 def _alter_share_offsets(body: Any, response: Body, _: ClusterCache) -> _Changes:
     codes = _partition_codes(response, "responses", "topic_name")
     for topic in body.topics:
         name = topic.topic_name
-        rows = ((p.partition_index, codes[name, p.partition_index], p.start_offset) for p in topic.partitions)
-        yield from _by_result(Change("Group", body.group_id, None, {"topic": name}), "offsets", rows)
+        rows = []
+        for entry in topic.partitions:
+            index = entry.partition_index
+            rows.append(_PartitionChange(index, codes[name, index], entry.start_offset))
+        yield from _lines_by_result(Change("Group", body.group_id, None, {"topic": name}), "offsets", rows)
 
 
 def _delete_share_offsets(body: Any, response: Body, _: ClusterCache) -> _Changes:
-    codes = _codes(response, "responses", "topic_name")
+    codes = _codes_by_name(response, "responses", "topic_name")
     for topic in body.topics:
         yield Change("Group", body.group_id, codes[topic.topic_name], {"topic": topic.topic_name})
 
@@ -382,14 +447,15 @@ def _fence_producers(body: Any, response: Body, _: ClusterCache) -> _Changes:
 
 def _write_markers(body: Any, response: Body, _: ClusterCache) -> _Changes:
     for position, marker in enumerate(body.markers):
-        codes = _partition_codes(response and response["markers"][position], "topics", "name")
+        marker_result = response["markers"][position] if response else {}
+        codes = _partition_codes(marker_result, "topics", "name")
         details = {
             "producer_id": marker.producer_id,
             "marker": "commit" if marker.transaction_result else "abort",
         }
         for topic in marker.topics:
-            rows = ((index, codes[topic.name, index], None) for index in topic.partition_indexes)
-            yield from _by_result(Change("Topic", topic.name, None, details), "partitions", rows)
+            rows = (_PartitionChange(index, codes[topic.name, index]) for index in topic.partition_indexes)
+            yield from _lines_by_result(Change("Topic", topic.name, None, details), "partitions", rows)
 
 
 DESCRIBERS: Final[Mapping[ApiKey, Callable[[Any, Body, ClusterCache], _Changes]]] = {

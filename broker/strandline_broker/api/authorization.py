@@ -122,6 +122,7 @@ class ConnectionPermissions:
         self.readable: set[TopicKey] = set()
         """Cached topics that the connection may read, by name or id as requests give them."""
         self.writable: set[TopicKey] = set()
+        """The same for topics that the connection may write."""
 
     def may(self, permission: AccessRequirement, name: str) -> bool:
         """Return whether the connection has the permission on the named resource."""
@@ -144,6 +145,10 @@ class ConnectionPermissions:
         )
 
 
+def _has_recovery_hold(obj: object) -> bool:
+    return isinstance(obj, ClusterState) and bool(obj.recovery.hold)
+
+
 class Access:
     """The authorizer of one broker. The Cluster's spec takes precedence over the broker's `configured` settings."""
 
@@ -159,6 +164,7 @@ class Access:
         self._configured = configured
         # None if authorization is off, or from a change of the ACLs until the next check rebuilds it.
         self._authorizer: Authorizer | None = None
+        # Whether `_authorizer` reflects the settings and the ACLs. Otherwise the next check calls `_reload`.
         self._is_current = False
         self._log = RateLimitedLog(logger, now)
         self.is_on = True
@@ -168,33 +174,43 @@ class Access:
         view.on_change(self._on_change)
 
     def _on_change(self, change: Change) -> None:
-        holds = (state.recovery.hold for state in (change.old, change.new) if isinstance(state, ClusterState))
-        if change.substantial and (change.kind in (ACCESS_RULES, CLUSTER) or any(holds)):
-            self._authorizer, self._is_current, self.is_on = None, False, True
+        if not change.substantial:
+            return
+        if (
+            change.kind in (ACCESS_RULES, CLUSTER)
+            or _has_recovery_hold(change.old)
+            or _has_recovery_hold(change.new)
+        ):
+            self._authorizer = None
+            self._is_current = False
+            self.is_on = True  # until `_reload` has found otherwise
 
     def _settings(self) -> Authorization | None:
         """Return the authorization settings in effect, or None if authorization is off."""
         cluster = self._view.last_cluster
         if cluster is not None:
             return cluster.authorization or self._configured
-        return Authorization(self._configured.super_users if self._configured is not None else frozenset())
+        # Without a Cluster, this broker cannot know that authorization is off, so it fails closed.
+        super_users = self._configured.super_users if self._configured is not None else frozenset()
+        return Authorization(super_users)
 
     def _reload(self) -> None:
-        wanted = self._settings()
-        self.is_on = wanted is not None
-        if wanted is None:
+        settings = self._settings()
+        self.is_on = settings is not None
+        if settings is None:
             self._authorizer, self._is_current = None, True
             return
-        found = self._view.access_rules()
-        rules = (rule for part in found or () for rule in part.rules)
-        allow_if_no_rule = wanted.allow_if_no_rule and found is not None
-        self._authorizer = Authorizer(rules, wanted.super_users, allow_if_no_rule=allow_if_no_rule)
+        rule_objects = self._view.access_rules()
+        are_rules_loaded = rule_objects is not None
+        rules = (rule for part in rule_objects or () for rule in part.rules)
+        allow_if_no_rule = settings.allow_if_no_rule and are_rules_loaded
+        self._authorizer = Authorizer(rules, settings.super_users, allow_if_no_rule=allow_if_no_rule)
         # The view sends no notification when it finds that there are no ACLs, so rebuild until the ACLs are loaded.
-        self._is_current = found is not None
+        self._is_current = are_rules_loaded
 
     @property
     def enabled(self) -> bool:
-        """Whether the cluster has an authorizer."""
+        """Whether the cluster has an authorizer. Unlike `is_on`, this first rebuilds an outdated authorizer."""
         if not self._is_current:
             self._reload()
         return self._authorizer is not None
@@ -213,6 +229,7 @@ class Access:
         return None if permissions.is_super_user else permissions
 
     def _new_permissions(self, connection: Connection) -> ConnectionPermissions | None:
+        """Build the permissions of a connection, and cache them on the connection if the ACLs are loaded."""
         if not self.enabled or connection.listener.internal:
             return None
         assert self._authorizer is not None, "it is enabled"
@@ -247,16 +264,20 @@ class Access:
         assert self._authorizer is not None, "it is enabled"
         if self._authorizer.allows_anything(f"User:{name}"):
             return ""
+        namespace, account_name = account.groups()
         return (
-            f"ServiceAccount {account[2]} has no permissions: apply a User in namespace {account[1]} with clusterRef.name "
-            f"{self._view.cluster_name}, serviceAccountName {account[2]}, authentication.type oauth, and authorization.acls"
+            f"ServiceAccount {account_name} has no permissions: apply a User in namespace {namespace} with "
+            f"clusterRef.name {self._view.cluster_name}, serviceAccountName {account_name}, authentication.type oauth, "
+            "and authorization.acls"
         )
 
     def denial(
         self, connection: Connection, permission: AccessRequirement, name: str = CLUSTER_NAME
     ) -> KafkaError | None:
         """Return the authorization error if the connection lacks the permission, or None. Logs and counts a denial."""
-        return None if self.may(connection, permission, name) else self.deny(connection, permission, name)
+        if self.may(connection, permission, name):
+            return None
+        return self.deny(connection, permission, name)
 
     def check(self, connection: Connection, permission: AccessRequirement, name: str = CLUSTER_NAME) -> None:
         """Raise KafkaError if the connection lacks the permission."""
@@ -288,18 +309,20 @@ class Access:
         allowed = permissions.readable if permission is READ_TOPIC else permissions.writable
         if allowed.issuperset(keys):
             return _NONE_DENIED
-        denied: dict[TopicKey, KafkaError] | None = None
+        denied: dict[TopicKey, KafkaError] | None = None  # allocated on the first denial
         for key in keys:
             if key in allowed or (denied is not None and key in denied):
-                continue
+                continue  # already decided
             name = key if isinstance(key, str) else self._name_of(key)
             if name is None:
-                continue
+                continue  # an unknown topic id
             denial = self.denial(connection, permission, name)
             if denial is not None:
-                denied = denied if denied is not None else {}
+                if denied is None:
+                    denied = {}
                 denied[key] = denial
             elif name in self._view.topics:
+                # Cache only existing topics, because a client can invent any number of names.
                 if len(allowed) >= MAX_DECISIONS:
                     allowed.clear()
                 allowed.add(key)

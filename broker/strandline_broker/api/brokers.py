@@ -51,7 +51,7 @@ def live_ids(view: ClusterView, own_id: int) -> frozenset[int]:
 
 
 def live_brokers(view: ClusterView, listener: str, own_id: int = -1) -> list[BrokerAddress]:
-    """Return the live brokers that advertise `listener`, sorted by id."""
+    """Return the live brokers that advertise `listener`, sorted by id. The broker `own_id` always counts as live."""
     live = live_ids(view, own_id)
     return [
         BrokerAddress(broker_id, *lease.listeners[listener], lease.rack)
@@ -87,7 +87,10 @@ def controller_id(view: ClusterView, listener: str, own_id: int, stale: Abstract
     broker, so the `stale` brokers come last.
     """
     broker_ids = [broker.broker_id for broker in live_brokers(view, listener, own_id)]
-    return min(set(broker_ids) - stale or broker_ids, default=-1)
+    fresh_ids = [broker_id for broker_id in broker_ids if broker_id not in stale]
+    if fresh_ids:
+        return min(fresh_ids)
+    return min(broker_ids, default=-1)
 
 
 def leader_endpoints(view: ClusterView, listener: str, leaders: Collection[int]) -> list[BrokerAddress]:
@@ -104,8 +107,9 @@ def offline_replicas(
     such a broker is reported as online if it is in the ISR and the partition has a leader.
     """
     in_sync = state.isr_ids if state.leader != NO_LEADER else ()
-    return [
-        replica
-        for replica in state.replicas
-        if replica not in reachable or (replica in stale and replica not in in_sync)
-    ]
+    offline = []
+    for replica in state.replicas:
+        is_stale_outside_isr = replica in stale and replica not in in_sync
+        if replica not in reachable or is_stale_outside_isr:
+            offline.append(replica)
+    return offline

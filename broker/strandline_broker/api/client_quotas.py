@@ -43,16 +43,21 @@ _MAX_REQUEST_PAUSE_S: Final = 1.0
 
 def quotas_in(view: ClusterCache) -> list[Quota]:
     """Return the effective quota of each entity. A User resource overrides a quota that a Kafka client set."""
-    parts = sorted(view.access_rules() or (), key=lambda part: part.managed_by)
-    found = {quota.entity: quota for part in parts for quota in part.quotas}
-    return list(found.values())
+    quotas_by_entity = {}
+    # The source whose name sorts last wins.
+    for part in sorted(view.access_rules() or (), key=lambda part: part.managed_by):
+        for quota in part.quotas:
+            quotas_by_entity[quota.entity] = quota
+    return list(quotas_by_entity.values())
 
 
 def _quota_source(obj: object) -> object:
     """Return the part of an object that defines quotas, or None."""
     if isinstance(obj, AccessRules):
         return obj.quotas or None
-    return obj.tenants or None if isinstance(obj, ClusterState) else None
+    if isinstance(obj, ClusterState):
+        return obj.tenants or None
+    return None
 
 
 def _tenant_quota(tenant: Tenant) -> Quota:
@@ -61,11 +66,21 @@ def _tenant_quota(tenant: Tenant) -> Quota:
     return Quota.from_object({**rates, "user": f"tenant:{tenant.namespace}"})
 
 
-def _both(own: Meter | MeterPair | None, shared: Meter | None) -> Meter | MeterPair | None:
-    return MeterPair(own, shared) if isinstance(own, Meter) and shared is not None else own or shared
+def _combine_meters(own: Meter | MeterPair | None, shared: Meter | None) -> Meter | MeterPair | None:
+    """Return a meter that enforces both a user's own quota and its tenant's. Either may be absent."""
+    if own is None:
+        return shared
+    if isinstance(own, Meter) and shared is not None:
+        return MeterPair(own, shared)
+    return own
 
 
-class _Metered:
+def _user_name(principal: str) -> str:
+    """Return a principal without its type, such as `alice` for `User:alice`."""
+    return principal.partition(":")[2]
+
+
+class _ConnectionMeters:
     """The meters of one connection. Valid until the quotas, the principal or the client id change."""
 
     __slots__ = (
@@ -84,7 +99,7 @@ class _Metered:
         self.generation = generation
         self.principal = connection.principal
         self.client_id = connection.client_id
-        user, *aliases = (name.partition(":")[2] for name in spellings(connection.principal))
+        user, *aliases = (_user_name(spelling) for spelling in spellings(connection.principal))
         client_id = connection.client_id or ""
         if connection.listener.internal:
             registry = _NO_QUOTAS
@@ -93,13 +108,15 @@ class _Metered:
         self.request = registry.meter(Limit.REQUEST, user, client_id, aliases)
         self.mutation = registry.bucket(user, client_id, aliases)
         self.pause_s = 0.0
+        """The delay that `record_mutation` has computed, and that `apply_mutation_throttle` has yet to apply."""
         self.checked_limits: set[Limit] = set()
+        """The limits for which `holds` has seen the connection's first request."""
 
     def share(self, registry: QuotaRegistry, tenant: Tenant) -> None:
         """Add the meters that the connection shares with the other users of its tenant."""
         name = _tenant_quota(tenant).entity.user or ""
-        self.produce = _both(self.produce, registry.meter(Limit.PRODUCE, name, ""))
-        self.fetch = _both(self.fetch, registry.meter(Limit.FETCH, name, ""))
+        self.produce = _combine_meters(self.produce, registry.meter(Limit.PRODUCE, name, ""))
+        self.fetch = _combine_meters(self.fetch, registry.meter(Limit.FETCH, name, ""))
 
 
 _NO_QUOTAS = QuotaRegistry()
@@ -114,6 +131,7 @@ class ClientQuotas:
         self._registry = QuotaRegistry()
         self._tenant_registry = QuotaRegistry()
         self._tenants: Tenants = {}
+        # A token that each reload replaces, which invalidates the meters that connections have cached.
         # None until first use, because the view has not loaded the broker's saved state yet.
         self._generation: object | None = None
         self.on_produce = self.on_fetch = self.on_request = True
@@ -127,35 +145,37 @@ class ClientQuotas:
             self._reload()
 
     def _reload(self) -> None:
-        registry, shared = self._registry, self._tenant_registry
+        registry, tenant_registry = self._registry, self._tenant_registry
         self._tenants = recorded_tenants(self._view.state)
         registry.replace(quotas_in(self._view))
-        shared.replace(map(_tenant_quota, self._tenants.values()))
+        tenant_registry.replace(map(_tenant_quota, self._tenants.values()))
         self._generation = object()
-        self.on_produce = bool(registry.limits(Limit.PRODUCE) or shared.limits(Limit.PRODUCE))
-        self.on_fetch = bool(registry.limits(Limit.FETCH) or shared.limits(Limit.FETCH))
+        self.on_produce = bool(registry.limits(Limit.PRODUCE) or tenant_registry.limits(Limit.PRODUCE))
+        self.on_fetch = bool(registry.limits(Limit.FETCH) or tenant_registry.limits(Limit.FETCH))
         self.on_request = bool(registry.limits(Limit.REQUEST))
         for limit, entity in [*self.delays]:
-            if entity not in registry.limits(limit) and entity not in shared.limits(limit):
+            if entity not in registry.limits(limit) and entity not in tenant_registry.limits(limit):
                 del self.delays[limit, entity]
 
-    def _metered(self, connection: Connection) -> _Metered:
+    def _meters_of(self, connection: Connection) -> _ConnectionMeters:
+        """Return the meters that a connection has cached, and rebuild them first if they are outdated."""
         if self._generation is None:
             self._reload()
-        metered: _Metered | None = connection.quotas
+        meters: _ConnectionMeters | None = connection.quotas
         if (
-            metered is None
-            or metered.generation is not self._generation
-            or metered.principal is not connection.principal
-            or metered.client_id is not connection.client_id
+            meters is None
+            or meters.generation is not self._generation
+            or meters.principal is not connection.principal
+            or meters.client_id is not connection.client_id
         ):
-            metered = connection.quotas = _Metered(self._registry, self._generation, connection)
-            tenant = tenant_of_user(self._tenants, connection.principal.partition(":")[2])
+            meters = connection.quotas = _ConnectionMeters(self._registry, self._generation, connection)
+            tenant = tenant_of_user(self._tenants, _user_name(connection.principal))
             if tenant is not None and not connection.listener.internal:
-                metered.share(self._tenant_registry, tenant)
-        return metered
+                meters.share(self._tenant_registry, tenant)
+        return meters
 
-    def _delay_s(self, limit: Limit, meter: Meter | MeterPair | None, amount: float) -> float:
+    def _charge(self, limit: Limit, meter: Meter | MeterPair | None, amount: float) -> float:
+        """Charge `amount` to a meter, and return the resulting throttle time in seconds."""
         if meter is None:
             return 0.0
         delay_s = meter.use(amount, self._now())
@@ -165,29 +185,34 @@ class ClientQuotas:
 
     def record_produce(self, connection: Connection, byte_count: int) -> float:
         """Record the bytes of produce requests, and return the connection's throttle time in seconds."""
-        return self._delay_s(Limit.PRODUCE, self._metered(connection).produce, byte_count)
+        return self._charge(Limit.PRODUCE, self._meters_of(connection).produce, byte_count)
 
     def holds(self, connection: Connection, limit: Limit) -> bool:
-        """Return whether a connection's first request under `limit` must wait for a pause that another connection began.
+        """Hold a connection's first request under `limit` if another connection has exhausted the quota that they share.
 
-        If so, the caller returns `HOLD`, and the connection resumes when the pause ends.
+        Return whether the request is held. If so, the caller returns `HOLD`, and the connection resumes when the pause
+        ends. Later calls for the same connection and limit return False.
         """
-        metered = self._metered(connection)
-        if limit in metered.checked_limits:
+        meters = self._meters_of(connection)
+        if limit in meters.checked_limits:
             return False
-        metered.checked_limits.add(limit)
-        shared = {Limit.PRODUCE: metered.produce, Limit.REQUEST: metered.request}.get(limit, metered.mutation)
-        if shared is None or (delay_s := shared.paused_until - self._now()) <= 0:
+        meters.checked_limits.add(limit)
+        meters_by_limit = {Limit.PRODUCE: meters.produce, Limit.REQUEST: meters.request}
+        meter = meters_by_limit.get(limit, meters.mutation)
+        if meter is None:
+            return False
+        delay_s = meter.paused_until - self._now()
+        if delay_s <= 0:
             return False
         if limit is Limit.REQUEST:
             delay_s = min(delay_s, _MAX_REQUEST_PAUSE_S)
-        self.delays[limit, shared.entity] += 1
+        self.delays[limit, meter.entity] += 1
         asyncio.get_running_loop().call_later(delay_s, connection.resume)
         return True
 
     def admit_fetch(self, connection: Connection, byte_count: int) -> tuple[bool, int]:
         """Return whether a consumer may get these bytes, and the milliseconds for which its connection is now muted."""
-        meter = self._metered(connection).fetch
+        meter = self._meters_of(connection).fetch
         if meter is None or not byte_count:
             return True, 0
         admitted, delay_s = meter.admit(byte_count, self._now())
@@ -198,12 +223,16 @@ class ClientQuotas:
 
     def cap_fetch_bytes(self, connection: Connection, wanted: int) -> int:
         """Return `wanted`, capped as in Kafka at the bytes that the consumer's quota allows in one full window."""
-        meter = self._metered(connection).fetch
-        return wanted if meter is None else min(wanted, max(int(meter.limit * WHOLE_SECONDS), 1))
+        meter = self._meters_of(connection).fetch
+        if meter is None:
+            return wanted
+        window_bytes = max(int(meter.limit * WHOLE_SECONDS), 1)
+        return min(wanted, window_bytes)
 
     def record_request_time(self, connection: Connection, seconds: float) -> None:
         """Record request handling time, and throttle the connection for at most one second, as Kafka does."""
-        delay_s = self._delay_s(Limit.REQUEST, self._metered(connection).request, 100 * seconds)
+        amount = 100 * seconds  # the quota is a percentage of one second per second
+        delay_s = self._charge(Limit.REQUEST, self._meters_of(connection).request, amount)
         if delay_s:
             connection.throttle(min(delay_s, _MAX_REQUEST_PAUSE_S))
 
@@ -213,14 +242,14 @@ class ClientQuotas:
         If `strict` is set, the client supports THROTTLING_QUOTA_EXCEEDED, which is raised as KafkaError while the quota is
         exhausted. Other clients are only throttled.
         """
-        metered = self._metered(connection)
-        bucket = metered.mutation
+        meters = self._meters_of(connection)
+        bucket = meters.mutation
         if bucket is None:
             return
         delay_s = bucket.take(partitions, self._now(), strict=strict)
         if delay_s:
             self.delays[Limit.MUTATION, bucket.entity] += 1
-            metered.pause_s = max(metered.pause_s, delay_s)
+            meters.pause_s = max(meters.pause_s, delay_s)
             if strict:
                 raise KafkaError(
                     ErrorCode.THROTTLING_QUOTA_EXCEEDED,
@@ -229,8 +258,8 @@ class ClientQuotas:
 
     def apply_mutation_throttle(self, connection: Connection) -> timedelta:
         """Throttle the connection for the time that `record_mutation` computed, and return that time."""
-        metered = self._metered(connection)
-        pause_s, metered.pause_s = metered.pause_s, 0.0
+        meters = self._meters_of(connection)
+        pause_s, meters.pause_s = meters.pause_s, 0.0
         if pause_s:
             connection.throttle(pause_s)
         return timedelta(milliseconds=ceil(1000 * pause_s))

@@ -1,7 +1,8 @@
 """The interfaces between handlers and the rest of the broker.
 
-Handlers of cold APIs use only these protocols and never touch sockets, files or the replica manager, so tests can
-substitute fakes. Everything runs on the event loop's thread.
+A handler of a cold API (`api.served_apis`) receives a `Request` and a `BrokerApi`. It uses only the protocols in this
+module, and never touches sockets, files or the replica manager, so tests can substitute fakes. Everything runs on the event
+loop's thread.
 """
 
 from __future__ import annotations
@@ -248,7 +249,10 @@ class PartitionHandle(Protocol):
         ...
 
     async def count_jump(self, skip_start: int, max_batches: int) -> tuple[int, int]:
-        """Return the number of records in the jump after a skip, and the jump's end, or (-1, -1)."""
+        """Return how many records a consumer jumped over after the skip at `skip_start`, and the offset where it resumed.
+
+        Both values are -1 if there was no jump. See `replica.skips`.
+        """
         ...
 
     def epoch_end_offset(self, epoch: int) -> tuple[int, int]:
@@ -437,7 +441,10 @@ class BrokerApi(Protocol):
         ...
 
     async def copy_size(self, topic_id: bytes, index: int) -> tuple[int, int]:
-        """Return the bytes that a new replica of a led partition copies, and its first offset. Raises KafkaError."""
+        """Return how many bytes a new replica would copy, and the offset at which it would start.
+
+        This broker must lead the partition. Raises KafkaError.
+        """
         ...
 
     async def describe_log_dirs(self) -> Sequence[LogDir]:

@@ -37,10 +37,11 @@ async def consumer_group_counts(broker: BrokerApi, names: Collection[str]) -> di
         counts = by_group[name] = {LOST_KEY: lost}
         if report.skipped is not None:
             skipped = report.skipped.get(name, {})
+            # If the lost records of a partition are unknown, its skipped records are reported as unknown too.
             unknown = {partition: None for partition, count in lost.items() if count is None}
-            counts[SKIPPED_KEY] = {partition: part.records for partition, part in skipped.items()} | unknown
-            counts[SKIPPED_START_KEY] = {partition: part.start for partition, part in skipped.items()}
-            counts[SKIPPED_END_KEY] = {partition: part.end for partition, part in skipped.items()}
+            counts[SKIPPED_KEY] = {partition: skip.records for partition, skip in skipped.items()} | unknown
+            counts[SKIPPED_START_KEY] = {partition: skip.start for partition, skip in skipped.items()}
+            counts[SKIPPED_END_KEY] = {partition: skip.end for partition, skip in skipped.items()}
     return by_group
 
 
@@ -55,9 +56,9 @@ def share_group_counts(broker: BrokerApi, names: Collection[str]) -> dict[str, G
         if failures is not None:
             failed = failures.get(name, {}).items()
             counts[SHARE_DROPPED_KEY] = {
-                partition: part.dropped for partition, part in failed if part.dropped
+                partition: records.dropped for partition, records in failed if records.dropped
             }
             counts[SHARE_DEAD_LETTERS_KEY] = {
-                partition: part.dead_letters for partition, part in failed if part.dead_letters
+                partition: records.dead_letters for partition, records in failed if records.dead_letters
             }
     return by_group

@@ -1,8 +1,12 @@
-"""Builds the responses of ConsumerGroupDescribe and ShareGroupDescribe, in slices because groups can be large."""
+"""Builds the responses of ConsumerGroupDescribe and ShareGroupDescribe.
+
+A group can have thousands of members, and encoding them all at once would block the event loop. A group's row is therefore
+built by a generator, which estimates the time that it has used and yields for a pause after each slice of work.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Generator
+from collections.abc import Awaitable, Callable, Generator, Iterator
 
 from strandline_broker.api.answer_rows import encode_limited_rows
 from strandline_broker.api.authorization import DESCRIBE_GROUP, DESCRIBE_TOPIC, NOT_REQUESTED
@@ -43,22 +47,29 @@ def _describe(
         if not group_id:
             raise KafkaError(ErrorCode.INVALID_GROUP_ID)
         group = look_up(group_id)
-        members, work = [], 0
-        authorized: set[str] = set()
+        members, work_us = [], 0
+        authorized_topics: set[str] = set()
         for member in group["members"]:
-            if work >= _SLICE_WORK:
-                work = 0
+            if work_us >= _SLICE_WORK:
+                work_us = 0
                 yield
-            assignments = filter(None, (member["assignment"], member.get("target_assignment")))
-            for topic in (topic for assignment in assignments for topic in assignment["topic_partitions"]):
-                if topic["topic_name"] not in authorized:
+            for topic in _assigned_topics(member):
+                if topic["topic_name"] not in authorized_topics:
                     access.check(connection, DESCRIBE_TOPIC, topic["topic_name"])
-                    authorized.add(topic["topic_name"])
-                work += _TOPIC_WORK + len(topic["partitions"]) // 8
+                    authorized_topics.add(topic["topic_name"])
+                work_us += _TOPIC_WORK + len(topic["partitions"]) // 8
             members.append(encode_row(request.api_key, request.version, "groups.members", member))
-            work += _MEMBER_WORK + len(member["subscribed_topic_names"]) // 4
+            work_us += _MEMBER_WORK + len(member["subscribed_topic_names"]) // 4
     except KafkaError as error:
         return consumer_describe_error(group_id, error)
-    wanted = request.body.include_authorized_operations
-    allowed = access.operations(connection, ResourceType.GROUP, group_id) if wanted else NOT_REQUESTED
+    allowed: int = NOT_REQUESTED
+    if request.body.include_authorized_operations:
+        allowed = access.operations(connection, ResourceType.GROUP, group_id)
     return {**group, "members": members, "authorized_operations": allowed}
+
+
+def _assigned_topics(member: Body) -> Iterator[Body]:
+    """Yield the topics of a member's current assignment, and then those of its target assignment, if it has one."""
+    for assignment in (member["assignment"], member.get("target_assignment")):
+        if assignment:
+            yield from assignment["topic_partitions"]

@@ -38,7 +38,7 @@ Body = Mapping[str, Any]
 
 
 class PendingGroupRequest(Pending):
-    """Implements `machine.Ticket` for one request."""
+    """A request that waits for the coordinator. Implements `machine.Ticket`, through which the coordinator responds."""
 
     __slots__ = ("_error_response", "_finish", "_request")
 
@@ -61,9 +61,9 @@ class PendingGroupRequest(Pending):
             return
         self._forget()
         try:
-            complete = body if finish is None else finish(body)
-            request.end(complete)
-            response = request.encode_response(complete)
+            final_body = body if finish is None else finish(body)
+            request.end(final_body)
+            response = request.encode_response(final_body)
         except Exception:
             # Close only this connection, so that its client retries and the coordinator can serve the others.
             logger.exception("%s v%d: cannot encode the response", request.api_key.name, request.version)
@@ -91,25 +91,18 @@ class PendingGroupRequest(Pending):
 class SharedTicket:
     """The ticket for one part of a response. The response is sent when its last part arrives."""
 
-    __slots__ = ("_collector", "_error_response", "_index", "_parts")
+    __slots__ = ("_collector", "_error_response", "_index")
 
     def __init__(
-        self,
-        collector: ResponseCollector,
-        index: int,
-        parts: list[Body | None],
-        error_response: Callable[[ErrorCode], Body],
+        self, collector: ResponseCollector, index: int, error_response: Callable[[ErrorCode], Body]
     ) -> None:
         self._collector = collector
         self._index = index
-        self._parts = parts
         self._error_response = error_response
 
     def respond(self, body: Body) -> None:
         """Record this part of the response. Later calls are ignored."""
-        if self._parts[self._index] is None:
-            self._parts[self._index] = body
-            self._collector.count_part()
+        self._collector.add_part(self._index, body)
 
     def reject(self, code: ErrorCode) -> None:
         """Record the error `code` as this part of the response. Later calls are ignored."""
@@ -134,10 +127,13 @@ class ResponseCollector:
 
     def ticket(self, index: int, error_response: Callable[[ErrorCode], Body]) -> SharedTicket:
         """Return the ticket for the part at `index`."""
-        return SharedTicket(self, index, self._parts, error_response)
+        return SharedTicket(self, index, error_response)
 
-    def count_part(self) -> None:
-        """Count a completed part, and send the response after the last one. Called by `SharedTicket`."""
+    def add_part(self, index: int, body: Body) -> None:
+        """Record a part unless it has arrived before, and send the response after the last one."""
+        if self._parts[index] is not None:
+            return
+        self._parts[index] = body
         self._missing -= 1
         if not self._missing:
             self._ticket.respond(self._assemble([part for part in self._parts if part is not None]))
@@ -148,7 +144,9 @@ def check_consumer_protocol(broker: BrokerApi, group_id: str) -> None:
 
     If an older broker joins the cluster, existing consumer groups keep working for as long as their coordinator stays.
     """
-    if not group_version(broker.view) and not broker.groups.shard(group_id).is_consumer_group(group_id):
+    if group_version(broker.view):
+        return
+    if not broker.groups.shard(group_id).is_consumer_group(group_id):
         raise KafkaError(
             ErrorCode.UNSUPPORTED_VERSION,
             "The consumer group protocol needs group.version 1. Finish the upgrade of all brokers, or set "
@@ -183,12 +181,13 @@ def share_offsets_error(code: ErrorCode, message: str = "") -> Body:
 
 def name_of(view: ClusterCache, topic: Any) -> str | None:
     """Return the name of a topic that a request gives by name or id, or None if the id is unknown."""
-    topic_id = getattr(topic, "topic_id", None)
     if not hasattr(topic, "topic_id"):
         name: str = topic.name
         return name
-    found = view.topic_by_id(topic_id) if topic_id is not None else None
-    return found.topic_name if found is not None else None
+    if topic.topic_id is None:
+        return None
+    served = view.topic_by_id(topic.topic_id)
+    return served.topic_name if served is not None else None
 
 
 def id_of(topic: Any) -> UUID:
@@ -198,21 +197,25 @@ def id_of(topic: Any) -> UUID:
 
 def has_partition(view: ClusterCache, topic: str, index: int) -> bool:
     """Return whether the partition exists and is visible to clients."""
-    found = view.topic_by_name(topic)
-    return found is not None and found.partition(index) is not None
+    served = view.topic_by_name(topic)
+    return served is not None and served.partition(index) is not None
 
 
 def commit_denial(broker: BrokerApi, request: Request, topic: str) -> KafkaError | None:
     """Return the error if the client may not commit the offsets of the request's group in a topic.
 
-    The offsets of a copier's groups can promote a mirrored topic, so they need the permission that a promotion needs.
+    A commit normally needs Read on the topic. The copier of a mirror has groups whose offsets can promote a mirrored topic.
+    A commit to those groups also needs AlterConfigs, as a promotion does.
     """
     denial = broker.access.denial(request.connection, READ_TOPIC, topic)
-    if denial is None and request.body.group_id in (PROMOTIONS_GROUP, checkpoint_group(topic)):
-        found = broker.view.topic_by_name(topic)
-        if found is not None and found.config.get(MIRROR_SOURCE):
-            return broker.access.denial(request.connection, ALTER_TOPIC_CONFIGS, topic)
-    return denial
+    if denial is not None:
+        return denial
+    if request.body.group_id not in (PROMOTIONS_GROUP, checkpoint_group(topic)):
+        return None
+    served = broker.view.topic_by_name(topic)
+    if served is None or not served.config.get(MIRROR_SOURCE):
+        return None
+    return broker.access.denial(request.connection, ALTER_TOPIC_CONFIGS, topic)
 
 
 def rejected_topic(topic: Any, name: str, rows: Iterable[Row]) -> Row:

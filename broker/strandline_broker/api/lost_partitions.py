@@ -23,6 +23,7 @@ def omitted_partitions(view: ClusterView, topic: TopicView) -> range:
     """Return the partitions that a topic's view lacks: those of its first lost slice and of all later slices."""
     end = topic.partition_count
     slice_index = len(topic.slices)
+    # Only a full slice can have a successor.
     while end == slice_index * SLICE_SIZE:
         end += _slice_length(view, partition_set_name(topic.topic_name, topic.topic_id, slice_index))
         slice_index += 1
@@ -35,4 +36,6 @@ def _slice_length(view: ClusterView, name: str) -> int:
     if isinstance(stored, PartitionSet):
         return len(stored.partitions)
     lost = view.provenance.lost_slice(name)
-    return len(orjson.loads(lost)["spec"]["partitions"]) if lost is not None else 0
+    if lost is None:
+        return 0
+    return len(orjson.loads(lost)["spec"]["partitions"])

@@ -53,6 +53,7 @@ _ANONYMOUS = "User:ANONYMOUS"
 _DRAIN_TIMEOUT_S = 5.0
 
 _Encode = Callable[[TokenResult], bytes | None]
+"""Encodes the response to a token, or returns None if the client gets no response."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -104,6 +105,18 @@ class SaslAuthenticator:
         if OAUTHBEARER in mechanisms:
             connection.http = partial(self._handle_http, connection)
 
+    def count_check(self, address: str) -> None:
+        """Count a key derivation that is about to be queued for a client address."""
+        self.checks += 1
+        self.checks_from[address] += 1
+
+    def release_check(self, address: str) -> None:
+        """Stop counting a key derivation that has finished or was cancelled."""
+        self.checks -= 1
+        self.checks_from[address] -= 1
+        if not self.checks_from[address]:
+            del self.checks_from[address]
+
     def _handle_http(self, connection: Connection, request: bytes) -> bytes | None:
         from strandline_broker.security.oauth import handle_token_request
 
@@ -115,13 +128,13 @@ class SaslGate:
     """The authentication of one connection."""
 
     __slots__ = (
+        "_api_versions_left",
         "_authenticator",
         "_check",
         "_connection",
         "_max_frame_bytes",
         "_session",
         "_timer",
-        "_versions_left",
     )
 
     def __init__(
@@ -131,7 +144,10 @@ class SaslGate:
         self._authenticator = authenticator
         self._connection = connection
         self._check: asyncio.Future[Success | Failure] | None = None
-        self._versions_left = 2
+        """The key derivation that is queued or running."""
+        self._api_versions_left = 2
+        """How many more ApiVersions requests the connection may send before it authenticates."""
+        # The listener's normal limit, which applies again after authentication.
         self._max_frame_bytes = connection.max_frame_bytes
         connection.require_authentication()
         connection.max_frame_bytes = min(connection.max_frame_bytes, settings.max_receive_bytes)
@@ -147,17 +163,24 @@ class SaslGate:
             settings.max_reauth_ms,
         )
         self._timer = authenticator.loop.call_later(settings.timeout_ms / 1000, self._on_timeout)
+        """The authentication timeout or, after a failure, the delay of the response."""
 
     # --- called by api.dispatch --------------------------------------------------------------------------------------
 
     def intercepts(self, frame: memoryview) -> bool:
-        """Return whether a frame must go to `handle_intercepted` instead of a handler."""
+        """Return whether a frame must go to `handle_intercepted` instead of a handler.
+
+        Call this once per frame, because it also counts the ApiVersions requests before authentication.
+        """
         state = self._session.state
         if state is SessionState.AUTHENTICATED:
+            # An expired session may only start a re-authentication.
             return self._session.expired(self._now()) and _api_key(frame) != _HANDSHAKE
-        if state is SessionState.NEW and _api_key(frame) == _API_VERSIONS and self._versions_left:
-            is_supported = int.from_bytes(frame[2:4], signed=True) <= _MAX_API_VERSIONS_VERSION
-            self._versions_left = 0 if is_supported else self._versions_left - 1
+        if state is SessionState.NEW and _api_key(frame) == _API_VERSIONS and self._api_versions_left:
+            if _api_version(frame) <= _MAX_API_VERSIONS_VERSION:
+                self._api_versions_left = 0
+            else:
+                self._api_versions_left -= 1  # the client may retry with a supported version
             return False
         return state is SessionState.RAW_TOKENS or _api_key(frame) not in _SASL_API_KEYS
 
@@ -170,7 +193,7 @@ class SaslGate:
             self._connection.close(text, CloseReason.SESSION_EXPIRED)
             return None
         if session.state is SessionState.RAW_TOKENS:
-            return self._token(bytes(frame), _encode_raw)
+            return self._handle_token(bytes(frame), _encode_raw)
         pending = Pending(mute=True)
         if _api_key(frame) == _API_VERSIONS:
             text = "a second API_VERSIONS request before authentication"
@@ -210,14 +233,14 @@ class SaslGate:
                 result.session_lifetime_ms,
             )
 
-        return self._token(token, encode)
+        return self._handle_token(token, encode)
 
     # --- token exchange ----------------------------------------------------------------------------------------------
 
     def _now(self) -> float:
         return self._authenticator.clock.monotonic()
 
-    def _token(self, token: bytes, encode: _Encode) -> Response | Pending | None:
+    def _handle_token(self, token: bytes, encode: _Encode) -> Response | Pending | None:
         result = self._session.token(token, now=self._now())
         if isinstance(result, Check):
             return self._start_check(result, encode)
@@ -228,31 +251,31 @@ class SaslGate:
         return pending
 
     def _start_check(self, check: Check, encode: _Encode) -> Pending | None:
+        """Verify a password in a thread, or close the connection if the queue is full."""
         authenticator = self._authenticator
         address = self._connection.peer[0]
-        limit, from_address = authenticator.settings.max_waiting_checks, authenticator.checks_from[address]
+        limit = authenticator.settings.max_waiting_checks
+        from_address = authenticator.checks_from[address]
         if authenticator.checks >= limit or from_address >= limit // 2:
             text = f"{authenticator.checks} authentications are already queued, {from_address} of them from this address"
             self._connection.close(text, CloseReason.LOGIN_LIMIT)
             return None
         pending = Pending(mute=True)
-        authenticator.checks += 1
-        authenticator.checks_from[address] += 1
+        authenticator.count_check(address)
 
-        def checked(future: asyncio.Future[Success | Failure]) -> None:
-            authenticator.checks -= 1
-            authenticator.checks_from[address] -= 1
-            if not authenticator.checks_from[address]:
-                del authenticator.checks_from[address]
+        def on_done(future: asyncio.Future[Success | Failure]) -> None:
+            authenticator.release_check(address)
             self._check = None
             if not future.cancelled():
-                self._checked(future, pending, encode)
+                self._finish_check(future, pending, encode)
 
         self._check = authenticator.loop.run_in_executor(authenticator.executor, check.run)
-        self._check.add_done_callback(checked)
+        self._check.add_done_callback(on_done)
         return pending
 
-    def _checked(self, future: asyncio.Future[Success | Failure], pending: Pending, encode: _Encode) -> None:
+    def _finish_check(
+        self, future: asyncio.Future[Success | Failure], pending: Pending, encode: _Encode
+    ) -> None:
         error = future.exception()
         if error is not None:
             logger.error("cannot verify a password", exc_info=error)
@@ -289,13 +312,13 @@ class SaslGate:
         # Record the failure now, because the client may disconnect during the delay.
         operation = "SASL" if self._session.name is None else "SASL reauthentication"
         self._connection.record_failed_authentication(operation, reason, self._session.rejected_name)
-        # The reason may quote the client, but the session accepts only the listener's own mechanisms.
+        # `reason` may quote the client, so the mechanism is noted instead. It is always one that the listener offers.
         detail = self._session.mechanism
         if kind is CloseReason.AUTHENTICATION_FAILED and not detail:
             detail = "no enabled mechanism was requested"
         self._connection.note_failure(kind, detail)
 
-        def end() -> None:
+        def respond_and_close() -> None:
             pending.complete(response)
             if response is None:
                 self._connection.close(reason, kind)
@@ -304,7 +327,7 @@ class SaslGate:
 
         self._timer.cancel()
         delay_s = self._authenticator.settings.failure_delay_ms / 1000
-        self._timer = self._authenticator.loop.call_later(delay_s, end)
+        self._timer = self._authenticator.loop.call_later(delay_s, respond_and_close)
 
     def _on_timeout(self) -> None:
         text = f"not authenticated after {self._authenticator.settings.timeout_ms} ms"
@@ -320,6 +343,10 @@ def _encode_raw(result: TokenResult) -> bytes | None:
 
 def _api_key(frame: memoryview) -> int:
     return int.from_bytes(frame[:2], signed=True)
+
+
+def _api_version(frame: memoryview) -> int:
+    return int.from_bytes(frame[2:4], signed=True)
 
 
 def _name_of(api_key: int) -> str:

@@ -33,11 +33,9 @@ async def retry_while_concurrent(verify: Callable[[], Awaitable[Codes]]) -> Code
 
 def partition_named(request: Request, topic: str, index: int) -> TxnPartition:
     """Return the partition that a request names. Only brokers may include a topic id, which reaches hidden partitions."""
-    return (
-        TxnPartition.parse(topic, index)
-        if request.connection.listener.internal
-        else TxnPartition(topic, index)
-    )
+    if request.connection.listener.internal:
+        return TxnPartition.parse(topic, index)
+    return TxnPartition(topic, index)
 
 
 def error_for_version(code: ErrorCode, version: int, first_with_fenced: int) -> ErrorCode:
