@@ -25,6 +25,10 @@ the response omits them. Clients and sessions rotate their partitions, so each p
 
 With isolation level 1 (read committed), a client receives and waits for records below the last stable offset only. The
 response lists the aborted transactions that overlap the records, and the client filters them out.
+
+A *target* is one requested partition with its fetch offset, and a *row* is that partition's entry in the response.
+`FetchHandler.handle` and `_read` run for every fetch and every target, so they inline the common case instead of calling
+helpers, and a row is a plain tuple.
 """
 
 from __future__ import annotations
@@ -69,7 +73,8 @@ if TYPE_CHECKING:
     from strandline_cluster.view import ClusterView
 
 _NO_ERRORS: Mapping[TopicKey, KafkaError] = {}
-_ROW_START = 4
+# Positions in a `Row`: the log start offset, and the records.
+_ROW_LOG_START = 4
 _ROW_RECORDS = 7
 _FIRST_WITH_RACK = 11
 _MAX_DISK_WAIT_S = float(OVERDUE_TICKS)
@@ -82,7 +87,9 @@ class _ColdScan:
 
     def __init__(self, *, may_wait: bool = True) -> None:
         self.may_wait = may_wait
+        """False once the fetch has waited for the disk until its deadline."""
         self.count = 0
+        """The number of partitions whose records were not in the page cache."""
         self.awaited: Load | None = None
         """The load of the response's first records. Once it is set, the pass only starts loads and takes no records."""
 
@@ -128,8 +135,11 @@ class FetchOperation(Pending):
         self.targets = targets
         self.watch = watch
         self.reads = reads
+        """The unfinished reads from the bucket that the fetch waits for."""
         self.available = available
+        """The bytes of records that the fetch could return now. They are compared with its `min_bytes`."""
         self.is_ready = False
+        """Whether the response is scheduled."""
         self.load: Load | None = None
         """The last load from the disk that the fetch has waited for."""
         self.needs_full_scan = True
@@ -206,11 +216,11 @@ class FetchHandler:
             return encode_fetch_response(version, header.correlation_id, int(denial.code), 0, [])
         if request.session_epoch <= 0 and self._hold_if_early(connection, header, request):
             return HOLD
-        if (
-            self._quotas.on_fetch
-            and (max_bytes := self._quotas.cap_fetch_bytes(connection, request.max_bytes)) < request.max_bytes
-        ):
-            request.max_bytes, request.min_bytes = max_bytes, min(request.min_bytes, max_bytes)
+        if self._quotas.on_fetch:
+            max_bytes = self._quotas.cap_fetch_bytes(connection, request.max_bytes)
+            if max_bytes < request.max_bytes:
+                request.max_bytes = max_bytes
+                request.min_bytes = min(request.min_bytes, max_bytes)
         now = self._clock.monotonic()
         try:
             session, targets = self._sessions.open(request, version, now, connection.principal)
@@ -218,19 +228,22 @@ class FetchHandler:
             return encode_fetch_response(version, header.correlation_id, int(error.code), 0, [])
         if self._resets.awaited:
             self._resets.note_fetch(connection, request, now)
-        watch, due = None, targets
+        # A full fetch scans all its targets. An incremental fetch, whose session epoch is positive, scans fewer.
+        watch, targets_to_scan = None, targets
         if session is not None and request.session_epoch > 0:
             watch = session.watch
             if watch is None:
                 watch = session.watch = FetchWatch(request.isolation_level)
-            due = watch.targets_to_scan(request, session.targets, now)
+            targets_to_scan = watch.targets_to_scan(request, session.targets, now)
         reads: list[RemoteRead] = []
         self._cold = None
-        topics, byte_count, must_respond = self._read(connection, request, session, due, version, reads)
+        topics, byte_count, must_respond = self._read(
+            connection, request, session, targets_to_scan, version, reads
+        )
         load = self._cold.awaited if self._cold is not None else None
         if load is None and (
             byte_count >= request.min_bytes
-            or self._cold is not None
+            or self._cold is not None  # more records exist, and the next fetch can wait for the disk
             or must_respond
             or request.max_wait_ms <= 0
             or not targets
@@ -249,7 +262,9 @@ class FetchHandler:
         operation = FetchOperation(
             self, connection, header, request, session, targets, watch, reads, byte_count
         )
-        return self._park(operation) if load is None else self._park_for_disk(operation, load)
+        if load is not None:
+            return self._park_for_disk(operation, load)
+        return self._park(operation)
 
     def _metered(
         self,
@@ -267,6 +282,7 @@ class FetchHandler:
         """
         admitted, throttle_ms = self._quotas.admit_fetch(connection, byte_count)
         if not admitted:
+            # `_read` has counted these records as sent.
             for key, rows in topics.items():
                 for row in rows:
                     partition = self._replicas.find(key, cast("int", row[0]))
@@ -299,6 +315,7 @@ class FetchHandler:
     # -- parking -------------------------------------------------------------------------------------------------------
 
     def _park(self, operation: FetchOperation) -> Pending:
+        """Park a fetch until enough records arrive, a read from the bucket ends, or its `max_wait_ms` has passed."""
         connection, watch = operation.connection, operation.watch
         for read in operation.reads:
             read.waiters[operation] = None
@@ -329,8 +346,12 @@ class FetchHandler:
     def _expire(self, connection: Connection) -> None:
         """Complete the parked fetch, if there is one. A response leaves its deadline for the next fetch to replace."""
         operation = self._parked.get(connection)
-        if operation is not None:
-            self._respond(operation, None if operation.load is None else _ColdScan(may_wait=False))
+        if operation is None:
+            return
+        if operation.load is None:
+            self._respond(operation)
+        else:
+            self._respond(operation, _ColdScan(may_wait=False))
 
     def ready(self, operation: FetchOperation) -> None:
         """Schedule the response for the next loop iteration, when the whole produce burst has been written."""
@@ -344,20 +365,23 @@ class FetchHandler:
             self._respond(operation)
 
     def _respond(self, operation: FetchOperation, cold: _ColdScan | None = None) -> None:
+        """Read the partitions of a parked fetch again and respond, or park it again if it must wait for the disk."""
         connection, request, session = operation.connection, operation.request, operation.session
         if self._parked.get(connection) is not operation:
-            return
+            return  # the response was sent already, or the connection has closed
         if operation.load is None:  # the latency metric includes the wait for the disk
             operation.since = self._loop.time()
         watch = operation.watch
         if operation.needs_full_scan:
-            due = watch.begin_full_scan(operation.targets, self._clock.monotonic())
+            targets_to_scan = watch.begin_full_scan(operation.targets, self._clock.monotonic())
         else:
-            due = [*watch.changed]
+            targets_to_scan = [*watch.changed]
         self._unpark(operation)
         version, correlation_id = operation.version, operation.correlation_id
         self._cold = cold
-        topics, byte_count, _ = self._read(connection, request, session, due, version, [], final=True)
+        topics, byte_count, _ = self._read(
+            connection, request, session, targets_to_scan, version, [], final=True
+        )
         if self._cold is not None and self._cold.awaited is not None:
             self._park_for_disk(operation, self._cold.awaited)
             return
@@ -372,6 +396,7 @@ class FetchHandler:
         operation.complete_now(response)
 
     def _unpark(self, operation: FetchOperation, *, lost: bool = False) -> None:
+        """Remove a fetch from everything that could wake it. `lost` means that its connection has closed."""
         del self._parked[operation.connection]
         if operation.load is not None:
             operation.load.waiters.pop(operation, None)
@@ -451,13 +476,18 @@ class FetchHandler:
         An error, a redirect or a diverging epoch requires an immediate response. An incremental fetch omits unchanged
         partitions. Unfinished bucket reads are appended to `reads`. `final` means that the fetch will not wait for them.
         """
-        left = request.max_bytes if request.max_bytes < self._max_bytes else self._max_bytes
+        remaining_bytes = request.max_bytes if request.max_bytes < self._max_bytes else self._max_bytes
         topics: dict[TopicKey, list[Row]] = {}
-        by_key, byte_count, must_respond = self._replicas.by_key, 0, False
+        by_key = self._replicas.by_key
+        byte_count = 0
+        must_respond = False
         watch = session.watch if session is not None and request.session_epoch > 0 else None
         committed = request.isolation_level == READ_COMMITTED
-        if self._access.is_on and (denials := self._denied_topics(connection, session, targets)):
-            targets, must_respond = self._authorized_targets(denials, session, targets, topics), True
+        if self._access.is_on:
+            denials = self._denied_topics(connection, session, targets)
+            if denials:
+                targets = self._authorized_targets(denials, session, targets, topics)
+                must_respond = True
         for target in targets:
             topic = by_key.get(target.key)
             partition = topic.partitions.get(target.index) if topic is not None else None
@@ -465,11 +495,14 @@ class FetchHandler:
                 if partition is None:
                     partition = self._hidden_partition(connection, target)
                 if partition.is_leader and not self._rack_aware and target.last_fetched_epoch < 0:
+                    # The common case: there is no replica to redirect to, and no epoch to compare.
                     partition.check_leader(target.current_leader_epoch)
-                elif (row := self._redirection(partition, target, request.rack_id, version)) is not None:
-                    must_respond = True
-                    topics.setdefault(target.key, []).append(row)
-                    continue
+                else:
+                    row = self._redirection(partition, target, request.rack_id, version)
+                    if row is not None:
+                        must_respond = True
+                        topics.setdefault(target.key, []).append(row)
+                        continue
                 high_watermark, offset = partition.high_watermark, target.fetch_offset
                 start_offset = local_start = partition.log.start_offset
                 if partition.tier is not None:
@@ -478,7 +511,7 @@ class FetchHandler:
                 aborted: list[tuple[int, int]] | None = [] if committed else None
                 is_at_end = offset == (partition.last_stable_offset if committed else high_watermark)
                 if not is_at_end or offset < local_start:
-                    room = (left, byte_count == 0)
+                    room = (remaining_bytes, byte_count == 0)
                     records, aborted = self._records(partition, target, request, reads, room, final=final)
             except KafkaError as error:
                 must_respond = True
@@ -488,7 +521,8 @@ class FetchHandler:
                 continue
             if records is not NO_RECORDS:
                 size = len(records)
-                left, byte_count = left - size, byte_count + size
+                remaining_bytes -= size
+                byte_count += size
                 partition.bytes_out += size
                 partition.transfers += 1
             elif (
@@ -496,9 +530,11 @@ class FetchHandler:
                 and target.sent_high_watermark == high_watermark
                 and target.sent_start_offset == start_offset
             ):
+                # An incremental fetch omits a partition that has no records and whose offsets the client knows.
+                # The last stable offset needs no check, because it changes only together with these offsets.
                 if is_at_end and offset >= local_start:
                     watch.mark_idle(target, partition)
-                continue  # the last stable offset changes only together with these offsets
+                continue
             topics.setdefault(target.key, []).append(
                 (target.index, 0, high_watermark, partition.last_stable_offset, start_offset, aborted, NO_REPLICA, records)
             )  # fmt: skip
@@ -506,9 +542,9 @@ class FetchHandler:
 
     def _redirection(self, partition: Partition, target: FetchTarget, rack: str, version: int) -> Row | None:
         """Return the row that sends a consumer to another replica or an earlier offset, or None. Raises KafkaError."""
-        other = self._check(partition, target, rack, version)
-        if other >= 0:
-            return _redirect_row(partition, target, other)
+        replica_id = self._replica_to_read_from(partition, target, rack, version)
+        if replica_id >= 0:
+            return _redirect_row(partition, target, replica_id)
         if target.last_fetched_epoch >= 0:
             diverging = partition.diverging_epoch(target.last_fetched_epoch, target.fetch_offset)
             if diverging is not None:
@@ -517,9 +553,9 @@ class FetchHandler:
 
     def _hidden_partition(self, connection: Connection, target: FetchTarget) -> Partition:
         """Return a hidden partition, which only a broker may read, to repair its copy. Raises KafkaError for others."""
-        partition = (
-            self._replicas.find_for_broker(target.key, target.index) if connection.listener.internal else None
-        )
+        partition = None
+        if connection.listener.internal:
+            partition = self._replicas.find_for_broker(target.key, target.index)
         if partition is None:
             raise self._replicas.absence_error(target.key, target.index)
         return partition
@@ -537,7 +573,7 @@ class FetchHandler:
         self._resets.note_out_of_range(connection, target, partition, self._clock.monotonic())
         if partition.tier is None:
             return row
-        return (*row[:_ROW_START], partition.tier.readable_from, *row[_ROW_START + 1 :])
+        return (*row[:_ROW_LOG_START], partition.tier.readable_from, *row[_ROW_LOG_START + 1 :])
 
     def _records(
         self,
@@ -554,7 +590,10 @@ class FetchHandler:
         `room` holds the bytes left in the response, and whether the response is still empty, in which case one oversized
         batch is allowed. Raises KafkaError.
         """
-        (left, is_first), offset, cold = room, target.fetch_offset, self._cold
+        remaining_bytes, is_first = room
+        offset = target.fetch_offset
+        cold = self._cold
+        # A fetch that waits for the disk reads all partitions again afterwards, so it takes no records now.
         is_waiting = cold is not None and cold.awaited is not None
         committed = request.isolation_level == READ_COMMITTED
         if (
@@ -563,20 +602,22 @@ class FetchHandler:
             and partition.tier.holds(offset)
         ):
             # A restored mirror has an open transaction in the bucket until the marker is copied again.
-            end = partition.last_stable_offset if committed and partition.log.config.mirror_source else None
-            if is_waiting or (end is not None and offset >= end):
+            stable_end = None
+            if committed and partition.log.config.mirror_source:
+                stable_end = partition.last_stable_offset
+            if is_waiting or (stable_end is not None and offset >= stable_end):
                 return NO_RECORDS, []
-            read = self._read_remote(
-                partition, target, request, reads, None if is_first else left, final=final
-            )
+            size_limit = None if is_first else remaining_bytes
+            read = self._read_remote(partition, target, request, reads, size_limit, final=final)
             if read is not None and read.data is not None:
                 aborted = [(txn.producer_id, txn.first_offset) for txn in read.aborted]
-                if end is not None and end < partition.log.start_offset:
-                    return _below(read.data, end), aborted
+                if stable_end is not None and stable_end < partition.log.start_offset:
+                    return _batches_below(read.data, stable_end), aborted
                 return read.data, aborted if committed else None
-        elif (left > 0 or is_first) and (cold is None or cold.count < MAX_LOADS_PER_FETCH):
-            max_bytes = left if left < target.max_bytes else target.max_bytes
+        elif (remaining_bytes > 0 or is_first) and (cold is None or cold.count < MAX_LOADS_PER_FETCH):
+            max_bytes = remaining_bytes if remaining_bytes < target.max_bytes else target.max_bytes
             try:
+                # In this block, a read that misses the page cache starts a load and raises ColdRead.
                 with partition.log.files.cold_reads:
                     records = partition.read(offset, max_bytes, min_one_batch=is_first, committed=committed)
                     if records is not None and not is_waiting:
@@ -589,7 +630,9 @@ class FetchHandler:
 
     def _note_cold_read(self, partition: Partition, read: ColdRead, *, is_first: bool) -> None:
         """Decide whether the fetch waits for a load. Raises KafkaError if the disk takes too long."""
-        cold = self._cold = self._cold or _ColdScan()
+        if self._cold is None:
+            self._cold = _ColdScan()
+        cold = self._cold
         if partition.log.files.cold_reads.is_overdue(read.load):
             raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, str(read))
         cold.count += 1
@@ -618,6 +661,7 @@ class FetchHandler:
             self.failures.fetch_waits(partition, target.fetch_offset)
             return None  # the manifest is not loaded yet
         max_bytes = min(request.max_bytes, self._max_bytes, target.max_bytes)
+        # A required read starts even if `remote_reads` has no room for it.
         is_required = self.remote_reads.is_failing if final else not reads
         may_start = len(reads) < MAX_PER_FETCH and (is_required or self.remote_reads.has_room(max_bytes))
         read = self.remote_reads.get_or_start(
@@ -636,28 +680,26 @@ class FetchHandler:
             return None
         self.failures.fetch_served(partition, target.fetch_offset)
         if room is not None and len(read.data) > room:
-            return None
+            return None  # the data does not fit, and stays available for the next fetch
         self.remote_reads.consume(read)
         return read
 
-    def _check(self, partition: Partition, target: FetchTarget, rack: str, version: int) -> int:
+    def _replica_to_read_from(
+        self, partition: Partition, target: FetchTarget, rack: str, version: int
+    ) -> int:
         """Return the replica to redirect the consumer to, or -1 to serve it here. Raises KafkaError."""
         if partition.is_leader:
             partition.check_leader(target.current_leader_epoch)
-            return (
-                self._preferred_read_replica(partition, rack, target.fetch_offset)
-                if self._rack_aware and rack
-                else -1
-            )
+            if self._rack_aware and rack:
+                return self._preferred_read_replica(partition, rack, target.fetch_offset)
+            return -1
         if version < _FIRST_WITH_RACK:
             raise KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER)
         partition.check_reader(target.current_leader_epoch)
         # Only the leader reads from the bucket.
-        return (
-            partition.leader_id
-            if partition.tier is not None and partition.tier.holds(target.fetch_offset)
-            else -1
-        )
+        if partition.tier is not None and partition.tier.holds(target.fetch_offset):
+            return partition.leader_id
+        return -1
 
     def _preferred_read_replica(self, partition: Partition, rack: str, offset: int) -> int:
         """Return an in-sync follower in the consumer's rack that has `offset`, or -1 to use the leader.
@@ -665,34 +707,35 @@ class FetchHandler:
         Like Kafka's `RackAwareReplicaSelector`, this prefers the follower with the highest log end offset.
         """
         leadership, tier = partition.leadership, partition.tier
-        if leadership is None or (tier is not None and offset < tier.tiered_through):
+        if leadership is None:
+            return -1
+        if tier is not None and offset < tier.tiered_through:
             return -1  # a follower may have deleted its copy of tiered records
         leases = self._view.leases
-        own = leases.get(partition.leader_id)
-        if own is not None and own.rack == rack:
-            return -1
-        best, best_end = -1, -1
+        leader_lease = leases.get(partition.leader_id)
+        if leader_lease is not None and leader_lease.rack == rack:
+            return -1  # the leader itself is in the consumer's rack
+        best_id, best_log_end = -1, -1
         for broker_id, generation in leadership.state.isr:
             lease, follower = leases.get(broker_id), leadership.followers.get(broker_id)
-            if (
-                lease is not None
-                and lease.held
-                and lease.rack == rack
-                and follower is not None
-                and follower.generation == generation
-                and follower.log_start <= offset <= follower.log_end
-                and follower.log_end > best_end
-                # A consumer cannot reach a broker that Metadata omits, so it would be redirected endlessly.
-                and broker_id not in self._view.fenced_brokers()
-            ):
-                best, best_end = broker_id, follower.log_end
-        return best
+            if lease is None or not lease.held or lease.rack != rack:
+                continue  # not a live broker in the consumer's rack
+            if follower is None or follower.generation != generation:
+                continue  # the leader does not know the progress of this ISR member's log
+            if not follower.log_start <= offset <= follower.log_end:
+                continue
+            # A consumer cannot reach a broker that Metadata omits, so it would be redirected endlessly.
+            if follower.log_end > best_log_end and broker_id not in self._view.fenced_brokers():
+                best_id, best_log_end = broker_id, follower.log_end
+        return best_id
 
 
-def _below(records: bytes | memoryview, end_offset: int) -> memoryview:
+def _batches_below(records: bytes | memoryview, end_offset: int) -> memoryview:
     """Return the batches that begin below an offset."""
-    later = (position for position, header in iter_batches(records) if header.base_offset >= end_offset)
-    return memoryview(records)[: next(later, len(records))]
+    for position, header in iter_batches(records):
+        if header.base_offset >= end_offset:
+            return memoryview(records)[:position]
+    return memoryview(records)
 
 
 def _redirect_row(partition: Partition, target: FetchTarget, replica: int) -> Row:

@@ -51,6 +51,22 @@ if TYPE_CHECKING:
     from strandline_cluster.view import ClusterView
 
     TargetKey = tuple[TopicKey, int]
+    """A topic's name or id, and a partition index."""
+
+HIGH_WATERMARK_DELAY_MS = 50
+"""Longest delay before a follower receives a high watermark that advanced without new records."""
+FULL_SCAN_INTERVAL_S = 1.0
+"""Shortest interval between full scans."""
+SCAN_INTERVAL_PER_PARTITION_S = 0.002
+"""Interval between full scans per partition, which keeps the scans at about 1% of the leader's time."""
+FULL_SCAN_INTERVAL_MAX_S = 7.5
+"""Default for the longest interval between full scans."""
+MANY_JOINING = 100
+JOINING_SCAN_INTERVAL_S = 0.5
+"""Interval between scans of more than `MANY_JOINING` partitions whose ISR a follower may join.
+
+A restarted broker rejoins thousands of ISRs while it fetches continuously. This is well below `leadership.JOIN_WITHIN_S`.
+"""
 
 
 class ReplicaFeed:
@@ -81,8 +97,12 @@ class ReplicaFeed:
         self._respond = respond
         self._full_scan_interval_max_s = full_scan_interval_max_s
         self.watched: dict[TargetKey, Partition] = {}
-        self._full_scan_at = self._joining_scan_at = float("-inf")
+        """The partitions that notify this feed."""
+        # The monotonic times at which the next full scan is due, and at which `joinable` was last scanned.
+        self._full_scan_at = float("-inf")
+        self._joining_scan_at = float("-inf")
         self.session: FetchSession | None = None
+        """The session of the last full scan. A fetch with another session needs a new full scan."""
         self.parked: ReplicaFetchOperation | None = None
         """The follower's parked fetch, if any."""
         self.deadline = Deadline(loop, self._expired)
@@ -123,32 +143,38 @@ class ReplicaFeed:
         targets: Collection[FetchTarget],
         now: float,
     ) -> Collection[FetchTarget]:
-        """Return the partitions that a newly arrived fetch must scan, out of all its `targets`."""
+        """Return the `targets` that a newly arrived fetch must scan, and stop tracking them as changed."""
         if (
             session is None
             or session is not self.session
             or request.session_epoch <= 0
             or now >= self._full_scan_at
         ):
-            self.session = session
-            interval_s = max(FULL_SCAN_INTERVAL_S, len(targets) * SCAN_INTERVAL_PER_PARTITION_S)
-            self._full_scan_at = now + min(interval_s, self._full_scan_interval_max_s)
-            self._joining_scan_at = now
-            self.changed.clear()
-            self.joinable.clear()
-            for key in self.watched.keys() - {target.name for target in targets}:
-                self.watch(key, None)
+            self._begin_full_scan(session, targets, now)
             return targets
-        keys = self.changed
-        if self.joinable and (
-            len(self.joinable) <= MANY_JOINING or now - self._joining_scan_at >= JOINING_SCAN_INTERVAL_S
-        ):
-            self._joining_scan_at = now
-            keys |= self.joinable
+        changed = self.changed
+        if self.joinable:
+            are_few = len(self.joinable) <= MANY_JOINING
+            if are_few or now - self._joining_scan_at >= JOINING_SCAN_INTERVAL_S:
+                self._joining_scan_at = now
+                changed.update(self.joinable)
         for topic, entries in request.topics:
             for entry in entries:
-                keys[topic, entry[0]] = None
+                changed[topic, entry[0]] = None  # an entry starts with its partition index
         return self._take_changed(session)
+
+    def _begin_full_scan(
+        self, session: FetchSession | None, targets: Collection[FetchTarget], now: float
+    ) -> None:
+        """Schedule the next full scan, forget the changes, and unsubscribe from partitions that are not in `targets`."""
+        self.session = session
+        interval_s = max(FULL_SCAN_INTERVAL_S, len(targets) * SCAN_INTERVAL_PER_PARTITION_S)
+        self._full_scan_at = now + min(interval_s, self._full_scan_interval_max_s)
+        self._joining_scan_at = now
+        self.changed.clear()
+        self.joinable.clear()
+        for key in self.watched.keys() - {target.name for target in targets}:
+            self.watch(key, None)
 
     def changed_targets(self, operation: ReplicaFetchOperation) -> Collection[FetchTarget]:
         """Return the partitions that a parked fetch must scan before it responds."""
@@ -160,7 +186,8 @@ class ReplicaFeed:
     def _take_changed(self, session: FetchSession) -> list[FetchTarget]:
         if not self.changed:
             return []
-        targets, changed, self.changed = session.targets, self.changed, {}
+        targets = session.targets
+        changed, self.changed = self.changed, {}
         # A partition may still send notifications after the follower has removed it from the session.
         return [targets[key] for key in changed if key in targets]
 
@@ -185,21 +212,6 @@ class ReplicaFeed:
         self.changed.clear()
         self.moved.clear()
         self.joinable.clear()
-
-
-HIGH_WATERMARK_DELAY_MS = 50
-"""Longest delay before a follower receives a high watermark that advanced without new records."""
-FULL_SCAN_INTERVAL_S = 1.0
-"""Shortest interval between full scans."""
-SCAN_INTERVAL_PER_PARTITION_S = 0.002
-"""Interval between full scans per partition, which keeps the scans at about 1% of the leader's time."""
-FULL_SCAN_INTERVAL_MAX_S = 7.5
-MANY_JOINING = 100
-JOINING_SCAN_INTERVAL_S = 0.5
-"""Interval between scans of more than `MANY_JOINING` partitions whose ISR a follower may join.
-
-A restarted broker rejoins thousands of ISRs while it fetches continuously. This is well below `leadership.JOIN_WITHIN_S`.
-"""
 
 
 class ReplicaFetchOperation(Pending):
@@ -238,6 +250,7 @@ class ReplicaFetchOperation(Pending):
         self.session = session
         self.targets = targets
         self.is_ready = False
+        """Whether the response is scheduled."""
         self.is_shortened = False
         """Whether the wait has already been shortened to `HIGH_WATERMARK_DELAY_MS`."""
 
@@ -257,8 +270,8 @@ class _ReadResult:
     """The partial result of one fetch."""
 
     __slots__ = (
-        "byte_count", "cold_count", "is_incremental", "left", "must_respond", "now", "request", "session",
-        "throttled", "topics",
+        "byte_count", "cold_count", "is_incremental", "must_respond", "now", "remaining_bytes", "request",
+        "session", "throttled", "topics",
     )  # fmt: skip
 
     def __init__(
@@ -268,7 +281,7 @@ class _ReadResult:
         self.session = session
         self.is_incremental = session is not None and request.session_epoch > 0
         self.now = now
-        self.left = request.max_bytes if request.max_bytes < max_bytes else max_bytes
+        self.remaining_bytes = request.max_bytes if request.max_bytes < max_bytes else max_bytes
         """Record bytes that still fit in the response."""
         self.byte_count = 0
         self.cold_count = 0
@@ -332,22 +345,24 @@ class ReplicaFetchHandler:
             feed = self._feeds[connection] = ReplicaFeed(
                 self._loop, self._respond, self._full_scan_interval_max_s
             )
-        reading = _ReadResult(request, session, self._max_bytes, now)
-        self._read(feed, reading, feed.targets_to_scan(request, session, targets, now), arrived=True)
-        if reading.byte_count or reading.must_respond or request.max_wait_ms <= 0 or not targets:
-            return self._encode(feed, reading, connection, version, correlation_id)
-        for topic, rows in reading.topics.items():
+        result = _ReadResult(request, session, self._max_bytes, now)
+        self._read(feed, result, feed.targets_to_scan(request, session, targets, now), arrived=True)
+        if result.byte_count or result.must_respond or request.max_wait_ms <= 0 or not targets:
+            return self._encode(feed, result, connection, version, correlation_id)
+        for topic, rows in result.topics.items():
             for row in rows:
                 feed.moved[topic, cast("int", row[0])] = None  # not sent now, so keep it pending
         operation = feed.parked = ReplicaFetchOperation(
             self, connection, feed, header, request, session, targets
         )
-        feed.throttled = reading.throttled
+        feed.throttled = result.throttled
         wait_ms = request.max_wait_ms
         if feed.moved or self._lacks_targets(operation):
             operation.is_shortened = True
             wait_ms = min(wait_ms, HIGH_WATERMARK_DELAY_MS)
-        wait_s = min(wait_ms / 1000, *reading.throttled.values()) if reading.throttled else wait_ms / 1000
+        wait_s = wait_ms / 1000
+        if result.throttled:  # wake when the first throttle ends
+            wait_s = min(wait_s, *result.throttled.values())
         feed.deadline.set(self._loop.time() + wait_s)
         return operation
 
@@ -372,9 +387,10 @@ class ReplicaFetchHandler:
 
     def shorten_wait(self, operation: ReplicaFetchOperation) -> None:
         """Shorten the fetch's remaining wait to at most `HIGH_WATERMARK_DELAY_MS`."""
-        at, deadline = self._loop.time() + HIGH_WATERMARK_DELAY_MS / 1000, operation.feed.deadline
-        if at < deadline.at:
-            deadline.set(at)
+        shortened_at = self._loop.time() + HIGH_WATERMARK_DELAY_MS / 1000
+        deadline = operation.feed.deadline
+        if shortened_at < deadline.at:
+            deadline.set(shortened_at)
 
     def _respond_to_ready(self) -> None:
         ready, self._ready = self._ready, []
@@ -384,37 +400,39 @@ class ReplicaFetchHandler:
     def _respond(self, operation: ReplicaFetchOperation) -> None:
         feed = operation.feed
         if feed.parked is not operation:
-            return
+            return  # the response was sent already, or the connection has closed
         feed.parked, feed.throttled = None, ()
         feed.deadline.clear()
-        reading = _ReadResult(operation.request, operation.session, self._max_bytes, self._clock.monotonic())
-        self._read(feed, reading, feed.changed_targets(operation), arrived=False)
+        result = _ReadResult(operation.request, operation.session, self._max_bytes, self._clock.monotonic())
+        self._read(feed, result, feed.changed_targets(operation), arrived=False)
         operation.complete_now(
-            self._encode(feed, reading, operation.connection, operation.version, operation.correlation_id)
+            self._encode(feed, result, operation.connection, operation.version, operation.correlation_id)
         )
 
     def _encode(
         self,
         feed: ReplicaFeed,
-        reading: _ReadResult,
+        result: _ReadResult,
         connection: Connection,
         version: int,
         correlation_id: int,
     ) -> Response:
         """Add the rows of the partitions whose offsets have moved, and encode the response."""
-        session, topics = reading.session, reading.topics
+        session, topics = result.session, result.topics
         moved, feed.moved = feed.moved, {}
         if session is not None:
             for key in moved:
                 target, partition = session.targets.get(key), feed.watched.get(key)
                 if target is None:
-                    continue
+                    continue  # the follower has removed the partition from its session
                 if partition is None or not _is_caught_up(target, partition):
-                    self._read(feed, reading, (target,), arrived=False)
-                elif (row := _row(partition, target, None, self._clock, reading.is_incremental)) is not None:
+                    self._read(feed, result, (target,), arrived=False)
+                    continue
+                row = _row(partition, target, None, self._clock, result.is_incremental)
+                if row is not None:
                     topics.setdefault(target.key, []).append(row)
         return encode_rows(
-            self._view, connection, version, correlation_id, session, topics, reading.byte_count
+            self._view, connection, version, correlation_id, session, topics, result.byte_count
         )
 
     def connection_lost(self, connection: Connection) -> None:
@@ -424,25 +442,26 @@ class ReplicaFetchHandler:
             feed.close()
 
     def _read(
-        self, feed: ReplicaFeed, reading: _ReadResult, targets: Collection[FetchTarget], *, arrived: bool
+        self, feed: ReplicaFeed, result: _ReadResult, targets: Collection[FetchTarget], *, arrived: bool
     ) -> None:
-        """Add the row of each target to `reading`, and keep the targets with unsent records in the feed.
+        """Add the row of each target to `result`, and keep the targets with unsent records in the feed.
 
         `arrived` is True only for the first read of a fetch, so that the follower's progress is recorded once.
         """
-        request = reading.request
+        request = result.request
         joining = []
         for target in targets:
             key = target.name
             partition = self._replicas.find_for_broker(target.key, target.index)
             if feed.watched.get(key) is not partition:
                 feed.watch(key, partition)
-            target.checked_by = None
+            target.checked_by = None  # set again below, if the logs match
             row: Row | None
             try:
                 if partition is None:
                     raise self._replicas.absence_error(target.key, target.index)
                 if not partition.is_leader:
+                    # `_check_divergence` rejects this fetch, but it still shows where the follower's log ends.
                     self._replicas.note_follower_log(
                         partition,
                         target.current_leader_epoch,
@@ -451,67 +470,67 @@ class ReplicaFetchHandler:
                     )
                 diverging = self._check_divergence(partition, target, request.replica_id)
                 if diverging is not None:
-                    reading.must_respond = True
+                    result.must_respond = True
                     row = _diverging_row(partition, target, diverging)
                 else:
                     if arrived:
-                        if _record_progress(partition, request, target, reading.now):
+                        if _record_progress(partition, request, target, result.now):
                             feed.joinable[key] = None
                             joining.append(key)
                         elif feed.joinable:
                             feed.joinable.pop(key, None)
-                    found = None
+                    file_slice = None
                     if target.fetch_offset != partition.log.end_offset:
-                        found = self._records(feed, reading, partition, target)
-                        if found is None:
+                        file_slice = self._records(feed, result, partition, target)
+                        if file_slice is None:
                             feed.changed[key] = None  # no room in the response, throttled, or cold
                     target.checked_by = partition.leadership
-                    row = _row(partition, target, found, self._clock, reading.is_incremental)
+                    row = _row(partition, target, file_slice, self._clock, result.is_incremental)
             except KafkaError as error:
-                reading.must_respond = True
+                result.must_respond = True
                 row = error_row(self._replicas, target, error, partition)
             feed.moved.pop(key, None)  # including changes that this follower's progress caused
             if row is not None:
-                reading.topics.setdefault(target.key, []).append(row)
+                result.topics.setdefault(target.key, []).append(row)
         if joining:
             self._may_join(joining)
 
     def _records(
-        self, feed: ReplicaFeed, reading: _ReadResult, partition: Partition, target: FetchTarget
+        self, feed: ReplicaFeed, result: _ReadResult, partition: Partition, target: FetchTarget
     ) -> FileSlice | None:
         """Return the records that the follower lacks, within the size limits and the throttle. Raises KafkaError."""
-        replica_id, limit = reading.request.replica_id, self._limit
-        wait_s = self._throttled_s(partition, replica_id, reading.now)
+        replica_id, limit = result.request.replica_id, self._limit
+        wait_s = self._throttled_s(partition, replica_id, result.now)
         if wait_s > 0:
-            reading.throttled[target.name] = wait_s
+            result.throttled[target.name] = wait_s
             return None
-        if reading.left <= 0 and reading.byte_count:
-            return None
-        if reading.cold_count >= MAX_LOADS_PER_FETCH and target.fetch_offset < partition.high_watermark:
+        if result.remaining_bytes <= 0 and result.byte_count:
+            return None  # the response is full
+        if result.cold_count >= MAX_LOADS_PER_FETCH and target.fetch_offset < partition.high_watermark:
             return None  # no producer waits for these records
-        max_bytes = reading.left if reading.left < target.max_bytes else target.max_bytes
+        max_bytes = result.remaining_bytes if result.remaining_bytes < target.max_bytes else target.max_bytes
         if limit is not None:
             max_bytes = limit.max_fetch_bytes(partition, replica_id, max_bytes)
         try:
             with partition.log.files.cold_reads:
-                found = partition.read_for_follower(
-                    target.fetch_offset, max_bytes, min_one_batch=reading.byte_count == 0
+                file_slice = partition.read_for_follower(
+                    target.fetch_offset, max_bytes, min_one_batch=result.byte_count == 0
                 )
         except ColdRead as cold:
-            reading.cold_count += 1
+            result.cold_count += 1
             if not partition.log.files.cold_reads.is_overdue(cold.load):
                 cold.load.waiters[feed] = partial(feed.data_arrived, target.name)
             return None
-        if found is not None:
-            length = found.length
-            reading.left -= length
-            reading.byte_count += length
+        if file_slice is not None:
+            length = file_slice.length
+            result.remaining_bytes -= length
+            result.byte_count += length
             partition.replicated_out += length
             partition.transfers += 1
             partition.note_sent(replica_id, target.fetch_offset)
             if limit is not None:
-                limit.count_bytes(partition, replica_id, length, reading.now)
-        return found
+                limit.count_bytes(partition, replica_id, length, result.now)
+        return file_slice
 
     def _throttled_s(self, partition: Partition, replica_id: int, now: float) -> float:
         """Return the remaining throttle delay for a follower. In-sync followers are never throttled."""
@@ -536,15 +555,14 @@ class ReplicaFetchHandler:
             raise KafkaError(ErrorCode.FENCED_LEADER_EPOCH, "a follower must send its leader epoch")
         partition.check_leader(target.current_leader_epoch)
         log = partition.log
-        # A follower whose last epoch is this log's last epoch can diverge only by being longer.
-        if target.last_fetched_epoch >= 0 and (
-            target.last_fetched_epoch != log.epochs.latest_epoch or target.fetch_offset > log.end_offset
-        ):
+        if target.last_fetched_epoch < 0:
+            if _would_skip_records(partition, target, replica_id):
+                return partition.leader_epoch, log.start_offset
+        elif target.last_fetched_epoch != log.epochs.latest_epoch or target.fetch_offset > log.end_offset:
+            # A follower whose last epoch is this log's last epoch can diverge only by being longer.
             diverging = partition.diverging_epoch(target.last_fetched_epoch, target.fetch_offset)
             if diverging is not None:
                 return diverging
-        elif target.last_fetched_epoch < 0 and _would_skip_records(partition, target, replica_id):
-            return partition.leader_epoch, log.start_offset
         tier, leadership = partition.tier, partition.leadership
         if tier is not None and tier.has_moved(
             target.fetch_offset,
@@ -566,10 +584,11 @@ def _would_skip_records(partition: Partition, target: FetchTarget, replica_id: i
     leadership = partition.leadership
     if leadership is None or partition.tier is not None or target.fetch_offset <= partition.log.start_offset:
         return False
-    is_eligible = leadership.counts(replica_id) or any(
-        ref.broker_id == replica_id for ref in leadership.state.elr
-    )
-    return not is_eligible and replica_id not in leadership.followers
+    if leadership.counts(replica_id):
+        return False
+    if any(ref.broker_id == replica_id for ref in leadership.state.elr):
+        return False
+    return replica_id not in leadership.followers
 
 
 def _is_caught_up(target: FetchTarget, partition: Partition) -> bool:
@@ -577,8 +596,10 @@ def _is_caught_up(target: FetchTarget, partition: Partition) -> bool:
 
     A follower without an epoch is excluded, because it must start over once the log has records in the bucket.
     """
+    leadership = partition.leadership
     return (
-        target.checked_by is partition.leadership is not None
+        leadership is not None
+        and target.checked_by is leadership
         and target.fetch_offset == partition.log.end_offset
         and target.last_fetched_epoch >= 0
     )
@@ -595,11 +616,14 @@ def _record_progress(partition: Partition, request: FetchRequest, target: FetchT
 
 
 def _row(
-    partition: Partition, target: FetchTarget, found: FileSlice | None, clock: Clock, incremental: bool
+    partition: Partition, target: FetchTarget, file_slice: FileSlice | None, clock: Clock, incremental: bool
 ) -> Row | None:
     """Return the response row of a partition, or None if an incremental fetch has nothing new for it."""
     high_watermark, log = partition.high_watermark, partition.log
-    start_offset, tier, bounds = log.start_offset, None, log.tier
+    start_offset = log.start_offset
+    # The state of the bucket and the compaction offsets are sent only if the follower may not have them yet.
+    tier_update = None
+    bounds = log.tier
     if bounds is not None and partition.tier is not None:
         start_offset = bounds.log_start
         if (
@@ -607,17 +631,19 @@ def _row(
             or log.append_times.newest_offset != target.sent_age_offset
             or bounds.guard is not target.sent_guard
         ):
-            tier = partition.tier.follower_update._replace(ages=log.append_times.ages(clock.now_ms()))
-    offsets = log.compaction.offsets
-    sends_offsets = offsets is not target.sent_compaction or (
-        found is not None and target.fetch_offset < offsets.compacted_below
-    )
-    records = NO_RECORDS if found is None else found
+            tier_update = partition.tier.follower_update._replace(ages=log.append_times.ages(clock.now_ms()))
+    compaction = log.compaction.offsets
+    has_compacted_records = file_slice is not None and target.fetch_offset < compaction.compacted_below
+    sends_compaction = has_compacted_records or compaction is not target.sent_compaction
+    records = NO_RECORDS if file_slice is None else file_slice
     row = (target.index, 0, high_watermark, high_watermark, start_offset, None, NO_REPLICA, records)
-    if tier is not None or sends_offsets:
-        return (*row, None, None, None, tier, offsets if sends_offsets else None)
-    if found is None and incremental and target.sent_high_watermark == high_watermark:
-        return None if target.sent_start_offset == start_offset else row
+    if tier_update is not None or sends_compaction:
+        # The three empty fields are the diverging epoch, the current leader and the snapshot id.
+        return (*row, None, None, None, tier_update, compaction if sends_compaction else None)
+    if file_slice is not None or not incremental:
+        return row
+    if target.sent_high_watermark == high_watermark and target.sent_start_offset == start_offset:
+        return None
     return row
 
 

@@ -76,7 +76,30 @@ if TYPE_CHECKING:
     from strandline_broker.net.connection import Connection
     from strandline_broker.wire.apis import RequestHeader
 
+KEY = ApiKey.METADATA
+
+logger = logging.getLogger(__name__)
+
 _FIRST_WITH_LISTENER_NOT_FOUND = 6
+_FIRST_BY_ID = 12
+# Most combinations of version, listener and flags. A broker has few listeners, so only abuse reaches this limit.
+_MAX_CACHES = 256
+# Most topics that one request may auto-create. The client retries the rest.
+_MAX_CREATIONS = 100
+# Most partitions that are parsed and encoded in one step of the event loop.
+_PARTITIONS_PER_STEP = 250
+# A deferred request, which may run for seconds, shares each step with other periodic work.
+_DEFERRED_PER_STEP = 100
+
+# Most topics that are auto-created at the same time, and the time limit for each.
+_MAX_IN_FLIGHT = 100
+_TIMEOUT_S = 30.0
+# Most topics for which a rejection, or the time of the first attempt, is remembered.
+_MAX_REJECTED = 1_000
+# Time for which a rejection is cached. The next request after that checks the Topic again.
+_REJECTION_TTL_S = 5.0
+# An auto-creation that takes longer counts as a failure.
+_OVERDUE_S = 10.0
 
 
 # After a failover every topic changes, but most partitions of a small cluster have one of a few states. A large cluster
@@ -89,7 +112,10 @@ def _describe_state(
     stale: frozenset[int],
     version: int,
 ) -> MetadataPartition:
-    """Describe a partition that has this state, as if it were partition 0."""
+    """Describe a partition that has this state, as if it were partition 0.
+
+    `live` holds the ids of the live brokers, and `reachable` those that also have the client's listener.
+    """
     replicas: Sequence[int] = state.replicas
     isr: Sequence[int] = state.isr_ids
     offline = tuple(offline_replicas(state, reachable, stale))
@@ -102,29 +128,21 @@ def _describe_state(
         leader = NO_LEADER
     if version == 0:
         # v0 clients must not see replicas that are missing from the broker list.
-        shown, shown_isr = [r for r in replicas if r in reachable], [r for r in isr if r in reachable]
-        if error is ErrorCode.NONE and (len(shown) < len(replicas) or len(shown_isr) < len(isr)):
+        listed_replicas = tuple(broker_id for broker_id in replicas if broker_id in reachable)
+        listed_isr = tuple(broker_id for broker_id in isr if broker_id in reachable)
+        omits_replicas = len(listed_replicas) < len(replicas) or len(listed_isr) < len(isr)
+        if error is ErrorCode.NONE and omits_replicas:
             error = ErrorCode.REPLICA_NOT_AVAILABLE
-        replicas, isr = tuple(shown), tuple(shown_isr)
+        replicas, isr = listed_replicas, listed_isr
     return MetadataPartition(error, 0, leader, state.leader_epoch, replicas, isr, offline)
-
-
-logger = logging.getLogger(__name__)
-_MAX_IN_FLIGHT = 100
-_TIMEOUT_S = 30.0
-_MAX_REJECTED = 1_000
-# Time for which a rejection is cached. The next request after that checks the Topic again.
-_REJECTION_TTL_S = 5.0
-# An auto-creation that takes longer counts as a failure.
-_OVERDUE_S = 10.0
 
 
 def is_enabled(broker: BrokerApi) -> bool:
     """Return whether topic auto-creation is enabled."""
     view = broker.view
-    given = view.cluster.config if view.cluster is not None else {}
-    if AUTO_CREATE_TOPICS in given:
-        return bool(setting_or_default(given, AUTO_CREATE_TOPICS))
+    cluster_config = view.cluster.config if view.cluster is not None else {}
+    if AUTO_CREATE_TOPICS in cluster_config:
+        return bool(setting_or_default(cluster_config, AUTO_CREATE_TOPICS))
     if view.state is not None and not view.state.auto_create_topics:
         return False
     return broker.config.auto_create_topics_enable
@@ -138,7 +156,9 @@ class AutoCreation:
         self._in_flight: dict[str, tuple[asyncio.Task[None], NewTopic]] = {}
         # Expiry of each cached rejection in loop time, oldest first.
         self._rejected_until: dict[str, float] = {}
-        self._capacity: tuple[int, PartitionCapacity] | None = None
+        # The remaining partition capacity, and the version of the cluster view from which it was computed.
+        self._capacity: PartitionCapacity | None = None
+        self._capacity_version = -1
         # The loop time of the first attempt for each topic that has not appeared yet, oldest first.
         self._first_attempt_at: dict[str, float] = {}
 
@@ -174,19 +194,23 @@ class AutoCreation:
     def _remaining_capacity(self) -> PartitionCapacity:
         """Return the remaining partition capacity, after the topics that are being created."""
         view = self._broker.view
-        if self._capacity is None or self._capacity[0] != view.version:
+        if self._capacity is None or self._capacity_version != view.version:
             capacity = remaining_capacity(view)
             for _, plan in self._in_flight.values():
                 if view.topic_by_name(plan.name) is None:
                     capacity.count(plan.partitions, plan.counted_replicas)
-            self._capacity = view.version, capacity
-        return self._capacity[1]
+            self._capacity = capacity
+            self._capacity_version = view.version
+        return self._capacity
 
     async def _create(self, plan: NewTopic, actor: Actor) -> None:
+        """Create a topic unless the operator still rejects its Topic, and cache the rejection if there is one."""
         was_rejected = plan.name in self._rejected_until
-        rejection = (await self._existing_rejection(plan.name) if was_rejected else None) or await self._try(
-            plan, actor
-        )
+        rejection = None
+        if was_rejected:
+            rejection = await self._existing_rejection(plan.name)
+        if rejection is None:
+            rejection = await self._try_to_create(plan, actor)
         self._rejected_until.pop(plan.name, None)
         if self._broker.view.topic_by_name(plan.name) is not None:
             self._first_attempt_at.pop(plan.name, None)
@@ -199,9 +223,9 @@ class AutoCreation:
                 del self._rejected_until[next(iter(self._rejected_until))]
             self._rejected_until[plan.name] = asyncio.get_running_loop().time() + _REJECTION_TTL_S
 
-    async def _try(self, plan: NewTopic, actor: Actor) -> KafkaError | None:
+    async def _try_to_create(self, plan: NewTopic, actor: Actor) -> KafkaError | None:
         """Create a topic, and return the error if that fails."""
-        code = None
+        code = None  # remains None in the audit record if the attempt is cancelled
         try:
             await create_topic(self._broker, plan, asyncio.get_running_loop().time() + _TIMEOUT_S)
             code = ErrorCode.NONE
@@ -230,18 +254,6 @@ class AutoCreation:
             task.cancel()
 
 
-KEY = ApiKey.METADATA
-_FIRST_BY_ID = 12
-# Most combinations of version, listener and flags. A broker has few listeners, so only abuse reaches this limit.
-_MAX_CACHES = 256
-# Most topics that one request may auto-create. The client retries the rest.
-_MAX_CREATIONS = 100
-# Most partitions that are parsed and encoded in one step of the event loop.
-_PARTITIONS_PER_STEP = 250
-# A deferred request, which may run for seconds, shares each step with other periodic work.
-_DEFERRED_PER_STEP = 100
-
-
 class _Deferred(NamedTuple):
     """A topic that is still to be encoded, and its authorized operations field."""
 
@@ -250,6 +262,10 @@ class _Deferred(NamedTuple):
 
 
 _Entry = bytes | _Deferred
+"""One topic of a response."""
+
+_CacheKey = tuple[int, str, bool, bool]
+"""The API version, the listener, and whether the authorized operations of topics and of the cluster are requested."""
 
 
 class _Cache:
@@ -271,10 +287,10 @@ class _Cache:
 
     def has_same_brokers(self, other: _Cache) -> bool:
         """Whether both caches describe the brokers alike, and therefore also the partitions of an unchanged topic."""
-        return (self.brokers, self.controller_id, self.live) == (
-            other.brokers,
-            other.controller_id,
-            other.live,
+        return (
+            self.brokers == other.brokers
+            and self.controller_id == other.controller_id
+            and self.live == other.live
         )
 
     def forget(self, names: Iterable[str]) -> None:
@@ -292,11 +308,13 @@ class MetadataHandler:
         self._broker = broker
         self._errors: ErrorCounts = Counter() if errors is None else errors
         self._auto_creation = AutoCreation(broker)
-        self._caches: dict[tuple[int, str, bool, bool], _Cache] = {}
+        self._caches: dict[_CacheKey, _Cache] = {}
+        # The version of the cluster view, and its stale brokers, for which the caches are valid.
         self._view_version = -1
         self._stale: frozenset[int] = frozenset()
         # The requests with deferred topics. Each mutes its connection, so the connection limit also limits them.
         self._finishing: set[asyncio.Task[None]] = set()
+        # Lets one request at a time encode its deferred topics.
         self._encoding = asyncio.Lock()
 
     def handle(self, connection: Connection, header: RequestHeader, frame: memoryview) -> bytes | Pending:
@@ -315,7 +333,8 @@ class MetadataHandler:
             if builder.errors and not connection.listener.internal:
                 self._errors.update((KEY, code) for code in builder.errors)
         topics = [entry for entry in entries if isinstance(entry, bytes)]
-        if len(topics) < len(entries):
+        has_deferred_topics = len(topics) < len(entries)
+        if has_deferred_topics:
             pending = Pending(mute=True)
             finish = self._finish(builder, cache, entries, header.correlation_id, pending)
             task = asyncio.get_running_loop().create_task(finish, name="metadata")
@@ -343,9 +362,10 @@ class MetadataHandler:
                 for entry in entries:
                     if pending.lost:
                         return
-                    topics.append(
-                        entry if isinstance(entry, bytes) else await builder.encode_deferred(cache, entry)
-                    )
+                    if isinstance(entry, bytes):
+                        topics.append(entry)
+                    else:
+                        topics.append(await builder.encode_deferred(cache, entry))
                 pending.complete(with_correlation_id(builder.encode(cache, topics), correlation_id))
         except Exception:
             # Close the connection, so that the client retries instead of waiting forever.
@@ -353,6 +373,7 @@ class MetadataHandler:
             builder.connection.close("Metadata failed", CloseReason.HANDLER_ERROR)
 
     def _cache(self, builder: _ResponseBuilder) -> _Cache:
+        """Invalidate the cached bytes that are outdated, and return the cache for a request."""
         view = self._broker.view
         stale = view.stale_brokers()
         if stale != self._stale or len(self._caches) >= _MAX_CACHES:
@@ -375,11 +396,10 @@ class MetadataHandler:
         if self._stale or any(change.kind != PARTITION_SET for change in changes):
             # Most changes of a Lease only update its broker's reports, and a large cluster has many.
             view, own_id = self._broker.view, self._broker.config.broker_id
-            self._caches = {
-                key: cache
-                for key, cache in self._caches.items()
-                if cache.has_same_brokers(_Cache(view, key[1], own_id, cache.stale))
-            }
+            for key, cache in list(self._caches.items()):
+                _, listener, _, _ = key
+                if not cache.has_same_brokers(_Cache(view, listener, own_id, cache.stale)):
+                    del self._caches[key]
         names = [name for change in changes for name in change.topics]
         for cache in self._caches.values():
             cache.forget(names)
@@ -419,7 +439,7 @@ class _ResponseBuilder:
         self.listener = connection.listener.name
         self.request = request
         self.permissions = broker.access.permissions(connection)
-        self.key = (
+        self.key: _CacheKey = (
             version,
             self.listener,
             request.include_topic_authorized_operations,
@@ -475,6 +495,7 @@ class _ResponseBuilder:
 
     def _encode_partitions(self, cache: _Cache, topic: TopicView) -> Iterator[bytes]:
         for index, state in topic.partitions():
+            # The description is shared between partitions, so it lacks the index.
             error, _, *rest = _describe_state(state, cache.live, cache.reachable, cache.stale, self.version)
             yield encode_partition(self.version, MetadataPartition._make((error, index, *rest)))
         for index in omitted_partitions(self.broker.view, topic):
@@ -497,8 +518,10 @@ class _ResponseBuilder:
     ) -> list[_Entry]:
         """Return the encoded topics for a request that names specific topics."""
         ids = dict.fromkeys(topic_id for topic_id, _ in items if topic_id != NO_UUID)
-        if self.version < _FIRST_BY_ID and (ids or any(name is None for _, name in items)):
-            return [self._missing(ErrorCode.INVALID_REQUEST, name, NO_UUID) for _, name in items]
+        if self.version < _FIRST_BY_ID:
+            lacks_name = any(name is None for _, name in items)
+            if ids or lacks_name:
+                return [self._fail_topic(ErrorCode.INVALID_REQUEST, name, NO_UUID) for _, name in items]
         if ids:
             # As in Kafka, names are ignored if the request has any topic id.
             return [self._by_id(cache, topic_id) for topic_id in ids]
@@ -508,54 +531,55 @@ class _ResponseBuilder:
     def _by_id(self, cache: _Cache, topic_id: bytes) -> _Entry:
         topic = self.broker.view.topic_by_id(UUID(bytes=topic_id))
         if topic is None:
-            return self._missing(ErrorCode.UNKNOWN_TOPIC_ID, None, topic_id)
+            return self._fail_topic(ErrorCode.UNKNOWN_TOPIC_ID, None, topic_id)
         denial = self.broker.access.denial(self.connection, DESCRIBE_TOPIC, topic.topic_name)
         if denial is not None:
-            return self._missing(denial.code, None, topic_id)
+            return self._fail_topic(denial.code, None, topic_id)
         return self.topic(cache, topic.topic_name)
 
     def _by_name(self, cache: _Cache, name: str, auto_creation: AutoCreation) -> _Entry:
         denial = self.broker.access.denial(self.connection, DESCRIBE_TOPIC, name)
         if denial is not None:
-            return self._missing(denial.code, name, NO_UUID)
+            return self._fail_topic(denial.code, name, NO_UUID)
         if self.broker.view.topic_by_name(name) is not None:
             return self.topic(cache, name)
         if not is_valid(name):
             error = ErrorCode.INVALID_TOPIC_EXCEPTION
         elif self.broker.view.is_lost(name):
-            # PartitionsLost already names the cause.
-            return self._encode_missing(ErrorCode.LEADER_NOT_AVAILABLE, name, NO_UUID)
+            # The error is not counted, because the condition PartitionsLost already reports its cause.
+            return self._encode_error(ErrorCode.LEADER_NOT_AVAILABLE, name, NO_UUID)
         elif self.request.allow_auto_topic_creation and is_enabled(self.broker):
             error = self._create(name, auto_creation)
             if error is ErrorCode.LEADER_NOT_AVAILABLE and not auto_creation.is_overdue(name):
-                return self._encode_missing(error, name, NO_UUID)  # the normal course of a creation
+                return self._encode_error(error, name, NO_UUID)  # normal during a creation, so not counted
         else:
             error = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
-        return self._missing(error, name, NO_UUID)
+        return self._fail_topic(error, name, NO_UUID)
 
     def _create(self, name: str, auto_creation: AutoCreation) -> ErrorCode:
+        """Start to auto-create a topic if the client may, and return the error code to report for it now."""
         access = self.broker.access
         if not access.may(self.connection, CREATE_ON_CLUSTER):
             rejection = access.denial(self.connection, CREATE_TOPIC, name)
             if rejection is not None:
                 return rejection.code
         self._creations_tried += 1
-        return (
-            auto_creation.start(name, self.connection.actor)
-            if self._creations_tried <= _MAX_CREATIONS
-            else ErrorCode.LEADER_NOT_AVAILABLE
-        )
+        if self._creations_tried > _MAX_CREATIONS:
+            return ErrorCode.LEADER_NOT_AVAILABLE  # the client retries
+        return auto_creation.start(name, self.connection.actor)
 
-    def _missing(self, error: ErrorCode, name: str | None, topic_id: bytes) -> bytes:
+    def _fail_topic(self, error: ErrorCode, name: str | None, topic_id: bytes) -> bytes:
+        """Count a topic's error, and return the encoded topic."""
         self.errors.append(error)
-        return self._encode_missing(error, name, topic_id)
+        return self._encode_error(error, name, topic_id)
 
-    def _encode_missing(self, error: ErrorCode, name: str | None, topic_id: bytes) -> bytes:
+    def _encode_error(self, error: ErrorCode, name: str | None, topic_id: bytes) -> bytes:
         internal = name is not None and is_internal(name)
         allowed = self._operations(name) if name is not None else NOT_REQUESTED
         return encode_topic(self.version, MetadataTopic(error, name, topic_id, internal, (), allowed))
 
     def _operations(self, name: str) -> int:
+        """Return the authorized operations field of a topic."""
         if not self.request.include_topic_authorized_operations:
             return NOT_REQUESTED
         return self.broker.access.operations(self.connection, ResourceType.TOPIC, name)

@@ -32,6 +32,8 @@ coordinator. The connection is muted until they are written, which preserves the
 While the deferred batches fill `MAX_LATE_BYTES`, a request that would add to them is held before any of its batches is
 staged. Its connection pauses, and its frame stays in the network layer's request memory. A rejection would lose or reorder
 records. Transactions may fill only half of the limit, so an unavailable coordinator holds no other producer.
+
+`ProduceHandler.handle` runs for every request and batch, so it inlines the common case instead of calling helpers.
 """
 
 from __future__ import annotations
@@ -112,9 +114,12 @@ _INVALID_BATCH_ERRORS = frozenset(
 FIRST_WITH_IMPLICIT_ADD = 12
 """First version in which the broker adds partitions to transactions."""
 _FIRST_WITH_ABORTABLE = 11
-_INTERNAL = "only the cluster writes to its internal topics"
-_ACKS = frozenset((-1, 0, 1))
-_PRODUCER = struct.Struct(">qhi").unpack_from
+_INTERNAL_TOPIC_MESSAGE = "only the cluster writes to its internal topics"
+_VALID_ACKS = frozenset((-1, 0, 1))
+_unpack_producer = struct.Struct(">qhi").unpack_from
+"""Reads the producer id, the producer epoch and the base sequence from a batch header."""
+_NO_ROW = new_result(-1)
+"""The result that is passed to `partition_done` when the burst or the task of a request ends. It has no error."""
 _RETRIABLE_ERRORS = frozenset(
     (
         ErrorCode.CONCURRENT_TRANSACTIONS,
@@ -160,11 +165,16 @@ class ProduceOperation(Pending):
         self.acks = acks
         self.waits_below_min_isr = False
         self.deadline = deadline
+        """The monotonic time at which the request times out."""
         self.has_failed = False
+        """Whether a partition that was passed to `partition_done` had an error."""
         self.throttle_ms = 0
         self.topics: list[tuple[str | bytes, list[ProduceResult]]] = []
+        """The name or id of each topic, with its rows in the response."""
         self.node_endpoints: list[BrokerAddress] = []
+        """The addresses of the leaders that rejected rows refer the client to (KIP-951)."""
         self.partitions: list[Partition] = []
+        """The partitions in which a batch was staged."""
         # Unfinished partitions plus one, so that the request cannot complete while it is still being staged.
         self.unsettled = 1
 
@@ -204,12 +214,7 @@ class ProduceOperation(Pending):
 
 
 class _DeferredBatch:
-    """A batch that is staged after its burst.
-
-    `config` is set if a thread must validate the records against that topic configuration. `verification` is set if the
-    batch belongs to a transaction, which may be new to this partition. The thread sets `validated` to the batch to store.
-    `error` is the reason for which the thread or the coordinator rejected the batch.
-    """
+    """A batch that is staged after its burst."""
 
     __slots__ = ("batch", "config", "error", "key", "partition", "row", "validated", "verification")
 
@@ -224,12 +229,18 @@ class _DeferredBatch:
     ) -> None:
         self.partition = partition
         self.key = key
+        """The name or id by which the request names the topic."""
         self.row = row
         self.batch = batch
+        """A copy of the batch, which outlives the request's frame."""
         self.config = config
+        """Set if a thread must validate the records against this topic configuration."""
         self.verification = verification
+        """Set if the batch belongs to a transaction, which may be new to this partition."""
         self.validated: memoryview | None = None
+        """The batch to store, once the thread has validated it."""
         self.error: KafkaError | None = None
+        """The reason for which the thread or the coordinator rejected the batch."""
 
     @property
     def needs_thread(self) -> bool:
@@ -266,8 +277,10 @@ class ProduceHandler:
         # The connection and the size of the current burst. Tracked only under disk pressure or a produce quota.
         self._paced: Connection | None = None
         self._paced_bytes = 0
+        # The partitions with staged batches, and the requests, of the current burst.
         self._dirty: list[Partition] = []
         self._burst_operations: list[ProduceOperation] = []
+        # An ordered set of the requests that were unfinished at the end of their burst. `expire` times them out.
         self._waiting: dict[ProduceOperation, None] = {}
         self._log = RateLimitedLog(logger, clock.monotonic)
         self._deferred_bytes = 0
@@ -284,17 +297,21 @@ class ProduceHandler:
         timeout_s = min(max(request.timeout_ms, 0), self._max_timeout_ms) / 1000
         transactional = request.transactional_id is not None
         may_write = not self._access.is_on or self._access.has_cached_write_access(connection, request.topics)
-        if not may_write or transactional or acks not in _ACKS:
+        if not may_write or transactional or acks not in _VALID_ACKS:
             topic_errors = self._topic_errors(connection, request)
         not_led = self._not_led(request.topics, topic_errors)
         if not_led and self._held.hold(connection, header.correlation_id, not_led, timeout_s):
             return HOLD
         now, now_ms = self._clock.monotonic(), self._clock.now_ms()
         turn_end = now + connection.turns.turn_s
-        if (self._deferred_bytes or self._held_connections) and not self._admit(connection, request):
-            if self._hold_if_deferring(connection, request, header.api_version, topic_errors):
+        if self._deferred_bytes or self._held_connections:
+            if self._has_memory_to_defer(request):
+                self._held_connections.pop(connection, None)
+            elif self._hold_if_deferring(connection, request, header.api_version, topic_errors):
                 return HOLD
-            turn_end = inf  # the request is known to be short
+            else:
+                # There is no memory to defer batches, and the request is known to be short.
+                turn_end = inf
         operation = ProduceOperation(
             header.api_version, header.correlation_id, acks, now + timeout_s, self.errors
         )
@@ -322,7 +339,7 @@ class ProduceHandler:
                     if partition is None or topic is None:
                         raise self._replicas.absence_error(key, index)
                     if topic.internal:
-                        raise KafkaError(ErrorCode.INVALID_TOPIC_EXCEPTION, _INTERNAL)
+                        raise KafkaError(ErrorCode.INVALID_TOPIC_EXCEPTION, _INTERNAL_TOPIC_MESSAGE)
                     if records is None:
                         raise KafkaError(ErrorCode.INVALID_RECORD, "no records for this partition")
                     if pressure.is_rejecting:
@@ -333,7 +350,7 @@ class ProduceHandler:
                         self._defer(deferred, partition, key, row, records, None, verification)
                         continue
                     try:
-                        first = partition.stage(operation, row, records, now_ms, None, verification)
+                        is_first_staged = partition.stage(operation, row, records, now_ms, None, verification)
                     except DeepValidationRequiredError as required:
                         self._defer(deferred, partition, key, row, records, required.config, verification)
                         continue
@@ -342,18 +359,17 @@ class ProduceHandler:
                     continue
                 operation.unsettled += 1
                 operation.partitions.append(partition)
-                if first:
+                if is_first_staged:  # the partition's first batch of this burst
                     self._dirty.append(partition)
-        return self._staged(connection, operation, deferred, request.transactional_id)
+        return self._finish_staging(connection, operation, deferred, request.transactional_id)
 
-    def _admit(self, connection: Connection, request: ProduceRequest) -> bool:
-        """Return whether there is memory to defer a request's batches. If so, its connection is no longer held."""
+    def _has_memory_to_defer(self, request: ProduceRequest) -> bool:
+        """Return whether there is memory to defer a request's batches."""
         if self._deferred_bytes >= MAX_LATE_BYTES:
             return False
-        if request.transactional_id is not None and self._transactional_bytes >= MAX_LATE_BYTES / 2:
-            return False
-        self._held_connections.pop(connection, None)
-        return True
+        if request.transactional_id is None:
+            return True
+        return self._transactional_bytes < MAX_LATE_BYTES / 2
 
     def _hold_if_deferring(
         self,
@@ -401,6 +417,7 @@ class ProduceHandler:
         return False
 
     def _release_memory(self, deferred: list[_DeferredBatch]) -> None:
+        """Stop counting finished batches, and resume the held connections if there is memory again."""
         for batch in deferred:
             self._deferred_bytes -= len(batch.batch)
             if batch.verification is not None:
@@ -426,13 +443,15 @@ class ProduceHandler:
                     ErrorCode.UNSUPPORTED_FOR_MESSAGE_FORMAT,
                     "transactions are not supported yet; unset transactional.id",
                 )
-        if error is None and request.acks not in _ACKS:
+        if error is None and request.acks not in _VALID_ACKS:
             error = KafkaError(ErrorCode.INVALID_REQUIRED_ACKS, f"acks={request.acks}: use -1 (all), 0 or 1")
         if error is not None:
             return dict.fromkeys(keys, error)
-        return self._access.denied_topics(connection, WRITE_TOPIC, keys) if self._access.is_on else {}
+        if not self._access.is_on:
+            return {}
+        return self._access.denied_topics(connection, WRITE_TOPIC, keys)
 
-    def _staged(
+    def _finish_staging(
         self,
         connection: Connection,
         operation: ProduceOperation,
@@ -461,16 +480,16 @@ class ProduceHandler:
     ) -> list[PartitionName] | None:
         """Return the requested partitions that this broker does not lead, or None. Rejected topics are skipped."""
         by_key = self._replicas.by_key
-        found: list[PartitionName] | None = None
+        not_led: list[PartitionName] | None = None
         for key, parts in topics:
             topic = by_key.get(key)
             for index, _ in parts:
                 partition = topic.partitions.get(index) if topic is not None else None
                 if (partition is None or not partition.is_leader) and key not in topic_errors:
-                    if found is None:
-                        found = []
-                    found.append((key, index))
-        return found
+                    if not_led is None:
+                        not_led = []
+                    not_led.append((key, index))
+        return not_led
 
     def _defer(
         self,
@@ -524,34 +543,39 @@ class ProduceHandler:
         self, operation: ProduceOperation, deferred: list[_DeferredBatch], transactional_id: str
     ) -> Mapping[Partition, KafkaError]:
         """Verify new transactional partitions with the coordinator, and return the error for each that fails."""
-        new = [batch for batch in deferred if batch.verification not in (None, IS_OPEN)]
-        if not new:
+        unverified = [batch for batch in deferred if batch.verification not in (None, IS_OPEN)]
+        if not unverified:
             return {}
         assert self._gate is not None, "transactional requests are rejected without a gate"
-        producer_id, epoch, _ = _PRODUCER(new[0].batch, PRODUCER_ID_OFFSET)
-        names = {
-            TxnPartition(target.topic, target.index, UUID(bytes=target.topic_id)): target
-            for target in (batch.partition for batch in new)
-        }
-        add, gate = operation.version >= FIRST_WITH_IMPLICIT_ADD, self._gate
+        producer_id, epoch, _ = _unpack_producer(unverified[0].batch, PRODUCER_ID_OFFSET)
+        partitions: dict[TxnPartition, Partition] = {}
+        for batch in unverified:
+            partition = batch.partition
+            name = TxnPartition(partition.topic, partition.index, UUID(bytes=partition.topic_id))
+            partitions[name] = partition
+        adds_partitions = operation.version >= FIRST_WITH_IMPLICIT_ADD
+        gate = self._gate
 
         async def verify() -> Mapping[TxnPartition, ErrorCode]:
-            for batch in new:
+            for batch in unverified:
                 batch.verification = _verify(batch.partition, batch.batch, operation.version)
-            return await gate.admit(transactional_id, producer_id, epoch, list(names), add=add)
+            return await gate.admit(
+                transactional_id, producer_id, epoch, list(partitions), add=adds_partitions
+            )
 
         try:
             async with asyncio.timeout(max(operation.deadline - self._clock.monotonic(), 0)):
-                outcome = await retry_while_concurrent(verify)
+                codes = await retry_while_concurrent(verify)
         except TimeoutError:
-            outcome = {}
+            codes = {}
         errors = {}
-        for name, partition in names.items():
-            code = outcome.get(name, ErrorCode.COORDINATOR_NOT_AVAILABLE)
+        for name, partition in partitions.items():
+            code = codes.get(name, ErrorCode.COORDINATOR_NOT_AVAILABLE)
             if code is not ErrorCode.NONE:
                 errors[partition] = _transaction_error(code, operation.version)
-        for batch in new:
-            if _PRODUCER(batch.batch, PRODUCER_ID_OFFSET)[:2] != (producer_id, epoch):
+        for batch in unverified:
+            batch_producer_id, batch_epoch, _ = _unpack_producer(batch.batch, PRODUCER_ID_OFFSET)
+            if batch_producer_id != producer_id or batch_epoch != epoch:
                 errors[batch.partition] = KafkaError(
                     ErrorCode.INVALID_PRODUCER_ID_MAPPING, "the batches of a request have different producers"
                 )
@@ -595,6 +619,7 @@ class ProduceHandler:
                 return
 
     def _write_deferred(self, operation: ProduceOperation, deferred: _DeferredBatch) -> None:
+        """Stage and write one deferred batch. Raises KafkaError or DeepValidationRequiredError."""
         if deferred.error is not None:
             raise deferred.error
         self._check_deadline(operation)
@@ -603,7 +628,8 @@ class ProduceHandler:
             operation, deferred.row, batch, self._clock.now_ms(), deferred.config, deferred.verification
         )
         operation.partitions.append(partition)
-        if partition.commit():
+        needs_sync = partition.commit()
+        if needs_sync:
             partition.log.sync_soon()
 
     def _reject(
@@ -641,11 +667,14 @@ class ProduceHandler:
     ) -> tuple[int, int] | None:
         """Return a partition's current leader and epoch, and add the leader's address to the response (KIP-951)."""
         leader = self._replicas.current_leader(key, index)
-        if leader is None or leader[0] < 0:
+        if leader is None:
             return None
-        known = {address.broker_id for address in operation.node_endpoints}
-        if leader[0] not in known:
-            operation.node_endpoints += leader_endpoints(self._view, connection.listener.name, (leader[0],))
+        leader_id, _ = leader
+        if leader_id < 0:
+            return None
+        listed_ids = {address.broker_id for address in operation.node_endpoints}
+        if leader_id not in listed_ids:
+            operation.node_endpoints += leader_endpoints(self._view, connection.listener.name, (leader_id,))
         return leader
 
     def end_of_burst(self) -> None:
@@ -654,7 +683,8 @@ class ProduceHandler:
             dirty = self._dirty
             self._dirty = []
             for partition in dirty:
-                if partition.commit():
+                needs_sync = partition.commit()
+                if needs_sync:
                     partition.log.sync_soon()
         throttle_ms = self._throttle() if self._paced is not None else 0
         if self._burst_operations:
@@ -672,14 +702,18 @@ class ProduceHandler:
         """Record the batches that were staged and then failed."""
         for key, rows in operation.topics:
             for row in rows:
-                if row.error_code and (partition := self._replicas.find(key, row.index)) is not None:
+                if not row.error_code:
+                    continue
+                partition = self._replicas.find(key, row.index)
+                if partition is not None:
                     self.failures.produce_failed(partition, ErrorCode(row.error_code))
 
     def record_waiting(self) -> None:
         """Record the partitions on which requests wait now. A request that hangs may have no error for minutes."""
-        for partition in {
-            partition: None for operation in self._waiting for partition in operation.partitions
-        }:
+        partitions: dict[Partition, None] = {}
+        for operation in self._waiting:
+            partitions.update(dict.fromkeys(operation.partitions))
+        for partition in partitions:
             if partition.pending_appends.until_synced or partition.pending_appends.until_committed:
                 self.failures.produce_waits(partition)
 
@@ -709,9 +743,12 @@ class ProduceHandler:
 
 def _verify(partition: Partition, records: memoryview, version: int) -> Verification | None:
     """Return the verification of a transactional batch, or None for any other batch. Raises KafkaError."""
-    if len(records) < HEADER_SIZE or not records[ATTRIBUTES_OFFSET + 1] & TRANSACTIONAL_FLAG:
+    if len(records) < HEADER_SIZE:
+        return None  # validation rejects the batch
+    attributes_low_byte = records[ATTRIBUTES_OFFSET + 1]
+    if not attributes_low_byte & TRANSACTIONAL_FLAG:
         return None
-    producer_id, epoch, sequence = _PRODUCER(records, PRODUCER_ID_OFFSET)
+    producer_id, epoch, sequence = _unpack_producer(records, PRODUCER_ID_OFFSET)
     if producer_id < 0 or sequence < 0:
         raise KafkaError(
             ErrorCode.INVALID_RECORD, f"sequence {sequence} from producer {producer_id} in a transaction"
@@ -732,6 +769,3 @@ def _transaction_error(code: ErrorCode, version: int) -> KafkaError:
     elif code is ErrorCode.TRANSACTION_ABORTABLE and version < _FIRST_WITH_ABORTABLE:
         code = ErrorCode.INVALID_TXN_STATE
     return KafkaError(code, "the partition does not belong to an open transaction of this producer")
-
-
-_NO_ROW = new_result(-1)
