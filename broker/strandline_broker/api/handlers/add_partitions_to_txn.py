@@ -27,14 +27,15 @@ from strandline_cluster.mirroring import is_following
 
 KEY = ApiKey.ADD_PARTITIONS_TO_TXN
 
-_FIRST_OF_BROKERS = 4
+_FIRST_INTER_BROKER_VERSION = 4
 _FIRST_WITH_FENCED = 2
 _CodeOf = Callable[[str, int], ErrorCode]
+"""Returns the error code for a topic name and a partition index."""
 
 
 async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     """Add partitions to open transactions, or verify that they were added."""
-    if request.version < _FIRST_OF_BROKERS:
+    if request.version < _FIRST_INTER_BROKER_VERSION:
         return await _add_for_client(broker, request)
     try:
         broker.access.check(request.connection, CLUSTER_ACTION)
@@ -47,12 +48,13 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
 
 
 async def _add_for_client(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
+    """Add all partitions of a request to its transaction, or none if any partition is rejected."""
     body = request.body
     transactional_id = body.v3_and_below_transactional_id
     topics = body.v3_and_below_topics
 
     def response(code_of: _CodeOf) -> Mapping[str, Any]:
-        return {"results_by_topic_v3_and_below": _rows(topics, code_of)}
+        return {"results_by_topic_v3_and_below": _topic_rows(topics, code_of)}
 
     error = broker.access.denial(request.connection, WRITE_TRANSACTIONAL_ID, transactional_id)
     if error is None and not transactional_id:
@@ -62,21 +64,24 @@ async def _add_for_client(broker: BrokerApi, request: Request) -> Mapping[str, A
         return response(lambda *_: code)
     rejected = _rejected_partitions(broker, request, topics)
     if rejected:
-        return response(lambda *partition: rejected.get(partition, ErrorCode.OPERATION_NOT_ATTEMPTED))
+        return response(lambda name, index: rejected.get((name, index), ErrorCode.OPERATION_NOT_ATTEMPTED))
     producer = ProducerEpoch(body.v3_and_below_producer_id, body.v3_and_below_producer_epoch)
     partitions = [
         TxnPartition(topic.name, index, broker.view.topics[topic.name].topic_id)
         for topic in topics
         for index in topic.partitions
     ]
-    added = await broker.transactions.add_partitions(transactional_id, producer, partitions, client_version=0)
-    result = error_for_version(added, request.version, _FIRST_WITH_FENCED)
-    return response(lambda *_: result)
+    coordinator_code = await broker.transactions.add_partitions(
+        transactional_id, producer, partitions, client_version=0
+    )
+    client_code = error_for_version(coordinator_code, request.version, _FIRST_WITH_FENCED)
+    return response(lambda *_: client_code)
 
 
 def _rejected_partitions(
     broker: BrokerApi, request: Request, topics: Iterable[Any]
 ) -> dict[tuple[str, int], ErrorCode]:
+    """Return the error code of each partition to which the client may not write, by topic name and index."""
     rejected: dict[tuple[str, int], ErrorCode] = {}
     for topic in topics:
         denial = broker.access.denial(request.connection, WRITE_TOPIC, topic.name)
@@ -91,6 +96,7 @@ def _rejected_partitions(
 
 
 async def _admit_for_broker(broker: BrokerApi, request: Request, transaction: Any) -> Mapping[str, Any]:
+    """Add or verify the partitions of one transaction in a broker's request."""
     partitions = {
         (topic.name, index): partition_named(request, topic.name, index)
         for topic in transaction.topics
@@ -102,11 +108,11 @@ async def _admit_for_broker(broker: BrokerApi, request: Request, transaction: An
         list(partitions.values()),
         add=not transaction.verify_only,
     )
-    rows = _rows(transaction.topics, lambda name, index: codes[partitions[name, index]])
+    rows = _topic_rows(transaction.topics, lambda name, index: codes[partitions[name, index]])
     return {"transactional_id": transaction.transactional_id, "topic_results": rows}
 
 
-def _rows(topics: Iterable[Any], code_of: _CodeOf) -> list[Mapping[str, Any]]:
+def _topic_rows(topics: Iterable[Any], code_of: _CodeOf) -> list[Mapping[str, Any]]:
     return [
         {
             "name": topic.name,

@@ -12,7 +12,7 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, NamedTuple
 
 from strandline_broker.api import topics
 from strandline_broker.api.authorization import ALTER_CLUSTER_CONFIGS
@@ -27,7 +27,15 @@ from strandline_cluster.quotas import DEFAULT, Entity, Limit
 
 KEY = ApiKey.ALTER_CLIENT_QUOTAS
 
-_Change = tuple[Entity, dict[Limit, float | None]]
+_MAX_LONG = (1 << 63) - 1
+
+
+class _Change(NamedTuple):
+    """A valid entry of the request."""
+
+    entity: Entity
+    limits: dict[Limit, float | None]
+    """The new value of each limit. None removes the limit."""
 
 
 async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
@@ -38,45 +46,56 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
         topics.check_rules(broker.view, "quotas")
     except KafkaError as error:
         return {"entries": [_result(entry, error) for entry in body.entries]}
-    declared = {
-        quota.entity: part.managed_by
-        for part in broker.view.access_rules() or ()
-        if part.managed_by != CLIENT_QUOTAS_MANAGER
-        for quota in part.quotas
-    }
-    read = [_read(entry, declared) for entry in body.entries]
-    times = Counter(outcome[0] for outcome in read if not isinstance(outcome, KafkaError))
-    twice = KafkaError(ErrorCode.INVALID_REQUEST, "An entity cannot be altered twice in the same request.")
-    outcomes = [
-        outcome if isinstance(outcome, KafkaError) or times[outcome[0]] == 1 else twice for outcome in read
-    ]
-    changes = dict(outcome for outcome in outcomes if not isinstance(outcome, KafkaError))
-    written = KafkaError(ErrorCode.NONE)
+    parsed_entries = _parse_entries(body.entries, _declared_entities(broker))
+    changes = {parsed.entity: parsed.limits for parsed in parsed_entries if isinstance(parsed, _Change)}
+    write_result = KafkaError(ErrorCode.NONE)
     if changes and not body.validate_only:
         try:
             await write_quotas(broker, changes)
         except KafkaError as error:
-            written = error
-    return {
-        "entries": [
-            _result(entry, outcome if isinstance(outcome, KafkaError) else written)
-            for entry, outcome in zip(body.entries, outcomes, strict=True)
-        ]
-    }
+            write_result = error
+    rows = []
+    for entry, parsed in zip(body.entries, parsed_entries, strict=True):
+        result = parsed if isinstance(parsed, KafkaError) else write_result
+        rows.append(_result(entry, result))
+    return {"entries": rows}
 
 
-def _read(entry: Any, declared: Mapping[Entity, str]) -> _Change | KafkaError:
+def _declared_entities(broker: BrokerApi) -> dict[Entity, str]:
+    """Return the entities whose quotas a resource declares, each with that resource. Clients cannot change these."""
+    declared: dict[Entity, str] = {}
+    for rule_set in broker.view.access_rules() or ():
+        if rule_set.managed_by != CLIENT_QUOTAS_MANAGER:
+            for quota in rule_set.quotas:
+                declared[quota.entity] = rule_set.managed_by
+    return declared
+
+
+def _parse_entries(entries: Any, declared: Mapping[Entity, str]) -> list[_Change | KafkaError]:
+    """Return a change or an error for each entry, in order. Valid entries for the same entity are all rejected."""
+    parsed_entries = [_parse_entry(entry, declared) for entry in entries]
+    occurrences = Counter(parsed.entity for parsed in parsed_entries if isinstance(parsed, _Change))
+    duplicate = KafkaError(
+        ErrorCode.INVALID_REQUEST, "An entity cannot be altered twice in the same request."
+    )
+    for position, parsed in enumerate(parsed_entries):
+        if isinstance(parsed, _Change) and occurrences[parsed.entity] > 1:
+            parsed_entries[position] = duplicate
+    return parsed_entries
+
+
+def _parse_entry(entry: Any, declared: Mapping[Entity, str]) -> _Change | KafkaError:
     try:
-        entity = _read_entity(entry.entity)
+        entity = _parse_entity(entry.entity)
         if entity in declared:
             text = f"The resource {declared[entity]} declares this quota: change it there"
             raise KafkaError(ErrorCode.POLICY_VIOLATION, text)
-        return entity, dict(_read_limit(op) for op in entry.ops)
+        return _Change(entity, dict(_parse_limit(op) for op in entry.ops))
     except KafkaError as error:
         return error
 
 
-def _read_entity(parts: Any) -> Entity:
+def _parse_entity(parts: Any) -> Entity:
     """Parse the entity of a change. Raises KafkaError."""
     names: dict[str, str] = {}
     for part in parts:
@@ -102,13 +121,13 @@ def _read_entity(parts: Any) -> Entity:
     return Entity(names.get(USER), names.get(CLIENT_ID))
 
 
-def _read_limit(op: Any) -> tuple[Limit, float | None]:
+def _parse_limit(op: Any) -> tuple[Limit, float | None]:
     """Parse an operation into a limit and its value, which is None for a removal. Raises KafkaError."""
     if op.key not in [*Limit]:
-        served = ", ".join(Limit)
+        supported_keys = ", ".join(Limit)
         raise KafkaError(
             ErrorCode.INVALID_REQUEST,
-            f"Invalid configuration key {quoted(op.key)}: the supported keys are {served}",
+            f"Invalid configuration key {quoted(op.key)}: the supported keys are {supported_keys}",
         )
     limit = Limit(op.key)
     if op.remove:
@@ -116,7 +135,8 @@ def _read_limit(op: Any) -> tuple[Limit, float | None]:
     value = float(op.value)
     if not 0 < value < math.inf:
         raise KafkaError(ErrorCode.INVALID_REQUEST, f"Quota value for {limit} must be greater than 0.")
-    if limit in (Limit.PRODUCE, Limit.FETCH) and (not value.is_integer() or value >= 1 << 63):
+    is_long = value.is_integer() and value <= _MAX_LONG
+    if limit in (Limit.PRODUCE, Limit.FETCH) and not is_long:
         raise KafkaError(ErrorCode.INVALID_REQUEST, f"Configuration {limit} must be a Long value")
     return limit, value
 

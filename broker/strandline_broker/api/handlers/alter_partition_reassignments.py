@@ -9,6 +9,10 @@ changing the replication factor of an internal topic, for more replicas than the
 `Cluster.spec.kafkaAdmin` protects. A cancellation restores the original order of the replicas.
 
 Version notes: v1 can forbid changes of the replication factor (KIP-860).
+
+A partition's *target* is the list of replicas that it will have after its reassignment. A target may have more or fewer
+replicas than the Topic's `spec.replicas`, which this module calls the *factor*. Such a partition records that it overrides
+the factor. Once all partitions have the same number of replicas, that number becomes the new factor.
 """
 
 from __future__ import annotations
@@ -16,7 +20,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Mapping, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 from strandline_broker.api import topics
 from strandline_broker.api.authorization import ALTER_CLUSTER
@@ -34,11 +38,19 @@ from strandline_cluster.store import Operation
 
 # The requested replicas by partition index. None cancels a reassignment.
 ReplicaTargets = Mapping[int, Sequence[int] | None]
+# The error by partition index. None means success.
 Results = dict[int, KafkaError | None]
 
 KEY = ApiKey.ALTER_PARTITION_REASSIGNMENTS
 
 logger = logging.getLogger(__name__)
+
+
+class _Resize(NamedTuple):
+    """A change in the number of replicas of one partition."""
+
+    old_count: int
+    new_count: int
 
 
 async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
@@ -56,9 +68,9 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     rows = []
     for topic in body.topics:
         await asyncio.sleep(0)  # yield to other connections between topics
-        items = {item.partition_index: item.replicas for item in topic.partitions}
-        results = await _change(broker, topic.name, items, may_change_factor=may_change_factor)
-        rows.append({"name": topic.name, "partitions": [_row(n, results[n]) for n in items]})
+        targets = {partition.partition_index: partition.replicas for partition in topic.partitions}
+        results = await _reassign_topic(broker, topic.name, targets, may_change_factor=may_change_factor)
+        rows.append({"name": topic.name, "partitions": [_row(number, results[number]) for number in targets]})
     return {
         "allow_replication_factor_change": may_change_factor,
         "error_code": ErrorCode.NONE,
@@ -67,29 +79,32 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     }
 
 
-async def _change(broker: BrokerApi, name: str, items: ReplicaTargets, *, may_change_factor: bool) -> Results:
+async def _reassign_topic(
+    broker: BrokerApi, name: str, targets: ReplicaTargets, *, may_change_factor: bool
+) -> Results:
+    """Validate and store the targets of one topic, and return the result for each partition."""
     unknown = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
     topic = broker.view.topic_by_name(name)
     if topic is None:
-        return dict.fromkeys(items, KafkaError(unknown, f"Unable to find a topic named {name}."))
-    results = {number: _target_error(broker, topic, number, target) for number, target in items.items()}
-    accepted = {number: target for number, target in items.items() if results[number] is None}
+        return dict.fromkeys(targets, KafkaError(unknown, f"Unable to find a topic named {name}."))
+    results = {number: _target_error(broker, topic, number, target) for number, target in targets.items()}
+    accepted = {number: target for number, target in targets.items() if results[number] is None}
     if not may_change_factor:
-        results |= _factor_changes(topic, accepted)
+        results |= _factor_change_errors(topic, accepted)
         accepted = {number: target for number, target in accepted.items() if results[number] is None}
     try:
         factor = await _prepare_factor(broker, topic, accepted)
     except KafkaError as error:
+        # The partitions that keep their number of replicas are still reassigned.
         results |= dict.fromkeys(_resized(topic, accepted), error)
         factor = None
-    for part in topic.slices:
-        inside = {
-            number: _decide(target, factor)
-            for number, target in accepted.items()
-            if topic.partition_set(number) is part and results[number] is None
-        }
-        if inside:
-            results |= await change_partitions(broker, part, inside, guarded=True)
+    for partition_set in topic.slices:
+        decisions: dict[int, DecidePartition] = {}
+        for number, target in accepted.items():
+            if topic.partition_set(number) is partition_set and results[number] is None:
+                decisions[number] = _reassignment_callback(target, factor)
+        if decisions:
+            results |= await change_partitions(broker, partition_set, decisions, guarded=True)
     if factor is not None:
         await _adopt_uniform_factor(broker, topic, factor)
     return results
@@ -105,10 +120,10 @@ def _target_error(
         return KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, message)
     if target is None:
         return None if transitions.is_reassigning(state) else _not_in_progress()
-    why = assignment_problem(broker.view, target, held=state.replicas)
-    if why:
+    problem = assignment_problem(broker.view, target, held=state.replicas)
+    if problem:
         return KafkaError(
-            ErrorCode.INVALID_REPLICA_ASSIGNMENT, f"The manual partition assignment includes {why}"
+            ErrorCode.INVALID_REPLICA_ASSIGNMENT, f"The manual partition assignment includes {problem}"
         )
     return None
 
@@ -117,57 +132,60 @@ def _not_in_progress() -> KafkaError:
     return KafkaError(ErrorCode.NO_REASSIGNMENT_IN_PROGRESS, "No partition reassignment is in progress.")
 
 
-def _decide(target: Sequence[int] | None, factor: int | None) -> DecidePartition:
+def _reassignment_callback(target: Sequence[int] | None, factor: int | None) -> DecidePartition:
     """Return the callback that reassigns one partition. `factor` is the `spec.replicas` that it may override."""
 
-    def decide(part: PartitionSet, number: int) -> PartitionState:
-        state = part.partition(number)
+    def decide(partition_set: PartitionSet, number: int) -> PartitionState:
+        state = partition_set.partition(number)
         if target is not None:
-            new = transitions.request_reassignment(state, target)
+            new_state = transitions.request_reassignment(state, target)
         elif transitions.is_reassigning(state):
-            new = transitions.cancel_reassignment(state)
+            new_state = transitions.cancel_reassignment(state)
         else:
             raise _not_in_progress()
-        if factor is None or _count(new) == _count(state):
-            return new
-        return transitions.override_factor(new, 0 if _count(new) == factor else factor)
+        if factor is None or _target_size(new_state) == _target_size(state):
+            return new_state
+        if _target_size(new_state) == factor:
+            return transitions.override_factor(new_state, 0)  # 0 removes the override
+        return transitions.override_factor(new_state, factor)
 
     return decide
 
 
-def _count(state: PartitionState) -> int:
+def _target_size(state: PartitionState) -> int:
+    """Return the number of replicas that a partition has after its current reassignment, if any."""
     return len(transitions.target_of(state))
 
 
-def _resized(topic: TopicView, items: ReplicaTargets) -> dict[int, tuple[int, int]]:
+def _resized(topic: TopicView, targets: ReplicaTargets) -> dict[int, _Resize]:
     """Return the old and the new number of replicas of each partition for which they differ."""
-    found = {}
-    for number, target in items.items():
+    resizes = {}
+    for number, target in targets.items():
         state = topic.partition(number)
         assert state is not None, "`_target_error` found it"
         count = len(transitions.original_replicas(state) if target is None else target)
-        if count != _count(state):
-            found[number] = _count(state), count
-    return found
+        if count != _target_size(state):
+            resizes[number] = _Resize(_target_size(state), count)
+    return resizes
 
 
-def _factor_changes(topic: TopicView, items: ReplicaTargets) -> Results:
+def _factor_change_errors(topic: TopicView, targets: ReplicaTargets) -> Results:
     """Return the errors for a request that forbids replication factor changes. As in Kafka, it may always cancel."""
     return {
         number: KafkaError(
             ErrorCode.INVALID_REPLICATION_FACTOR, f"The replication factor is changed from {old} to {new}"
         )
-        for number, (old, new) in _resized(topic, items).items()
-        if items[number] is not None
+        for number, (old, new) in _resized(topic, targets).items()
+        if targets[number] is not None
     }
 
 
-async def _prepare_factor(broker: BrokerApi, topic: TopicView, items: ReplicaTargets) -> int | None:
+async def _prepare_factor(broker: BrokerApi, topic: TopicView, targets: ReplicaTargets) -> int | None:
     """Check the changes in the number of replicas, and return the `spec.replicas` that they override, if any.
 
     Raises KafkaError if these changes are not allowed.
     """
-    resized = _resized(topic, items)
+    resized = _resized(topic, targets)
     if not resized:
         return None
     if topics.is_internal(topic.topic_name):
@@ -176,15 +194,21 @@ async def _prepare_factor(broker: BrokerApi, topic: TopicView, items: ReplicaTar
             f"The number of replicas of {topic.topic_name} is the Cluster's (offsets.topic.replication.factor).",
         )
     topics.check_owner(topic)
-    more = sum(new - old for number, (old, new) in resized.items() if items[number] is not None)
-    if more > 0:
-        topics.reserve_replica_capacity(await find_capacity(broker, topic.partition_count), more)
-    found = await current_topic(broker, topic)
-    # Older brokers drop `overridesFactor` when they change the ISR.
+    added_replicas = 0
+    for number, resize in resized.items():
+        is_cancellation = targets[number] is None
+        if not is_cancellation:
+            added_replicas += resize.new_count - resize.old_count
+    if added_replicas > 0:
+        topics.reserve_replica_capacity(await find_capacity(broker, topic.partition_count), added_replicas)
+    topic_object = await current_topic(broker, topic)
     if broker.view.format_version >= FORMAT_5:
-        return topics.nominal_factor(found, topic)
-    counts = {resized[n][1] if n in resized else _count(state) for n, state in topic.partitions()}
-    if len(counts) > 1 or not _meets_min_isr(found, min(counts)):
+        return topics.nominal_factor(topic_object, topic)
+    # Older brokers drop `overridesFactor` when they change the ISR, so the factor itself must change now.
+    counts = set()
+    for number, state in topic.partitions():
+        counts.add(resized[number].new_count if number in resized else _target_size(state))
+    if len(counts) > 1 or not _meets_min_isr(topic_object, min(counts)):
         raise KafkaError(
             ErrorCode.INVALID_REPLICA_ASSIGNMENT,
             "Until all brokers are upgraded, all partitions of a topic need the same number of replicas, and at least "
@@ -197,15 +221,19 @@ async def _prepare_factor(broker: BrokerApi, topic: TopicView, items: ReplicaTar
 async def _adopt_uniform_factor(broker: BrokerApi, topic: TopicView, factor: int) -> None:
     """Change `spec.replicas` from `factor` to the number of replicas that all partitions now have, if there is one."""
     newest = broker.view.topic_by_id(topic.topic_id)
-    states = [state for _, state in newest.partitions()] if newest is not None else []
-    counts = {_count(state) for state in states}
+    if newest is None:
+        return
+    states = [state for _, state in newest.partitions()]
+    counts = {_target_size(state) for state in states}
     if len(counts) != 1 or not any(state.overrides_factor == factor for state in states):
         return
     (count,) = counts
 
-    def decide(found: Topic) -> list[Operation]:
-        was_edited = found.declares_replicas and found.replicas != factor
-        return _set_replicas(found, count) if not was_edited and _meets_min_isr(found, count) else []
+    def decide(topic_object: Topic) -> list[Operation]:
+        was_edited = topic_object.declares_replicas and topic_object.replicas != factor
+        if was_edited or not _meets_min_isr(topic_object, count):
+            return []
+        return _set_replicas(topic_object, count)
 
     try:
         await write_topic(broker, topic, decide)
@@ -216,24 +244,23 @@ async def _adopt_uniform_factor(broker: BrokerApi, topic: TopicView, factor: int
         )
 
 
-def _meets_min_isr(found: Topic, count: int) -> bool:
+def _meets_min_isr(topic_object: Topic, count: int) -> bool:
     """Return whether the Topic would be valid with `count` as its `spec.replicas`."""
     try:
-        topics.check_min_isr(found.config, count)
+        topics.check_min_isr(topic_object.config, count)
     except (KafkaError, ValueError):
         return False
     return True
 
 
-def _set_replicas(found: Topic, count: int) -> list[Operation]:
-    if found.declares_replicas and found.replicas == count:
+def _set_replicas(topic_object: Topic, count: int) -> list[Operation]:
+    """Return the patch that sets `spec.replicas`, which is empty if the Topic has that value already."""
+    if topic_object.declares_replicas and topic_object.replicas == count:
         return []
     return [{"op": "add", "path": "/spec/replicas", "value": count}]
 
 
 def _row(number: int, error: KafkaError | None) -> dict[str, Any]:
-    return {
-        "partition_index": number,
-        "error_code": error.code if error is not None else ErrorCode.NONE,
-        "error_message": error.message or None if error is not None else None,
-    }
+    if error is None:
+        return {"partition_index": number, "error_code": ErrorCode.NONE, "error_message": None}
+    return {"partition_index": number, "error_code": error.code, "error_message": error.message or None}

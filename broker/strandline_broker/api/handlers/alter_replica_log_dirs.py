@@ -14,7 +14,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from strandline_broker.api.authorization import ALTER_CLUSTER
-from strandline_broker.api.context import BrokerApi, Request
+from strandline_broker.api.context import BrokerApi, LogDir, Request
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
 
@@ -26,18 +26,29 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     denial = broker.access.denial(request.connection, ALTER_CLUSTER)
     directories = {directory.path: directory for directory in await broker.describe_log_dirs()}
     results: defaultdict[str, dict[int, ErrorCode]] = defaultdict(dict)
-    for wanted in request.body.dirs:
-        directory = directories.get(wanted.path)
-        error = ErrorCode.LOG_DIR_NOT_FOUND if directory is None else directory.error
-        replicas = (
-            {(replica.topic, replica.partition) for replica in directory.replicas} if directory else set()
-        )
-        for topic in wanted.topics:
+    for requested in request.body.dirs:
+        directory = directories.get(requested.path)
+        directory_error = ErrorCode.LOG_DIR_NOT_FOUND if directory is None else directory.error
+        replicas = _replicas_in(directory)
+        for topic in requested.topics:
             for index in topic.partitions:
-                here = error is not ErrorCode.NONE or (topic.name, index) in replicas
-                found = error if here else ErrorCode.REPLICA_NOT_AVAILABLE
-                results[topic.name][index] = found if denial is None else denial.code
+                if denial is not None:
+                    code = denial.code
+                elif directory_error is not ErrorCode.NONE:
+                    code = directory_error
+                elif (topic.name, index) not in replicas:
+                    code = ErrorCode.REPLICA_NOT_AVAILABLE
+                else:
+                    code = ErrorCode.NONE
+                results[topic.name][index] = code
     return {"results": [_row(name, partitions) for name, partitions in results.items()]}
+
+
+def _replicas_in(directory: LogDir | None) -> set[tuple[str, int]]:
+    """Return the topic name and partition index of each replica in a directory."""
+    if directory is None:
+        return set()
+    return {(replica.topic, replica.partition) for replica in directory.replicas}
 
 
 def _row(name: str, partitions: Mapping[int, ErrorCode]) -> dict[str, Any]:

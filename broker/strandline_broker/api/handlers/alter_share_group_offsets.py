@@ -36,17 +36,12 @@ def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest | Body:
     except KafkaError as error:
         return share_offsets_error(error.code, error.message)
     start_offsets: dict[tuple[bytes, int], int] = {}
-    topics = [_check_topic(broker, request, topic, start_offsets) for topic in request.body.topics]
+    topics = [_collect_start_offsets(broker, request, topic, start_offsets) for topic in request.body.topics]
     codes = {row["error_code"] for topic in topics for row in topic["partitions"]}
+    # If every partition is denied, the request ends here and does not create the group.
     if codes == {ErrorCode.TOPIC_AUTHORIZATION_FAILED}:
         return {**error_fields(ErrorCode.NONE), "responses": topics}
-    leader_epochs = {
-        (topic["topic_id"].bytes, row["partition_index"]): state.leader_epoch
-        for topic in topics
-        for row in topic["partitions"]
-        if not row["error_code"]
-        and (state := broker.view.partition(topic["topic_name"], row["partition_index"]))
-    }
+    leader_epochs = _leader_epochs(broker, topics)
     lifecycle = broker.groups.share_lifecycle
 
     async def reset() -> Body:
@@ -66,26 +61,40 @@ def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest | Body:
     return ticket
 
 
-def _check_topic(
+def _leader_epochs(broker: BrokerApi, topics: list[Row]) -> dict[tuple[bytes, int], int]:
+    """Return the leader epoch of each partition whose row has no error, by topic id and partition index."""
+    epochs: dict[tuple[bytes, int], int] = {}
+    for topic in topics:
+        for row in topic["partitions"]:
+            if row["error_code"]:
+                continue
+            index = row["partition_index"]
+            state = broker.view.partition(topic["topic_name"], index)
+            if state:
+                epochs[topic["topic_id"].bytes, index] = state.leader_epoch
+    return epochs
+
+
+def _collect_start_offsets(
     broker: BrokerApi, request: Request, topic: Any, start_offsets: dict[tuple[bytes, int], int]
 ) -> Row:
     """Return a topic's entry in the response, and add its valid partitions to `start_offsets`."""
     denial = broker.access.denial(request.connection, READ_TOPIC, topic.topic_name)
-    found = None if denial else broker.view.topic_by_name(topic.topic_name)
+    topic_view = None if denial else broker.view.topic_by_name(topic.topic_name)
     rows = []
-    for part in topic.partitions:
+    for partition in topic.partitions:
         if denial is not None:
             fields = error_fields(denial.code, denial.message)
-        elif found is None or not 0 <= part.partition_index < found.partition_count:
+        elif topic_view is None or not 0 <= partition.partition_index < topic_view.partition_count:
             fields = error_fields(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
-        elif part.start_offset < 0:
+        elif partition.start_offset < 0:
             fields = error_fields(
                 ErrorCode.INVALID_REQUEST,
                 "A start offset cannot be negative. To return to share.auto.offset.reset, delete the group's offsets.",
             )
         else:
             fields = error_fields(ErrorCode.NONE)
-            start_offsets[found.topic_id.bytes, part.partition_index] = part.start_offset
-        rows.append({"partition_index": part.partition_index, **fields})
-    topic_id = ZERO_UUID if found is None else found.topic_id
+            start_offsets[topic_view.topic_id.bytes, partition.partition_index] = partition.start_offset
+        rows.append({"partition_index": partition.partition_index, **fields})
+    topic_id = ZERO_UUID if topic_view is None else topic_view.topic_id
     return {"topic_name": topic.topic_name, "topic_id": topic_id, "partitions": rows}

@@ -68,8 +68,9 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
                 text = "A user credential cannot be altered twice in the same request"
                 raise KafkaError(ErrorCode.DUPLICATE_RESOURCE, text)
             mechanism = _mechanism_of(change)
-            new = _new_credential(mechanism, change) if hasattr(change, "salt") else None
-            changes.setdefault(change.name, {})[mechanism] = new
+            is_upsertion = hasattr(change, "salt")
+            credential = _new_credential(mechanism, change) if is_upsertion else None
+            changes.setdefault(change.name, {})[mechanism] = credential
         except KafkaError as error:
             errors.setdefault(change.name, error)
     try:
@@ -77,9 +78,10 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
         if len(names) > MAX_USERS:
             text = f"At most {MAX_USERS} users can be changed with one request."
             raise KafkaError(ErrorCode.POLICY_VIOLATION, text)
-        wanted = {name: changes[name] for name in names if name not in errors}
-        errors |= await _write(broker, wanted)
+        valid_changes = {name: changes[name] for name in names if name not in errors}
+        errors |= await _write(broker, valid_changes)
     except KafkaError as error:
+        # The whole request has failed. A user that already has an error keeps the more specific one.
         errors = {name: errors.get(name, error) for name in names}
     return {"results": [_result(name, errors.get(name)) for name in names]}
 
@@ -113,9 +115,24 @@ def _new_credential(mechanism: ScramMechanism, change: Any) -> Mapping[str, Any]
             raise ValueError(f"the salted password must have {mechanism.key_bytes} bytes for {mechanism}")
     except ValueError as error:
         raise KafkaError(ErrorCode.UNACCEPTABLE_CREDENTIAL, str(error)) from error
-    return from_salted_password(
-        mechanism, change.salted_password, change.salt, change.iterations
-    ).to_mapping()
+    credential = from_salted_password(mechanism, change.salted_password, change.salt, change.iterations)
+    return credential.to_mapping()
+
+
+def _changed_entry(
+    name: str, entry: UserEntry | None, changes: Mapping[str, Mapping[str, Any] | None]
+) -> UserEntry | None:
+    """Return a user's entry after its changes, or None if no credential remains. Raises KafkaError."""
+    credentials = dict(entry.credentials) if entry is not None else {}
+    for mechanism, credential in changes.items():
+        if credential is not None:
+            credentials[mechanism] = credential
+        elif mechanism in credentials:
+            del credentials[mechanism]
+        else:
+            text = "Attempt to delete a user credential that does not exist"
+            raise KafkaError(ErrorCode.RESOURCE_NOT_FOUND, text)
+    return UserEntry(name, credentials) if credentials else None
 
 
 async def _write(broker: BrokerApi, changes: _Changes) -> dict[str, KafkaError]:
@@ -123,31 +140,21 @@ async def _write(broker: BrokerApi, changes: _Changes) -> dict[str, KafkaError]:
     errors: dict[str, KafkaError] = {}
 
     def decide(entries: Mapping[str, UserEntry]) -> dict[str, UserEntry | None]:
-        errors.clear()
+        errors.clear()  # a write conflict calls this function again
         declared = {entry.name: key for key, entry in entries.items() if key.startswith(USER_KEY_PREFIX)}
-        new: dict[str, UserEntry | None] = {}
+        new_entries: dict[str, UserEntry | None] = {}
         for name, by_mechanism in changes.items():
             key = client_key(name)
-            present = entries[key].credentials if key in entries else {}
             if name in declared:
                 resource = declared[name].removeprefix(USER_KEY_PREFIX)
                 text = f"the User resource {resource} declares this user: change it there"
                 errors[name] = KafkaError(ErrorCode.POLICY_VIOLATION, text)
-            elif any(
-                credential is None and mechanism not in present
-                for mechanism, credential in by_mechanism.items()
-            ):
-                text = "Attempt to delete a user credential that does not exist"
-                errors[name] = KafkaError(ErrorCode.RESOURCE_NOT_FOUND, text)
-            else:
-                merged = {**present, **by_mechanism}
-                left = {
-                    mechanism: credential
-                    for mechanism, credential in merged.items()
-                    if credential is not None
-                }
-                new[key] = UserEntry(name, left) if left else None
-        return new
+                continue
+            try:
+                new_entries[key] = _changed_entry(name, entries.get(key), by_mechanism)
+            except KafkaError as rejection:
+                errors[name] = rejection
+        return new_entries
 
     try:
         if changes:

@@ -40,6 +40,7 @@ SHARE_VERSION = "share.version"
 TRANSACTION_VERSION = "transaction.version"
 _MAX_SOFTWARE_LENGTH = 255
 _UNKNOWN_VERSION = -1
+"""The cache key of the one response that all unknown versions share."""
 
 
 def features(view: ClusterCache) -> Features:
@@ -69,7 +70,8 @@ class ApiVersionsHandler:
     def __init__(self, broker: BrokerApi) -> None:
         self._broker = broker
         self._frames: dict[int, bytes] = {}
-        self._seen = -1
+        # The version of the cluster view from which `_frames` were built.
+        self._view_version = -1
 
     def handle(self, connection: Connection, header: RequestHeader, frame: memoryview) -> bytes:
         """Handle a request of any version. Raises DecodeError."""
@@ -83,8 +85,8 @@ class ApiVersionsHandler:
                 software.name[:_MAX_SOFTWARE_LENGTH],
                 software.version[:_MAX_SOFTWARE_LENGTH],
             )
-        if self._seen != self._broker.view.version:
-            self._seen = self._broker.view.version
+        if self._view_version != self._broker.view.version:
+            self._view_version = self._broker.view.version
             self._frames.clear()
         key = version if 0 <= version <= MAX_VERSION else _UNKNOWN_VERSION
         cached = self._frames.get(key)

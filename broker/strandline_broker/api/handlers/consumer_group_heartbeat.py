@@ -29,7 +29,7 @@ KEY = ApiKey.CONSUMER_GROUP_HEARTBEAT
 def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest:
     """Join, stay in or leave a consumer group, and respond with the member's epoch and assignment."""
     body, connection = request.body, request.connection
-    names = body.subscribed_topic_names
+    topic_names = body.subscribed_topic_names
     heartbeat = ConsumerHeartbeatRequest(
         group_id=body.group_id,
         member_id=body.member_id,
@@ -37,7 +37,7 @@ def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest:
         instance_id=body.instance_id,
         rack_id=body.rack_id,
         rebalance_timeout_ms=request.milliseconds("rebalance_timeout", -1),
-        topic_names=None if names is None else frozenset(names),
+        topic_names=None if topic_names is None else frozenset(topic_names),
         pattern=getattr(body, "subscribed_topic_regex", None),
         assignor=body.server_assignor,
         owned=None if body.topic_partitions is None else _by_topic(body.topic_partitions),
@@ -49,7 +49,7 @@ def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest:
     ticket = PendingGroupRequest(request, consumer_heartbeat_error)
     try:
         broker.access.check(connection, READ_GROUP, heartbeat.group_id)
-        for name in names or ():
+        for name in topic_names or ():
             broker.access.check(connection, DESCRIBE_TOPIC, name)
         validate(heartbeat)
         check_consumer_protocol(broker, heartbeat.group_id)
@@ -67,7 +67,7 @@ def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest:
 
 def _by_topic(topics: Iterable[Any]) -> dict[bytes, frozenset[int]]:
     """Return partitions by topic id. A request may list a topic more than once."""
-    found: dict[bytes, set[int]] = {}
+    partitions_by_topic: dict[bytes, set[int]] = {}
     for topic in topics:
-        found.setdefault(id_of(topic).bytes, set()).update(topic.partitions)
-    return {topic_id: frozenset(partitions) for topic_id, partitions in found.items()}
+        partitions_by_topic.setdefault(id_of(topic).bytes, set()).update(topic.partitions)
+    return {topic_id: frozenset(partitions) for topic_id, partitions in partitions_by_topic.items()}

@@ -40,18 +40,20 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
         topics.check_rules(broker.view)
     except KafkaError as error:
         return {"results": [_result(error)] * len(creations)}
-    rules: list[AclRule | KafkaError] = [_read(creation) for creation in creations]
-    valid = [rule for rule in rules if isinstance(rule, AclRule)]
-    outcome = KafkaError(ErrorCode.NONE)
-    if valid:
+    parsed_rules: list[AclRule | KafkaError] = [_parse_rule(creation) for creation in creations]
+    valid_rules = [rule for rule in parsed_rules if isinstance(rule, AclRule)]
+    write_result = KafkaError(ErrorCode.NONE)
+    if valid_rules:
         try:
-            await create_rules(broker, valid)
+            await create_rules(broker, valid_rules)
         except KafkaError as error:
-            outcome = error
-    return {"results": [_result(outcome if isinstance(rule, AclRule) else rule) for rule in rules]}
+            write_result = error
+    results = [write_result if isinstance(rule, AclRule) else rule for rule in parsed_rules]
+    return {"results": [_result(result) for result in results]}
 
 
-def _read(creation: Any) -> AclRule | KafkaError:
+def _parse_rule(creation: Any) -> AclRule | KafkaError:
+    """Return the ACL that an entry of the request describes, or the error for that entry."""
     try:
         return check_rule(
             AclRule(

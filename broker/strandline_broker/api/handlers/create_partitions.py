@@ -41,7 +41,7 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     body = request.body
     timeout_s = min(max(request.timeout_ms, 0), broker.config.request_timeout_max_ms) / 1000
     deadline = asyncio.get_running_loop().time() + timeout_s
-    occurrences = Counter(item.name for item in body.topics)
+    occurrences = Counter(requested.name for requested in body.topics)
     if len(body.topics) > MAX_TOPICS:
         excess = KafkaError(
             ErrorCode.POLICY_VIOLATION, f"At most {MAX_TOPICS} topics can be changed with one request."
@@ -50,65 +50,70 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     duplicate = KafkaError(ErrorCode.INVALID_REQUEST, "Duplicate topic name.")
     rows = [_result(name, duplicate) for name, times in occurrences.items() if times > 1]
     allowed = []
-    for item in body.topics:
-        if occurrences[item.name] == 1:
-            error = broker.access.denial(request.connection, ALTER_TOPIC, item.name)
-            if error is None:
-                allowed.append(item)
-            else:
-                rows.append(_result(item.name, error))
+    for requested in body.topics:
+        if occurrences[requested.name] > 1:
+            continue  # a duplicate already has its row
+        denial = broker.access.denial(request.connection, ALTER_TOPIC, requested.name)
+        if denial is None:
+            allowed.append(requested)
+        else:
+            rows.append(_result(requested.name, denial))
     if not allowed:
         return {"results": rows}
-    gate = asyncio.Semaphore(_MAX_CONCURRENCY)
-    capacity = await find_capacity(broker, sum(max(item.count, 0) for item in allowed))
+    semaphore = asyncio.Semaphore(_MAX_CONCURRENCY)
+    capacity = await find_capacity(broker, sum(max(requested.count, 0) for requested in allowed))
 
-    async def grow_one(item: Any) -> dict[str, Any]:
-        async with gate:
+    async def grow_one(requested: Any) -> dict[str, Any]:
+        async with semaphore:
             await asyncio.sleep(0)  # yield to other connections between topics
             try:
-                await _grow(broker, request, item, capacity, deadline)
+                await _grow(broker, request, requested, capacity, deadline)
             except KafkaError as error:
-                return _result(item.name, error)
-            return _result(item.name, KafkaError(ErrorCode.NONE))
+                return _result(requested.name, error)
+            return _result(requested.name, KafkaError(ErrorCode.NONE))
 
-    rows += await asyncio.gather(*(grow_one(item) for item in allowed))
+    rows += await asyncio.gather(*(grow_one(requested) for requested in allowed))
     return {"results": rows, "throttle_time": broker.quotas.apply_mutation_throttle(request.connection)}
 
 
 async def _grow(
-    broker: BrokerApi, request: Request, item: Any, capacity: PartitionCapacity, deadline: float
+    broker: BrokerApi, request: Request, requested: Any, capacity: PartitionCapacity, deadline: float
 ) -> None:
+    """Raise the partition count of one topic, and wait until the new partitions have leaders. Raises KafkaError."""
     assignments = None
-    if item.assignments is not None:
-        assignments = [tuple(assignment.broker_ids) for assignment in item.assignments]
-    topic = topics.check_partition_count(broker.view, item.name, item.count, assignments)
-    first = topic.partition(0)
-    assert first is not None, "a topic has partitions"
-    default = topic.slices[0].default_factor
-    counted = default.counted_replicas if default is not None else len(first.replicas)
-    reserve_partitions(capacity, item.count - topic.partition_count, counted)
+    if requested.assignments is not None:
+        assignments = [tuple(assignment.broker_ids) for assignment in requested.assignments]
+    topic = topics.check_partition_count(broker.view, requested.name, requested.count, assignments)
+    first_partition = topic.partition(0)
+    assert first_partition is not None, "a topic has partitions"
+    default_factor = topic.slices[0].default_factor
+    counted_replicas = len(first_partition.replicas)
+    if default_factor is not None:
+        counted_replicas = default_factor.counted_replicas
+    added_count = requested.count - topic.partition_count
+    reserve_partitions(capacity, added_count, counted_replicas)
 
-    def decide(found: Topic) -> list[Operation]:
-        return topics.partition_count_patch(found, topic, item.count, assignments)
+    def decide(topic_object: Topic) -> list[Operation]:
+        return topics.partition_count_patch(topic_object, topic, requested.count, assignments)
 
     if request.body.validate_only:
         await check_topic(broker, topic, decide)
         return
-    added = item.count - topic.partition_count
     broker.quotas.record_mutation(
-        request.connection, added, strict=request.version >= FIRST_STRICT_VERSION[KEY]
+        request.connection, added_count, strict=request.version >= FIRST_STRICT_VERSION[KEY]
     )
     written = await write_topic(broker, topic, decide)
+    new_indexes = range(topic.partition_count, requested.count)
     await wait_until_done(
         broker,
         written.topic,
-        lambda: _are_led(broker.view.topic_by_id(topic.topic_id), range(topic.partition_count, item.count)),
+        lambda: _have_leaders(broker.view.topic_by_id(topic.topic_id), new_indexes),
         deadline,
-        f"Topic '{item.name}' is growing: not every partition has a leader yet.",
+        f"Topic '{requested.name}' is growing: not every partition has a leader yet.",
     )
 
 
-def _are_led(topic: TopicView | None, numbers: range) -> bool:
+def _have_leaders(topic: TopicView | None, numbers: range) -> bool:
     if topic is None or topic.partition_count < numbers.stop:
         return False
     states = (topic.partition(number) for number in numbers)

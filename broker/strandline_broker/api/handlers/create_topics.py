@@ -52,9 +52,8 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
         excess = KafkaError(
             ErrorCode.POLICY_VIOLATION, f"At most {MAX_TOPICS} topics can be created with one request."
         )
-        return {
-            "topics": [_error_row(name, excess) for name in {topic.name for topic in request.body.topics}]
-        }
+        names = {topic.name for topic in request.body.topics}
+        return {"topics": [_error_row(name, excess) for name in names]}
     occurrences = Counter(topic.name for topic in request.body.topics)
     rows = [
         _error_row(name, KafkaError(ErrorCode.INVALID_REQUEST, "Duplicate topic name."))
@@ -62,22 +61,28 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
         if times > 1
     ]
     access, connection = broker.access, request.connection
-    creates_all = access.may(connection, CREATE_ON_CLUSTER)
+    may_create_any = access.may(connection, CREATE_ON_CLUSTER)
     allowed = []
-    for item in request.body.topics:
-        if occurrences[item.name] == 1:
-            denial = None if creates_all else access.denial(connection, CREATE_TOPIC, item.name)
-            if denial is None:
-                allowed.append(item)
-            else:
-                rows.append(_error_row(item.name, denial))
+    for requested in request.body.topics:
+        if occurrences[requested.name] > 1:
+            continue  # a duplicate already has its row
+        denial = None if may_create_any else access.denial(connection, CREATE_TOPIC, requested.name)
+        if denial is None:
+            allowed.append(requested)
+        else:
+            rows.append(_error_row(requested.name, denial))
     if allowed:
-        gate = asyncio.Semaphore(_MAX_CONCURRENCY)
-        sizes = (max(item.num_partitions, len(item.assignments), 1) for item in allowed)
-        capacity = await find_capacity(broker, sum(sizes))
+        semaphore = asyncio.Semaphore(_MAX_CONCURRENCY)
+        partition_counts = (
+            max(requested.num_partitions, len(requested.assignments), 1) for requested in allowed
+        )
+        capacity = await find_capacity(broker, sum(partition_counts))
         planned: list[NewTopic] = []
         rows += await asyncio.gather(
-            *(_create(broker, request, item, capacity, planned, gate, deadline) for item in allowed)
+            *(
+                _create(broker, request, requested, capacity, planned, semaphore, deadline)
+                for requested in allowed
+            )
         )
     return {"topics": rows, "throttle_time": broker.quotas.apply_mutation_throttle(request.connection)}
 
@@ -85,16 +90,21 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
 async def _create(
     broker: BrokerApi,
     request: Request,
-    item: Any,
+    requested: Any,
     capacity: PartitionCapacity,
     planned: list[NewTopic],
-    gate: asyncio.Semaphore,
+    semaphore: asyncio.Semaphore,
     deadline: float,
 ) -> dict[str, Any]:
+    """Create one topic, and return its row in the response.
+
+    The topics of a request share `capacity` and `planned`. A valid topic reserves its partitions in the first and adds
+    itself to the second, so that the later topics are checked against it.
+    """
     try:
-        async with gate:
+        async with semaphore:
             await asyncio.sleep(0)  # yield to other connections between topics
-            plan = _plan(broker, request, item, planned)
+            plan = _plan(broker, request, requested, planned)
             reserve_partitions(capacity, plan.partitions, plan.counted_replicas)
             planned.append(plan)
         topic_id, replicas = None, plan.replicas
@@ -102,12 +112,12 @@ async def _create(
             broker.quotas.record_mutation(
                 request.connection, plan.partitions, strict=request.version >= FIRST_STRICT_VERSION[KEY]
             )
-            topic = await create_topic(broker, plan, deadline, gate)
+            topic = await create_topic(broker, plan, deadline, semaphore)
             topic_id = topic.topic_id
             if plan.default is not None:
                 replicas = current_factor(topic)
     except KafkaError as error:
-        return _error_row(item.name, error)
+        return _error_row(requested.name, error)
     created = {"name": plan.name, "topic_id": topic_id, "error_code": ErrorCode.NONE, "error_message": None}
     if not broker.access.may(request.connection, DESCRIBE_TOPIC_CONFIGS, plan.name):
         return {**created, "topic_config_error_code": ErrorCode.TOPIC_AUTHORIZATION_FAILED, "configs": []}
@@ -115,24 +125,28 @@ async def _create(
         **created,
         "num_partitions": plan.partitions,
         "replication_factor": replicas,
-        "configs": [
-            {
-                "name": entry.name,
-                "value": entry.value,
-                "read_only": entry.read_only,
-                "config_source": entry.source,
-                "is_sensitive": False,
-            }
-            for entry in topic_entries(
-                plan.config, config_defaults(broker.view), tiering=has_tiering(broker.view)
-            )
-        ],
+        "configs": _config_rows(broker, plan),
     }
 
 
-def _plan(broker: BrokerApi, request: Request, item: Any, planned: list[NewTopic]) -> NewTopic:
+def _config_rows(broker: BrokerApi, plan: NewTopic) -> list[dict[str, Any]]:
+    entries = topic_entries(plan.config, config_defaults(broker.view), tiering=has_tiering(broker.view))
+    return [
+        {
+            "name": entry.name,
+            "value": entry.value,
+            "read_only": entry.read_only,
+            "config_source": entry.source,
+            "is_sensitive": False,
+        }
+        for entry in entries
+    ]
+
+
+def _plan(broker: BrokerApi, request: Request, requested: Any, planned: list[NewTopic]) -> NewTopic:
+    """Validate one topic of the request, and apply the defaults. Raises KafkaError."""
     assignments: dict[int, tuple[int, ...]] = {}
-    for assignment in item.assignments:
+    for assignment in requested.assignments:
         if assignment.partition_index in assignments:
             raise KafkaError(
                 ErrorCode.INVALID_REPLICA_ASSIGNMENT,
@@ -142,10 +156,10 @@ def _plan(broker: BrokerApi, request: Request, item: Any, planned: list[NewTopic
     return plan_topic(
         broker.view,
         broker.config,
-        item.name,
-        partitions=item.num_partitions,
-        replicas=item.replication_factor,
-        configs=((config.name, config.value) for config in item.configs),
+        requested.name,
+        partitions=requested.num_partitions,
+        replicas=requested.replication_factor,
+        configs=((config.name, config.value) for config in requested.configs),
         assignments=assignments,
         is_shown=lambda name: broker.access.may(request.connection, DESCRIBE_TOPIC, name),
         planned=planned,

@@ -8,7 +8,7 @@ Version notes: v2 flexible, v3 resource type User (KIP-373).
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from strandline_broker.api import topics
@@ -34,48 +34,42 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
         stored = await read_client_rules(broker)
     except KafkaError as error:
         return {"filter_results": [_error_row(error)] * len(filters)}
-    wanted = [_read(item) for item in filters]
+    # Several owners may have the same ACL. Only the copy that Kafka clients created can be deleted.
     owners: dict[AclRule, set[str]] = {}
-    for part in (*stored, *(broker.view.access_rules() or ())):
-        for rule in part.rules:
-            owners.setdefault(rule, set()).add(part.managed_by)
-    found = [
-        [rule for rule in sorted(owners) if item.matches(rule)] if isinstance(item, AclFilter) else []
-        for item in wanted
-    ]
-    ours = {rule for rules in found for rule in rules if CREATED_BY_KAFKA_ADMIN in owners[rule]}
-    if ours:
+    cached = broker.view.access_rules() or ()
+    for rule_set in (*stored, *cached):
+        for rule in rule_set.rules:
+            owners.setdefault(rule, set()).add(rule_set.managed_by)
+    rows: list[dict[str, Any]] = []
+    deletable: set[AclRule] = set()
+    for wire_filter in filters:
         try:
-            await delete_rules(broker, ours)
+            matches = _matching_rules(filter_of(wire_filter), owners)
+        except KafkaError as error:
+            rows.append(_error_row(error))
+            continue
+        deletable.update(rule for rule in matches if CREATED_BY_KAFKA_ADMIN in owners[rule])
+        acl_rows = [_acl_row(rule, owners[rule]) for rule in matches]
+        rows.append({"error_code": ErrorCode.NONE, "error_message": None, "matching_acls": acl_rows})
+    if deletable:
+        try:
+            await delete_rules(broker, deletable)
         except KafkaError as error:
             return {"filter_results": [_error_row(error)] * len(filters)}
-    return {
-        "filter_results": [
-            {
-                "error_code": ErrorCode.NONE,
-                "error_message": None,
-                "matching_acls": [_row(rule, owners[rule]) for rule in rules],
-            }
-            if isinstance(item, AclFilter)
-            else _error_row(item)
-            for item, rules in zip(wanted, found, strict=True)
-        ]
-    }
+    return {"filter_results": rows}
 
 
-def _read(item: Any) -> AclFilter | KafkaError:
-    try:
-        return filter_of(item)
-    except KafkaError as error:
-        return error
+def _matching_rules(acl_filter: AclFilter, rules: Iterable[AclRule]) -> list[AclRule]:
+    return [rule for rule in sorted(rules) if acl_filter.matches(rule)]
 
 
-def _row(rule: AclRule, owners: set[str]) -> dict[str, Any]:
-    others = sorted(owners - {CREATED_BY_KAFKA_ADMIN})
+def _acl_row(rule: AclRule, owners: set[str]) -> dict[str, Any]:
+    """Return the row of a matching ACL. It has an error if the ACL stays in effect, because a resource declares it."""
+    other_owners = sorted(owners - {CREATED_BY_KAFKA_ADMIN})
     code, message = ErrorCode.NONE, None
-    if others:
+    if other_owners:
         code = ErrorCode.POLICY_VIOLATION
-        message = f"This rule belongs to {', '.join(others)} and still applies; change it there."
+        message = f"This rule belongs to {', '.join(other_owners)} and still applies; change it there."
     return {
         "error_code": code,
         "error_message": message,

@@ -30,13 +30,17 @@ def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest | Mapping
             group_ids.append(group_id)
         else:
             rejected.append(_result(group_id, denial.code))
+
+    def error_response(code: ErrorCode) -> Mapping[str, Any]:
+        """Return `code` for every authorized group. The denied groups keep their own error."""
+        failed = [_result(group_id, code) for group_id in group_ids]
+        return {"results": [*failed, *rejected]}
+
     try:
         topics.check_admin(broker.view, "delete groups")
     except KafkaError as error:
-        return {"results": [*(_result(group_id, error.code) for group_id in group_ids), *rejected]}
-    ticket = PendingGroupRequest(
-        request, lambda code: {"results": [*(_result(group_id, code) for group_id in group_ids), *rejected]}
-    )
+        return error_response(error.code)
+    ticket = PendingGroupRequest(request, error_response)
     collector = ResponseCollector(ticket, len(group_ids), lambda results: {"results": [*results, *rejected]})
     for index, group_id in enumerate(group_ids):
         broker.groups.delete_group(group_id, collector.ticket(index, _error_result(group_id)))

@@ -26,6 +26,7 @@ from strandline_cluster.store import Unavailable
 KEY = ApiKey.DELETE_RECORDS
 
 _HIGH_WATERMARK = -1
+"""The offset with which a client deletes all records below the high watermark."""
 _NO_LOW_WATERMARK = -1
 _MIN_TIMEOUT_MS = 1000
 _MAX_CONCURRENCY = 16
@@ -35,12 +36,14 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     """Advance log start offsets and return the low watermarks."""
     timeout_ms = min(request.timeout_ms, broker.config.request_timeout_max_ms)
     timeout_s = max(timeout_ms, _MIN_TIMEOUT_MS) / 1000
-    gate = asyncio.Semaphore(_MAX_CONCURRENCY)
+    semaphore = asyncio.Semaphore(_MAX_CONCURRENCY)
 
     async def delete_from(topic: Any, row: dict[str, Any]) -> None:
-        async with gate:
+        async with semaphore:
             error = await _policy_error(broker, topic.name)
-        deletions = (_delete(broker, topic.name, part, timeout_s, error) for part in topic.partitions)
+        deletions = (
+            _delete(broker, topic.name, requested, timeout_s, error) for requested in topic.partitions
+        )
         row["partitions"] = await asyncio.gather(*deletions)
 
     rows, allowed = [], []
@@ -51,8 +54,11 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
         if denial is None:
             allowed.append((topic, row))
         else:
-            row["partitions"] = [_row(part, _NO_LOW_WATERMARK, denial.code) for part in topic.partitions]
-    # If a topic waited for the deletion in another, its offset -1 would include records that were produced meanwhile.
+            row["partitions"] = [
+                _row(requested, _NO_LOW_WATERMARK, denial.code) for requested in topic.partitions
+            ]
+    # The topics are handled concurrently. If one topic waited for another, `_HIGH_WATERMARK` would also delete the
+    # records that were produced during that wait.
     await asyncio.gather(*(delete_from(topic, row) for topic, row in allowed))
     return {"topics": rows}
 
@@ -72,28 +78,28 @@ async def _policy_error(broker: BrokerApi, topic: str) -> KafkaError | None:
 
 
 async def _delete(
-    broker: BrokerApi, topic: str, part: Any, timeout_s: float, rejection: KafkaError | None
+    broker: BrokerApi, topic: str, requested: Any, timeout_s: float, rejection: KafkaError | None
 ) -> dict[str, Any]:
-    low_watermark, error = _NO_LOW_WATERMARK, ErrorCode.NONE
+    """Delete the records of one partition, and return its row. `rejection` is the `_policy_error` of its topic."""
     try:
         if is_internal(topic):
             raise KafkaError(
                 ErrorCode.INVALID_TOPIC_EXCEPTION, f"cannot delete records of internal topic {topic}"
             )
-        partition = broker.partition(topic, part.partition_index)
+        partition = broker.partition(topic, requested.partition_index)
         if rejection is not None:
             raise rejection
-        offset = partition.high_watermark if part.offset == _HIGH_WATERMARK else part.offset
+        offset = partition.high_watermark if requested.offset == _HIGH_WATERMARK else requested.offset
         if offset < 0:
             raise KafkaError(ErrorCode.OFFSET_OUT_OF_RANGE, f"offset {offset} is not valid")
         async with asyncio.timeout(timeout_s):
             low_watermark = await partition.delete_records(offset)
-    except KafkaError as found:
-        error = found.code
+    except KafkaError as error:
+        return _row(requested, _NO_LOW_WATERMARK, error.code)
     except TimeoutError:
-        error = ErrorCode.REQUEST_TIMED_OUT
-    return _row(part, low_watermark, error)
+        return _row(requested, _NO_LOW_WATERMARK, ErrorCode.REQUEST_TIMED_OUT)
+    return _row(requested, low_watermark, ErrorCode.NONE)
 
 
-def _row(part: Any, low_watermark: int, error: ErrorCode) -> dict[str, Any]:
-    return {"partition_index": part.partition_index, "low_watermark": low_watermark, "error_code": error}
+def _row(requested: Any, low_watermark: int, error: ErrorCode) -> dict[str, Any]:
+    return {"partition_index": requested.partition_index, "low_watermark": low_watermark, "error_code": error}

@@ -35,29 +35,35 @@ def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest | Body:
     except KafkaError as error:
         return share_offsets_error(error.code, error.message)
     rows: list[Row] = []
-    names: dict[bytes, str] = {}
+    names_by_id: dict[bytes, str] = {}
     for name in dict.fromkeys(topic.topic_name for topic in request.body.topics):
-        if (denial := broker.access.denial(request.connection, READ_TOPIC, name)) is not None:
+        denial = broker.access.denial(request.connection, READ_TOPIC, name)
+        if denial is not None:
             rows.append(_row(name, ZERO_UUID, denial.code, denial.message))
-        elif (found := broker.view.topic_by_name(name)) is None:
+            continue
+        topic_view = broker.view.topic_by_name(name)
+        if topic_view is None:
             rows.append(_row(name, ZERO_UUID, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION))
         else:
-            names[found.topic_id.bytes] = name
-    if not names and {row["error_code"] for row in rows} == {ErrorCode.TOPIC_AUTHORIZATION_FAILED}:
+            names_by_id[topic_view.topic_id.bytes] = name
+    error_codes = {row["error_code"] for row in rows}
+    is_every_topic_denied = not names_by_id and error_codes == {ErrorCode.TOPIC_AUTHORIZATION_FAILED}
+    if is_every_topic_denied:
         return {**error_fields(ErrorCode.NONE), "responses": rows}
     lifecycle = broker.groups.share_lifecycle
 
     async def delete() -> Body:
         try:
-            outcomes = await lifecycle.delete_offsets(group_id, names)
+            outcomes = await lifecycle.delete_offsets(group_id, names_by_id)
         except KafkaError as error:
             return share_offsets_error(error.code, error.message)
-        errors: dict[bytes, ErrorCode] = {}
+        code_by_topic: dict[bytes, ErrorCode] = {}
         for (topic_id, _), code in outcomes.items():
-            errors[topic_id] = errors.get(topic_id) or code
-        for topic_id, name in names.items():
-            if topic_id in errors:
-                rows.append(_row(name, UUID(bytes=topic_id), errors[topic_id]))
+            if not code_by_topic.get(topic_id):  # a topic reports the first error of its partitions
+                code_by_topic[topic_id] = code
+        for topic_id, name in names_by_id.items():
+            if topic_id in code_by_topic:
+                rows.append(_row(name, UUID(bytes=topic_id), code_by_topic[topic_id]))
             else:
                 unknown = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
                 rows.append(_row(name, ZERO_UUID, unknown, "There is no offset information to delete."))

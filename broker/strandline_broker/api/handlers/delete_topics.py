@@ -33,9 +33,12 @@ KEY = ApiKey.DELETE_TOPICS
 MAX_TOPICS = 5_000
 """Most topics that one request may delete."""
 _MAX_CONCURRENCY = 16
+_FIRST_WITH_TOPIC_IDS = 6
 
 
 class _TopicRef(NamedTuple):
+    """A topic as a request or response names it. A valid request sets exactly one of the two fields."""
+
     name: str | None
     topic_id: UUID | None
 
@@ -44,90 +47,97 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     """Delete each topic independently."""
     timeout_s = min(max(request.timeout_ms, 0), broker.config.request_timeout_max_ms) / 1000
     deadline = asyncio.get_running_loop().time() + timeout_s
-    gate = asyncio.Semaphore(_MAX_CONCURRENCY)
-
-    async def delete_one(item: _TopicRef) -> dict[str, Any]:
-        async with gate:
-            return await _delete(broker, request, item, item.name in unserved, deadline)
-
-    rows: list[dict[str, Any]] = []
     requested = _requested_topics(request)
     if len(requested) > MAX_TOPICS:
         excess = KafkaError(
             ErrorCode.POLICY_VIOLATION, f"At most {MAX_TOPICS} topics can be deleted with one request."
         )
-        return {"responses": [_error_row(item, excess) for item in dict.fromkeys(requested)]}
-    items = _without_duplicates(broker, request.connection, requested, rows)
-    unserved = await _unserved(broker, items)
-    rows += await asyncio.gather(*(delete_one(item) for item in items))
+        return {"responses": [_result_row(ref, excess) for ref in dict.fromkeys(requested)]}
+    refs, rows = _validate(broker, request.connection, requested)
+    unserved = await _find_unserved_names(broker, refs)
+    semaphore = asyncio.Semaphore(_MAX_CONCURRENCY)
+
+    async def delete_one(ref: _TopicRef) -> dict[str, Any]:
+        async with semaphore:
+            return await _delete(broker, request, ref, ref.name in unserved, deadline)
+
+    rows += await asyncio.gather(*(delete_one(ref) for ref in refs))
     return {"responses": rows, "throttle_time": broker.quotas.apply_mutation_throttle(request.connection)}
 
 
 def _requested_topics(request: Request) -> list[_TopicRef]:
-    if request.version < 6:
+    if request.version < _FIRST_WITH_TOPIC_IDS:
         return [_TopicRef(name, None) for name in request.body.topic_names]
     return [_TopicRef(topic.name, topic.topic_id) for topic in request.body.topics]
 
 
-def _without_duplicates(
-    broker: BrokerApi, connection: Connection, items: list[_TopicRef], rows: list[dict[str, Any]]
-) -> list[_TopicRef]:
-    """Return the distinct, valid and authorized topics, and append error rows for the others to `rows`."""
-    times = Counter(items)
+def _validate(
+    broker: BrokerApi, connection: Connection, refs: list[_TopicRef]
+) -> tuple[list[_TopicRef], list[dict[str, Any]]]:
+    """Return the distinct, valid and authorized topics, and the error rows of the others."""
+    rows: list[dict[str, Any]] = []
     distinct: dict[UUID | str, _TopicRef] = {}
-    for item, count in times.items():
-        if (item.name is None) == (item.topic_id is None):
-            why = (
-                "Neither topic name nor id were specified."
-                if item.name is None
-                else "You may not specify both topic name and topic id."
-            )
-            rows += [_error_row(item, KafkaError(ErrorCode.INVALID_REQUEST, why))] * count
+    for ref, count in Counter(refs).items():
+        if ref.name is None and ref.topic_id is None:
+            rows += [_invalid_row(ref, "Neither topic name nor id were specified.")] * count
+            continue
+        if ref.name is not None and ref.topic_id is not None:
+            rows += [_invalid_row(ref, "You may not specify both topic name and topic id.")] * count
             continue
         if count > 1:
-            why = "Duplicate topic name." if item.name is not None else "Duplicate topic id."
-            rows.append(_error_row(item, KafkaError(ErrorCode.INVALID_REQUEST, why)))
+            message = "Duplicate topic name." if ref.name is not None else "Duplicate topic id."
+            rows.append(_invalid_row(ref, message))
             continue
-        error_row = _unauthorized(broker, connection, item)
+        error_row = _denial_row(broker, connection, ref)
         if error_row is not None:
             rows.append(error_row)
             continue
-        topic = broker.view.topic_by_name(item.name) if item.name is not None else None
-        key: UUID | str = item.topic_id or (topic.topic_id if topic is not None else item.name or "")
+        key = _identity(broker, ref)
         if key in distinct:
-            why = "The provided topic name maps to an ID that was already supplied."
-            rows.append(_error_row(item, KafkaError(ErrorCode.INVALID_REQUEST, why)))
+            rows.append(_invalid_row(ref, "The provided topic name maps to an ID that was already supplied."))
             continue
-        distinct[key] = item
-    return list(distinct.values())
+        distinct[key] = ref
+    return list(distinct.values()), rows
 
 
-def _unauthorized(broker: BrokerApi, connection: Connection, item: _TopicRef) -> dict[str, Any] | None:
+def _identity(broker: BrokerApi, ref: _TopicRef) -> UUID | str:
+    """Return the id of the topic that a valid entry names, or the entry's name if no such topic exists."""
+    if ref.topic_id is not None:
+        return ref.topic_id
+    assert ref.name is not None, "a valid entry has an id or a name"
+    topic = broker.view.topic_by_name(ref.name)
+    return ref.name if topic is None else topic.topic_id
+
+
+def _invalid_row(ref: _TopicRef, message: str) -> dict[str, Any]:
+    return _result_row(ref, KafkaError(ErrorCode.INVALID_REQUEST, message))
+
+
+def _denial_row(broker: BrokerApi, connection: Connection, ref: _TopicRef) -> dict[str, Any] | None:
     """Return the error row if the client may not delete the topic. Return None if it may, or if the id is unknown."""
     access, view = broker.access, broker.view
-    topic = view.topic_by_id(item.topic_id) if item.topic_id is not None else None
-    name = topic.topic_name if topic is not None else item.name
+    topic = view.topic_by_id(ref.topic_id) if ref.topic_id is not None else None
+    name = topic.topic_name if topic is not None else ref.name
     if name is None or access.may(connection, DELETE_ON_CLUSTER):
         return None
     error = access.denial(connection, DELETE_TOPIC, name)
     if error is None:
         return None
     if not access.may(connection, DESCRIBE_TOPIC, name):
-        return _error_row(
-            item, error
-        )  # echo the request, to reveal neither the topic's name nor its existence
+        # Echo the request, to reveal neither the topic's name nor its existence.
+        return _result_row(ref, error)
     if view.topic_by_name(name) is None:
         error = _not_hosted(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
-    return _error_row(_TopicRef(name, item.topic_id), error)
+    return _result_row(_TopicRef(name, ref.topic_id), error)
 
 
 def _not_hosted(code: ErrorCode) -> KafkaError:
     return KafkaError(code, "This server does not host this topic.")
 
 
-async def _unserved(broker: BrokerApi, items: list[_TopicRef]) -> set[str]:
+async def _find_unserved_names(broker: BrokerApi, refs: list[_TopicRef]) -> set[str]:
     """Return the names that have a Topic object but no partitions. Lists the Topic objects at most once."""
-    unknown = {item.name for item in items if item.name and broker.view.topic_by_name(item.name) is None}
+    unknown = {ref.name for ref in refs if ref.name and broker.view.topic_by_name(ref.name) is None}
     if not unknown:
         return set()
     try:
@@ -138,38 +148,39 @@ async def _unserved(broker: BrokerApi, items: list[_TopicRef]) -> set[str]:
 
 
 async def _delete(
-    broker: BrokerApi, request: Request, item: _TopicRef, is_unserved: bool, deadline: float
+    broker: BrokerApi, request: Request, ref: _TopicRef, is_unserved: bool, deadline: float
 ) -> dict[str, Any]:
-    if item.topic_id is not None:
-        topic = broker.view.topic_by_id(item.topic_id)
-        unknown = ErrorCode.UNKNOWN_TOPIC_ID
+    """Delete one topic, and return its row. An unserved topic has a Topic object but no partitions."""
+    if ref.topic_id is not None:
+        topic = broker.view.topic_by_id(ref.topic_id)
+        unknown_code = ErrorCode.UNKNOWN_TOPIC_ID
     else:
-        topic = broker.view.topic_by_name(item.name or "")
-        unknown = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+        topic = broker.view.topic_by_name(ref.name or "")
+        unknown_code = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
     if topic is None:
-        if not is_unserved or item.name is None:
-            return _error_row(item, _not_hosted(unknown))
+        if not is_unserved or ref.name is None:
+            return _result_row(ref, _not_hosted(unknown_code))
         try:
-            await delete_unserved_topic(broker, item.name)
+            await delete_unserved_topic(broker, ref.name)
         except KafkaError as error:
-            return _error_row(item, error)
-        return _error_row(item, KafkaError(ErrorCode.NONE))
-    found = _TopicRef(topic.topic_name, topic.topic_id)
+            return _result_row(ref, error)
+        return _result_row(ref, KafkaError(ErrorCode.NONE))
+    resolved = _TopicRef(topic.topic_name, topic.topic_id)
     try:
         broker.quotas.record_mutation(
             request.connection, topic.partition_count, strict=request.version >= FIRST_STRICT_VERSION[KEY]
         )
         await delete_topic(broker, topic, deadline)
     except KafkaError as error:
-        was_deleted = error.code is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
-        return _error_row(found, _not_hosted(unknown) if was_deleted else error)
-    return _error_row(found, KafkaError(ErrorCode.NONE))
+        is_already_deleted = error.code is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+        return _result_row(resolved, _not_hosted(unknown_code) if is_already_deleted else error)
+    return _result_row(resolved, KafkaError(ErrorCode.NONE))
 
 
-def _error_row(item: _TopicRef, error: KafkaError) -> dict[str, Any]:
+def _result_row(ref: _TopicRef, error: KafkaError) -> dict[str, Any]:
     return {
-        "name": item.name,
-        "topic_id": item.topic_id,
+        "name": ref.name,
+        "topic_id": ref.topic_id,
         "error_code": error.code,
         "error_message": error.message or None,
     }

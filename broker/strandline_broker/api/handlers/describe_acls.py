@@ -39,25 +39,28 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
         broker.access.check(request.connection, DESCRIBE_CLUSTER)
         check_enabled(broker)
         topics.check_rules_are_known(broker.view)
-        wanted = filter_of(request.body)
+        acl_filter = filter_of(request.body)
     except KafkaError as error:
         return {"error_code": error.code, "error_message": error.message, "resources": []}
-    found: dict[tuple[int, str, int], list[dict[str, Any]]] = {}
-    parts = list(broker.view.access_rules() or ())
-    if wanted.principal in (ACLS_OF_USERS, ACLS_OF_CLIENTS):
-        of_clients = wanted.principal == ACLS_OF_CLIENTS
-        parts = [part for part in parts if (part.managed_by == CREATED_BY_KAFKA_ADMIN) == of_clients]
-        wanted = wanted._replace(principal=None)
-    rules = {rule for part in parts for rule in part.rules}
-    for rule in sorted(rule for rule in rules if wanted.matches(rule)):
+    rule_sets = list(broker.view.access_rules() or ())
+    # These two principals select the owner of an ACL, and are not compared with its principal.
+    if acl_filter.principal == ACLS_OF_CLIENTS:
+        rule_sets = [rule_set for rule_set in rule_sets if rule_set.managed_by == CREATED_BY_KAFKA_ADMIN]
+        acl_filter = acl_filter._replace(principal=None)
+    elif acl_filter.principal == ACLS_OF_USERS:
+        rule_sets = [rule_set for rule_set in rule_sets if rule_set.managed_by != CREATED_BY_KAFKA_ADMIN]
+        acl_filter = acl_filter._replace(principal=None)
+    rules = {rule for rule_set in rule_sets for rule in rule_set.rules}
+    acls_by_resource: dict[tuple[int, str, int], list[dict[str, Any]]] = {}
+    for rule in sorted(rule for rule in rules if acl_filter.matches(rule)):
         resource = (rule.resource_type, rule.resource_name, rule.pattern_type)
-        found.setdefault(resource, []).append(entry_of(rule))
+        acls_by_resource.setdefault(resource, []).append(entry_of(rule))
     return {
         "error_code": ErrorCode.NONE,
         "error_message": None,
         "resources": [
             {"resource_type": kind, "resource_name": name, "pattern_type": pattern, "acls": acls}
-            for (kind, name, pattern), acls in found.items()
+            for (kind, name, pattern), acls in acls_by_resource.items()
         ],
     }
 
@@ -73,13 +76,13 @@ def check_enabled(broker: BrokerApi) -> None:
 
 def filter_of(item: Any) -> AclFilter:
     """Parse a filter of DescribeAcls or DeleteAcls. Raises KafkaError(INVALID_REQUEST) for unknown enum values."""
-    numbers = (
+    enum_fields = (
         (item.resource_type_filter, {ANY, *ResourceType}),
         (item.pattern_type_filter, {ANY, MATCH, *PatternType}),
         (item.operation, {ANY, *Operation}),
         (item.permission_type, {ANY, *Permission}),
     )
-    if any(number not in known for number, known in numbers):
+    if any(value not in valid_values for value, valid_values in enum_fields):
         raise KafkaError(ErrorCode.INVALID_REQUEST, "The filter contains an unknown enum value.")
     return AclFilter(
         item.resource_type_filter,

@@ -22,8 +22,12 @@ KEY = ApiKey.DESCRIBE_CLIENT_QUOTAS
 
 USER, CLIENT_ID, IP = "user", "client-id", "ip"
 """Entity types."""
+_TYPES: Final = (USER, CLIENT_ID, IP)
 _EXACT, _DEFAULT, _ANY = range(3)
+"""Match types: one name, the default entity, or any name."""
+_MATCHES_NOTHING: Final = "\0"
 _Filter = dict[str, str | None]
+"""The requested name by entity type. None matches any name."""
 
 
 def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
@@ -34,14 +38,14 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
         wanted = _read_filter(request.body.components)
     except KafkaError as error:
         return {"error_code": error.code, "error_message": error.message, "entries": None}
-    entries = [
-        {
-            "entity": [{"entity_type": kind, "entity_name": name or None} for kind, name in entity.items()],
-            "values": [{"key": limit.value, "value": value} for limit, value in quota.limits.items()],
-        }
-        for quota in quotas_in(broker.view)
-        if _matches(entity := parts_of(quota.entity), wanted, strict=request.body.strict)
-    ]
+    entries = []
+    for quota in quotas_in(broker.view):
+        entity = parts_of(quota.entity)
+        if not _matches(entity, wanted, strict=request.body.strict):
+            continue
+        entity_rows = [{"entity_type": kind, "entity_name": name or None} for kind, name in entity.items()]
+        value_rows = [{"key": limit.value, "value": value} for limit, value in quota.limits.items()]
+        entries.append({"entity": entity_rows, "values": value_rows})
     return {"error_code": ErrorCode.NONE, "error_message": None, "entries": entries}
 
 
@@ -66,18 +70,18 @@ def _read_filter(components: Iterable[Any]) -> _Filter:
             )
         if match_type not in (_EXACT, _DEFAULT, _ANY):
             raise KafkaError(ErrorCode.INVALID_REQUEST, f"Unknown match type {match_type}")
-        if (match_type == _EXACT) != (match is not None):
+        needs_name, has_name = match_type == _EXACT, match is not None
+        if needs_name != has_name:
             raise KafkaError(
                 ErrorCode.INVALID_REQUEST, f"Match type {match_type} for {kind} cannot be used with {match!r}"
             )
-        # An exact match on the empty name must match nothing, although `DEFAULT` is also the empty string.
-        wanted[kind] = (
-            (match or _MATCHES_NOTHING)
-            if match_type == _EXACT
-            else DEFAULT
-            if match_type == _DEFAULT
-            else None
-        )
+        if match_type == _EXACT:
+            # An exact match on the empty name must match nothing, although `DEFAULT` is also the empty string.
+            wanted[kind] = match or _MATCHES_NOTHING
+        elif match_type == _DEFAULT:
+            wanted[kind] = DEFAULT
+        else:
+            wanted[kind] = None
     if IP in wanted and len(wanted) > 1:
         raise KafkaError(
             ErrorCode.INVALID_REQUEST,
@@ -88,10 +92,12 @@ def _read_filter(components: Iterable[Any]) -> _Filter:
 
 
 def _matches(entity: Mapping[str, str], wanted: _Filter, *, strict: bool) -> bool:
+    """Return whether an entity matches a filter. A strict filter excludes entities that have further types."""
     if strict and len(entity) != len(wanted):
         return False
-    return all(kind in entity and name in (None, entity[kind]) for kind, name in wanted.items())
-
-
-_TYPES: Final = (USER, CLIENT_ID, IP)
-_MATCHES_NOTHING: Final = "\0"
+    for kind, name in wanted.items():
+        if kind not in entity:
+            return False
+        if name is not None and name != entity[kind]:
+            return False
+    return True

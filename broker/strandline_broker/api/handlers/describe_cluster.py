@@ -20,6 +20,7 @@ from strandline_broker.wire.apis import ApiKey
 KEY = ApiKey.DESCRIBE_CLUSTER
 
 _BROKERS, _CONTROLLERS = 1, 2
+"""Endpoint types."""
 
 
 def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
@@ -29,9 +30,9 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     if endpoint_type != _BROKERS:
         return _wrong_endpoint(endpoint_type)
     listener = request.connection.listener.name
-    allowed = NOT_REQUESTED
+    authorized_operations = NOT_REQUESTED
     if body.include_cluster_authorized_operations:
-        allowed = broker.access.cluster_operations(request.connection)
+        authorized_operations = broker.access.cluster_operations(request.connection)
     return {
         "error_code": ErrorCode.NONE,
         "endpoint_type": _BROKERS,
@@ -39,18 +40,22 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
         "controller_id": controller_id(
             broker.view, listener, broker.config.broker_id, broker.view.stale_brokers()
         ),
-        "brokers": _brokers(broker, listener, fenced=getattr(body, "include_fenced_brokers", False)),
-        "cluster_authorized_operations": allowed,
+        "brokers": _broker_rows(
+            broker, listener, include_fenced=getattr(body, "include_fenced_brokers", False)
+        ),
+        "cluster_authorized_operations": authorized_operations,
     }
 
 
-def _brokers(broker: BrokerApi, listener: str, *, fenced: bool) -> list[dict[str, Any]]:
+def _broker_rows(broker: BrokerApi, listener: str, *, include_fenced: bool) -> list[dict[str, Any]]:
     rows = []
     unfenced_ids = live_ids(broker.view, broker.config.broker_id)
     for broker_id, lease in sorted(broker.view.leases.items()):
-        live = broker_id in unfenced_ids
+        is_live = broker_id in unfenced_ids
         address = lease.listeners.get(listener)
-        if address is None or not (live or fenced):
+        if address is None:
+            continue  # the broker does not have this listener
+        if not is_live and not include_fenced:
             continue
         rows.append(
             {
@@ -58,7 +63,7 @@ def _brokers(broker: BrokerApi, listener: str, *, fenced: bool) -> list[dict[str
                 "host": address.host,
                 "port": address.port,
                 "rack": lease.rack,
-                "is_fenced": not live,
+                "is_fenced": not is_live,
             }
         )
     return rows

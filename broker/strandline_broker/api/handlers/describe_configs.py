@@ -46,12 +46,12 @@ from strandline_cluster.model import ALL_BROKERS
 from strandline_cluster.retention_grace import grace_period_ms
 from strandline_cluster.topic_config import ConfigType
 
-_DEFAULT_FACTOR = "default.replication.factor"
 KEY = ApiKey.DESCRIBE_CONFIGS
-
 
 MAX_OTHER_RESOURCES = 500
 """Most resources other than topics in one request. Topics are exempt, because tools describe all of them at once."""
+_DEFAULT_FACTOR = "default.replication.factor"
+# Captures the topic name and the partition index.
 _DROPPED_KEY = re.compile(re.escape(DROPPED_PREFIX) + r"(.{1,249})-([0-9]{1,9})")
 
 
@@ -60,16 +60,16 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any] | Awaitable
     resources: dict[tuple[int, str], Any] = {}
     for resource in request.body.resources:
         resources.setdefault((resource.resource_type, resource.resource_name), resource)
-    others = sum(kind != ResourceType.TOPIC for kind, _ in resources)
-    if others > MAX_OTHER_RESOURCES:
+    non_topic_count = sum(kind != ResourceType.TOPIC for kind, _ in resources)
+    if non_topic_count > MAX_OTHER_RESOURCES:
         excess = LimitReached(
             "described_resources",
             ErrorCode.POLICY_VIOLATION,
-            f"One request may describe at most {MAX_OTHER_RESOURCES} resources other than topics, not {others}.",
+            f"One request may describe at most {MAX_OTHER_RESOURCES} resources other than topics, not {non_topic_count}.",
         )
         return {"results": [_error_row(resource, excess) for resource in resources.values()]}
     for key in (LOST_KEY, SHARE_LOST_KEY):
-        if others and all(_names_only(resource, key) for resource in resources.values()):
+        if non_topic_count and all(_requests_only_key(resource, key) for resource in resources.values()):
             return _describe_losses(broker, request, resources.values(), key)
     return encode_limited_rows(
         request,
@@ -81,13 +81,15 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any] | Awaitable
     )
 
 
-def _names_only(resource: Any, key: str) -> bool:
+def _requests_only_key(resource: Any, key: str) -> bool:
+    """Return whether the resource is a group for which the request names `key` and no other key."""
     return resource.resource_type == ResourceType.GROUP and tuple(resource.configuration_keys or ()) == (key,)
 
 
 async def _describe_losses(
     broker: BrokerApi, request: Request, resources: Collection[Any], key: str
 ) -> Mapping[str, Any]:
+    """Respond to a request in which every resource is a group that names only `key`."""
     names = [resource.resource_name for resource in resources]
     permitted = [name for name in names if broker.access.may(request.connection, DESCRIBE_GROUP, name)]
     if key == LOST_KEY:
@@ -142,9 +144,8 @@ class _Describer:
         self._documentation: bool = getattr(body, "include_documentation", False)
         self._defaults = config_defaults(broker.view)
         self._has_grace_period = grace_period_ms(broker.view) > 0
-        self._inherited: dict[
-            bool, dict[str, dict[str, Any]]
-        ] = {}  # by whether the topic is uploaded by default
+        # The rows of inherited settings by whether the topic is uploaded by default, and then by setting.
+        self._inherited: dict[bool, dict[str, dict[str, Any]]] = {}
 
     def describe(self, resource: Any) -> dict[str, Any]:
         """Return the result for one resource."""
@@ -164,7 +165,8 @@ class _Describer:
     def describe_losses(self, resource: Any, counts: GroupCounts) -> dict[str, Any]:
         """Return the result with a group's counts."""
         access = self._broker.access
-        if denial := access.denial(self._connection, DESCRIBE_GROUP, resource.resource_name):
+        denial = access.denial(self._connection, DESCRIBE_GROUP, resource.resource_name)
+        if denial is not None:
             return _error_row(resource, denial)
         entries = []
         for key, by_partition in counts.items():
@@ -175,16 +177,25 @@ class _Describer:
         return _result_row(resource, [self._row(entry) for entry in entries])
 
     def _dropped_entries(self, group_id: str, keys: Iterable[str]) -> Iterable[ConfigEntry]:
+        """Yield the count for each key `strandline.dropped.TOPIC-PARTITION` that the client may see."""
         for key in keys:
             match = _DROPPED_KEY.fullmatch(key)
-            if match is None or not self._broker.access.may(self._connection, DESCRIBE_TOPIC, match[1]):
+            if match is None:
                 continue
-            if (count := self._broker.dropped_records(group_id, match[1], int(match[2]))) is not None:
+            topic, index = match[1], int(match[2])
+            if not self._broker.access.may(self._connection, DESCRIBE_TOPIC, topic):
+                continue
+            count = self._broker.dropped_records(group_id, topic, index)
+            if count is not None:
                 yield _count_entry(key, count)
 
     def _rows(self, resource_type: int, name: str) -> Iterable[dict[str, Any]]:
-        if resource_type != ResourceType.TOPIC:
-            return (self._row(entry) for entry in self._entries(resource_type, name))
+        if resource_type == ResourceType.TOPIC:
+            return self._topic_rows(name)
+        return (self._row(entry) for entry in self._entries(resource_type, name))
+
+    def _topic_rows(self, name: str) -> Iterable[dict[str, Any]]:
+        """Return the rows of the inherited settings, overridden by the topic's own. Raises KafkaError."""
         topics.check_name(name)
         topic = self._broker.view.topic_by_name(name)
         if topic is None:
@@ -196,10 +207,11 @@ class _Describer:
         is_delayable = self._has_grace_period and not topics.is_internal(name)
         config = with_former_retention(topic.config, self._defaults) if is_delayable else topic.config
         own = own_entries(config, self._defaults)
-        return (self._inherited[tiering] | {key: self._row(entry) for key, entry in own.items()}).values()
+        own_rows = {key: self._row(entry) for key, entry in own.items()}
+        return (self._inherited[tiering] | own_rows).values()
 
     def _entries(self, resource_type: int, name: str) -> Iterable[ConfigEntry]:
-        state = self._broker.view.state
+        """Return the settings of a resource that is not a topic. Raises KafkaError."""
         if resource_type == ResourceType.GROUP:
             if not name:
                 raise KafkaError(ErrorCode.INVALID_REQUEST, "Group name must not be empty")
@@ -213,20 +225,25 @@ class _Describer:
             return ()
         if resource_type != ResourceType.BROKER:
             raise unsupported(resource_type)
-        config = self._broker.config
+        return self._broker_entries(name)
+
+    def _broker_entries(self, name: str) -> Iterable[ConfigEntry]:
+        """Return this broker's settings, or for an empty name those that are set for all brokers. Raises KafkaError."""
+        config, state = self._broker.config, self._broker.view.state
         check_broker_name(name, config.broker_id)
         dynamic = state.broker_configs if state is not None else {}
-        for_all = dynamic.get(ALL_BROKERS, {})
+        cluster_wide = dynamic.get(ALL_BROKERS, {})
         if not name:
-            return default_broker_entries(for_all)
+            return default_broker_entries(cluster_wide)
         own = dynamic.get(str(config.broker_id), {})
         static = dict(config.kafka_configs())
-        _, kind, text, default = static[AUTO_CREATE_TOPICS]
-        static[AUTO_CREATE_TOPICS] = (str(is_enabled(self._broker)).lower(), kind, text, default)
-        _, kind, text, _ = static[_DEFAULT_FACTOR]
+        # The Cluster may override these two settings, so report the values that are in effect.
+        _, kind, documentation, default = static[AUTO_CREATE_TOPICS]
+        static[AUTO_CREATE_TOPICS] = (str(is_enabled(self._broker)).lower(), kind, documentation, default)
+        _, kind, documentation, _ = static[_DEFAULT_FACTOR]
         factor = default_factor(self._broker.view.cluster, config.default_replication_factor)
-        static[_DEFAULT_FACTOR] = (str(factor.replicas), kind, text, str(BUILT_IN_FACTOR))
-        return broker_entries(static, self._defaults, own, for_all)
+        static[_DEFAULT_FACTOR] = (str(factor.replicas), kind, documentation, str(BUILT_IN_FACTOR))
+        return broker_entries(static, self._defaults, own, cluster_wide)
 
     def _row(self, entry: ConfigEntry) -> dict[str, Any]:
         synonyms = [

@@ -23,12 +23,12 @@ KEY = ApiKey.DESCRIBE_GROUPS
 
 def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any] | Awaitable[Mapping[str, Any]]:
     """Return the state and members of each distinct group."""
-    wanted = getattr(request.body, "include_authorized_operations", False)
+    show_operations = getattr(request.body, "include_authorized_operations", False)
     return encode_limited_rows(
         request,
         "groups",
         dict.fromkeys(request.body.groups),
-        describe=lambda group_id: _describe(broker, request, group_id, show_operations=wanted),
+        describe=lambda group_id: _describe(broker, request, group_id, show_operations=show_operations),
         error_row=_error_row,
         build_response=lambda rows: {"groups": rows},
     )
@@ -43,12 +43,12 @@ def _describe(
         group = broker.groups.shard(group_id).describe_group(group_id, request.version)
     except KafkaError as error:
         return _error_row(group_id, error)
-    if group["error_code"] is ErrorCode.NONE:
-        allowed = (
-            access.operations(connection, ResourceType.GROUP, group_id) if show_operations else NOT_REQUESTED
-        )
-        return {**group, "authorized_operations": allowed}
-    return group
+    if group["error_code"] is not ErrorCode.NONE:
+        return group
+    operations = NOT_REQUESTED
+    if show_operations:
+        operations = access.operations(connection, ResourceType.GROUP, group_id)
+    return {**group, "authorized_operations": operations}
 
 
 def _error_row(group_id: str, error: KafkaError) -> Mapping[str, Any]:

@@ -28,13 +28,12 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     wanted: set[tuple[str, int]] | None = None
     if topics is not None:
         wanted = {(topic.topic, index) for topic in topics for index in topic.partitions}
-    return {
-        "error_code": ErrorCode.NONE,
-        "results": [_row(directory, wanted) for directory in await broker.describe_log_dirs()],
-    }
+    directories = await broker.describe_log_dirs()
+    return {"error_code": ErrorCode.NONE, "results": [_row(directory, wanted) for directory in directories]}
 
 
 def _row(directory: LogDir, wanted: set[tuple[str, int]] | None) -> dict[str, Any]:
+    """Describe a directory. `wanted` selects replicas by topic name and partition index, and None selects all."""
     topics: defaultdict[str, list[dict[str, Any]]] = defaultdict(list)
     for replica in directory.replicas:
         if wanted is None or (replica.topic, replica.partition) in wanted:

@@ -6,7 +6,7 @@ Differences from Kafka: none known. Followers respond too, as `kafka-transaction
 from __future__ import annotations
 
 from collections.abc import Awaitable, Mapping
-from typing import Any
+from typing import Any, NamedTuple
 
 from strandline_broker.api.answer_rows import encode_limited_rows
 from strandline_broker.api.authorization import READ_TOPIC
@@ -19,24 +19,31 @@ from strandline_broker.wire.primitives import EncodedRow
 KEY = ApiKey.DESCRIBE_PRODUCERS
 
 
+class _PartitionName(NamedTuple):
+    topic: str
+    partition_index: int
+
+
 def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any] | Awaitable[Mapping[str, Any]]:
     """Return the state of each partition's idempotent and transactional producers."""
-    items = dict.fromkeys(
-        (topic.name, index) for topic in request.body.topics for index in topic.partition_indexes
+    requested = dict.fromkeys(
+        _PartitionName(topic.name, index)
+        for topic in request.body.topics
+        for index in topic.partition_indexes
     )
 
     def by_topic(rows: list[EncodedRow]) -> Mapping[str, Any]:
         topics: dict[str, list[EncodedRow]] = {topic.name: [] for topic in request.body.topics}
-        for (name, _), row in zip(items, rows, strict=True):
-            topics[name].append(row)
+        for partition, row in zip(requested, rows, strict=True):
+            topics[partition.topic].append(row)
         return {"topics": [{"name": name, "partitions": partitions} for name, partitions in topics.items()]}
 
     return encode_limited_rows(
         request,
         "topics.partitions",
-        items,
-        describe=lambda item: _describe(broker, request, *item),
-        error_row=lambda item, error: _row(item[1], [], error),
+        requested,
+        describe=lambda partition: _describe(broker, request, partition.topic, partition.partition_index),
+        error_row=lambda partition, error: _row(partition.partition_index, [], error),
         build_response=by_topic,
     )
 
@@ -62,9 +69,12 @@ def _describe(broker: BrokerApi, request: Request, topic: str, index: int) -> di
 
 
 def _row(index: int, producers: list[dict[str, Any]], error: KafkaError | None = None) -> dict[str, Any]:
+    code, message = ErrorCode.NONE, None
+    if error is not None:
+        code, message = error.code, error.message or None
     return {
         "partition_index": index,
-        "error_code": ErrorCode.NONE if error is None else error.code,
-        "error_message": None if error is None else error.message or None,
+        "error_code": code,
+        "error_message": message,
         "active_producers": producers,
     }

@@ -28,6 +28,7 @@ KEY = ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS
 MAX_PARTITIONS = 100_000
 """Most partitions in one response."""
 _CALLS_PER_ROUND = 200
+"""Most concurrent requests to share coordinators."""
 _FIRST_VERSION_WITH_LAG = 1
 
 
@@ -39,18 +40,26 @@ class _Lookup(NamedTuple):
     row: Row
 
 
+class _Progress(NamedTuple):
+    """A share partition that has a start offset."""
+
+    lookup: _Lookup
+    finished_count: int
+    """The start offset plus the number of later offsets whose delivery is complete."""
+
+
 async def handle(broker: BrokerApi, request: Request) -> Body:
     """Return the start offset and the lag of the requested partitions, or of all partitions of a group."""
     groups: list[Row] = []
     lookups: list[_Lookup] = []
-    room = MAX_PARTITIONS
+    remaining_partitions = MAX_PARTITIONS
     for group in request.body.groups:
         try:
             check_share_groups(broker)
             broker.access.check(request.connection, DESCRIBE_GROUP, group.group_id)
             wanted = _wanted_partitions(broker, request, group)
-            room -= sum(map(len, wanted.values()))
-            if room < 0:
+            remaining_partitions -= sum(map(len, wanted.values()))
+            if remaining_partitions < 0:
                 raise LimitReached(
                     "answer_bytes",
                     ErrorCode.POLICY_VIOLATION,
@@ -61,16 +70,25 @@ async def handle(broker: BrokerApi, request: Request) -> Body:
                 {"group_id": group.group_id, "topics": [], **error_fields(error.code, error.message)}
             )
         else:
-            topics = [_topic(broker, request, group.group_id, *entry, lookups) for entry in wanted.items()]
+            topics = [
+                _prepare_topic_row(broker, request, group.group_id, name, indexes, lookups)
+                for name, indexes in wanted.items()
+            ]
             groups.append({"group_id": group.group_id, "topics": topics, **error_fields(ErrorCode.NONE)})
         await asyncio.sleep(0)
-    progress = await _read_state(broker, lookups)
+    progress = await _fill_in_start_offsets(broker, lookups)
     if request.version >= _FIRST_VERSION_WITH_LAG:
-        ends = await _end_offsets(broker, {(lookup.topic, lookup.key.partition) for lookup, _ in progress})
-        for lookup, finished in progress:
-            error_code, end = ends[lookup.topic, lookup.key.partition]
-            lookup.row.update(error_fields(error_code), lag=UNSET if error_code else max(end - finished, 0))
+        await _fill_in_lags(broker, progress)
     return {"groups": groups}
+
+
+async def _fill_in_lags(broker: BrokerApi, progress: Sequence[_Progress]) -> None:
+    """Set the lag in each partition's row, or the error if its high watermark is unavailable."""
+    ends = await _end_offsets(broker, {(lookup.topic, lookup.key.partition) for lookup, _ in progress})
+    for lookup, finished_count in progress:
+        error_code, end_offset = ends[lookup.topic, lookup.key.partition]
+        lag = UNSET if error_code else max(end_offset - finished_count, 0)
+        lookup.row.update(error_fields(error_code), lag=lag)
 
 
 def _wanted_partitions(broker: BrokerApi, request: Request, group: Any) -> Mapping[str, Sequence[int]]:
@@ -88,7 +106,7 @@ def _wanted_partitions(broker: BrokerApi, request: Request, group: Any) -> Mappi
     }
 
 
-def _topic(
+def _prepare_topic_row(
     broker: BrokerApi,
     request: Request,
     group_id: str,
@@ -98,23 +116,28 @@ def _topic(
 ) -> Row:
     """Return a topic's entry with rows that have no offsets yet, and add the existing partitions to `lookups`."""
     denial = broker.access.denial(request.connection, DESCRIBE_TOPIC, name)
-    found = None if denial else broker.view.topic_by_name(name)
+    topic_view = None if denial else broker.view.topic_by_name(name)
     fields = error_fields(denial.code, denial.message) if denial else error_fields(ErrorCode.NONE)
     rows = []
     for index in dict.fromkeys(indexes):
-        rows.append(
-            {"partition_index": index, "start_offset": UNSET, "leader_epoch": 0, "lag": UNSET, **fields}
-        )
-        if found is not None and 0 <= index < found.partition_count:
-            lookups.append(_Lookup(SharePartitionKey(group_id, found.topic_id, index), name, rows[-1]))
+        row: Row = {
+            "partition_index": index,
+            "start_offset": UNSET,
+            "leader_epoch": 0,
+            "lag": UNSET,
+            **fields,
+        }
+        rows.append(row)
+        if topic_view is not None and 0 <= index < topic_view.partition_count:
+            lookups.append(_Lookup(SharePartitionKey(group_id, topic_view.topic_id, index), name, row))
     return {
         "topic_name": name,
-        "topic_id": ZERO_UUID if found is None else found.topic_id,
+        "topic_id": ZERO_UUID if topic_view is None else topic_view.topic_id,
         "partitions": rows,
     }
 
 
-async def _read_state(broker: BrokerApi, lookups: Sequence[_Lookup]) -> list[tuple[_Lookup, int]]:
+async def _fill_in_start_offsets(broker: BrokerApi, lookups: Sequence[_Lookup]) -> list[_Progress]:
     """Fill in the start offsets. Return the partitions that have one, each with its number of finished offsets."""
     progress = []
 
@@ -126,7 +149,8 @@ async def _read_state(broker: BrokerApi, lookups: Sequence[_Lookup]) -> list[tup
             return error.code
         if summary is not None and summary.start_offset != UNSET:
             lookup.row.update(start_offset=summary.start_offset, leader_epoch=max(summary.leader_epoch, 0))
-            progress.append((lookup, summary.start_offset + max(summary.delivery_complete_count, 0)))
+            finished_count = summary.start_offset + max(summary.delivery_complete_count, 0)
+            progress.append(_Progress(lookup, finished_count))
         return ErrorCode.NONE
 
     for start in range(0, len(lookups), _CALLS_PER_ROUND):
@@ -148,7 +172,7 @@ async def _end_offsets(
     for name, index in sorted(partitions):
         state = broker.view.partition(name, index)
         if state is None or state.leader == NO_LEADER:
-            continue
+            continue  # the partition keeps LEADER_NOT_AVAILABLE
         if state.leader != broker.config.broker_id:
             by_leader.setdefault(state.leader, {}).setdefault(name, []).append(index)
             continue
@@ -156,8 +180,9 @@ async def _end_offsets(
             ends[name, index] = ErrorCode.NONE, latest_offset(broker.partition(name, index))
         except KafkaError as error:
             ends[name, index] = error.code, UNSET
-    for found in await asyncio.gather(
-        *(broker.groups.end_offsets.high_watermarks(*item) for item in by_leader.items())
-    ):
-        ends |= found
+    requests = (
+        broker.groups.end_offsets.high_watermarks(leader, topics) for leader, topics in by_leader.items()
+    )
+    for remote_ends in await asyncio.gather(*requests):
+        ends |= remote_ends
     return ends

@@ -33,21 +33,26 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     """Describe the named topics, or all."""
     body = request.body
     cursor = body.cursor
-    named = {topic.name for topic in body.topics}
-    if cursor is not None and (cursor.partition_index < 0 or (named and cursor.topic_name not in named)):
-        # This API has no top-level error code, so each topic gets the error, as in Kafka.
-        return {"topics": [_error_row(name, ErrorCode.INVALID_REQUEST) for name in sorted(named)]}
-    first_topic, first_partition = (
-        (cursor.topic_name, cursor.partition_index) if cursor is not None else ("", 0)
-    )
+    requested_names = {topic.name for topic in body.topics}
+    first_topic, first_partition = "", 0
+    if cursor is not None:
+        first_topic, first_partition = cursor.topic_name, cursor.partition_index
+        is_outside_request = bool(requested_names) and first_topic not in requested_names
+        if first_partition < 0 or is_outside_request:
+            # This API has no top-level error code, so each topic gets the error, as in Kafka.
+            return {
+                "topics": [_error_row(name, ErrorCode.INVALID_REQUEST) for name in sorted(requested_names)]
+            }
     reachable = {address.broker_id for address in live_brokers(broker.view, request.connection.listener.name)}
     stale = broker.view.stale_brokers()
-    left = max(min(MAX_PARTITIONS, body.response_partition_limit), 1)
+    remaining_partitions = max(min(MAX_PARTITIONS, body.response_partition_limit), 1)
     rows: list[dict[str, Any]] = []
     access, connection = broker.access, request.connection
-    shown = named or {name for name in broker.view.topics if access.may(connection, DESCRIBE_TOPIC, name)}
-    for name in sorted(name for name in shown if name >= first_topic):
-        if left == 0:
+    names = requested_names
+    if not requested_names:
+        names = {name for name in broker.view.topics if access.may(connection, DESCRIBE_TOPIC, name)}
+    for name in sorted(name for name in names if name >= first_topic):
+        if remaining_partitions == 0:
             return {"topics": rows, "next_cursor": {"topic_name": name, "partition_index": 0}}
         denial = access.denial(connection, DESCRIBE_TOPIC, name)
         if denial is not None:
@@ -55,35 +60,36 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
             continue
         topic = broker.view.topic_by_name(name)
         if topic is None:
-            if named:
-                rows.append(_error_row(name, _why_unknown(broker, name)))
+            if requested_names:
+                rows.append(_error_row(name, _unknown_topic_error(broker, name)))
             continue
-        first = first_partition if name == first_topic else 0
-        count = topic.partition_count + len(omitted_partitions(broker.view, topic))
-        end = min(first + left, count)
-        states = ((number, topic.partition(number)) for number in range(first, end))
+        start = first_partition if name == first_topic else 0
+        partition_count = topic.partition_count + len(omitted_partitions(broker.view, topic))
+        end = min(start + remaining_partitions, partition_count)
+        states = ((number, topic.partition(number)) for number in range(start, end))
         rows.append(
             {
                 "error_code": ErrorCode.NONE,
                 "name": name,
                 "topic_id": topic.topic_id,
                 "is_internal": topics.is_internal(name),
-                "partitions": list(_partitions(states, reachable, stale)),
+                "partitions": list(_partition_rows(states, reachable, stale)),
                 "topic_authorized_operations": access.operations(connection, ResourceType.TOPIC, name),
             }
         )
-        if end < count:
+        if end < partition_count:
             return {"topics": rows, "next_cursor": {"topic_name": name, "partition_index": end}}
-        left -= max(end - first, 0)
+        remaining_partitions -= max(end - start, 0)
     return {"topics": rows, "next_cursor": None}
 
 
-def _partitions(
+def _partition_rows(
     states: Iterator[tuple[int, PartitionState | None]], reachable: set[int], stale: frozenset[int]
 ) -> Iterator[dict[str, Any]]:
+    """Yield the row of each partition. A partition has no state if its PartitionSet is lost."""
     for number, state in states:
         if state is None:
-            yield _lost_partition(number)
+            yield _lost_partition_row(number)
             continue
         yield {
             "error_code": ErrorCode.NONE,
@@ -98,7 +104,7 @@ def _partitions(
         }
 
 
-def _lost_partition(number: int) -> dict[str, Any]:
+def _lost_partition_row(number: int) -> dict[str, Any]:
     return {
         "error_code": ErrorCode.NONE,
         "partition_index": number,
@@ -112,7 +118,7 @@ def _lost_partition(number: int) -> dict[str, Any]:
     }
 
 
-def _why_unknown(broker: BrokerApi, name: str) -> ErrorCode:
+def _unknown_topic_error(broker: BrokerApi, name: str) -> ErrorCode:
     if broker.view.is_lost(name):
         return ErrorCode.LEADER_NOT_AVAILABLE
     if topics.is_valid(name):

@@ -43,11 +43,14 @@ def _describe(broker: BrokerApi, request: Request, transactional_id: str) -> Map
         )
     except KafkaError as error:
         return _error_row(transactional_id, error)
-    shown = [topic for topic in row["topics"] if access.may(connection, DESCRIBE_TOPIC, topic["topic"])]
-    return {**row, "topics": shown}
+    visible_topics = [
+        topic for topic in row["topics"] if access.may(connection, DESCRIBE_TOPIC, topic["topic"])
+    ]
+    return {**row, "topics": visible_topics}
 
 
 def _name_of(broker: BrokerApi, request: Request, partition: TxnPartition) -> str | None:
+    """Return the topic name to report for a partition, or None to omit the partition."""
     if request.connection.listener.internal:
         return partition.qualified_name
     return None if broker.view.is_deleted(partition.topic_id) else partition.topic

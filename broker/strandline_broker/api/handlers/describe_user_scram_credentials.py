@@ -38,17 +38,20 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
         data = {}  # brokers may read credentials only if a listener needs them
     # Sorting by key makes a User resource override a user that a Kafka client created.
     entries = {entry.name: entry for _, entry in sorted(entries_of(data).items())}
-    requested = Counter(user.name for user in request.body.users or ()) or Counter(dict.fromkeys(entries, 1))
+    requested = Counter(user.name for user in request.body.users or ())
+    if not requested:
+        requested = Counter(entries.keys())
     return {
         "error_code": ErrorCode.NONE,
         "error_message": None,
-        "results": [_result(name, entries.get(name), times) for name, times in requested.items()],
+        "results": [_result(name, entries.get(name), occurrences) for name, occurrences in requested.items()],
     }
 
 
-def _result(name: str, entry: UserEntry | None, times: int) -> dict[str, Any]:
+def _result(name: str, entry: UserEntry | None, occurrences: int) -> dict[str, Any]:
+    """Return a user's row. `occurrences` is the number of times that the request names the user."""
     error, message = ErrorCode.NONE, None
-    if times > 1:
+    if occurrences > 1:
         error = ErrorCode.DUPLICATE_RESOURCE
         message = f"Cannot describe SCRAM credentials for the same user twice in a single request: {name}"
     elif entry is None:

@@ -18,7 +18,7 @@ from strandline_broker.api import topics
 from strandline_broker.api.authorization import ALTER_CLUSTER
 from strandline_broker.api.brokers import is_live
 from strandline_broker.api.context import BrokerApi, Request
-from strandline_broker.api.partition_changes import change_partitions
+from strandline_broker.api.partition_changes import DecidePartition, change_partitions
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.wire.apis import ApiKey
 from strandline_cluster import transitions
@@ -41,42 +41,48 @@ class ElectionType(IntEnum):
 async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     """Elect leaders for the named partitions, or for all that need one."""
     body = request.body
-    unauthorized = broker.access.denial(request.connection, ALTER_CLUSTER)
-    if unauthorized is not None:
-        named_rows = [
-            _row(entry.topic, dict.fromkeys(entry.partitions, unauthorized))
+    denial = broker.access.denial(request.connection, ALTER_CLUSTER)
+    if denial is not None:
+        denied_rows = [
+            _topic_row(entry.topic, dict.fromkeys(entry.partitions, denial))
             for entry in body.topic_partitions or ()
         ]
-        return {"error_code": unauthorized.code, "replica_election_results": named_rows}
-    wanted = getattr(body, "election_type", ElectionType.PREFERRED)
-    everything = body.topic_partitions is None
-    named: dict[str, list[int]] = {}
-    if everything:
-        for topic in broker.view.topics.values():
-            named[topic.topic_name] = list(range(topic.partition_count))
-    else:
-        for entry in body.topic_partitions:
-            named.setdefault(entry.topic, []).extend(entry.partitions)
-    error = _request_error(broker, wanted)
+        return {"error_code": denial.code, "replica_election_results": denied_rows}
+    election_type = getattr(body, "election_type", ElectionType.PREFERRED)
+    selects_all = body.topic_partitions is None
+    numbers_by_topic = _requested_partitions(broker, body.topic_partitions)
+    error = _request_error(broker, election_type)
     if error is not None:
-        rows = [_row(name, dict.fromkeys(numbers, error)) for name, numbers in named.items()]
+        rows = [_topic_row(name, dict.fromkeys(numbers, error)) for name, numbers in numbers_by_topic.items()]
         return {"error_code": error.code, "replica_election_results": rows}
     timeout_s = min(max(request.timeout_ms, 0) / 1000, _MAX_WAIT_S)
     rows = []
-    for name, numbers in named.items():
+    for name, numbers in numbers_by_topic.items():
         await asyncio.sleep(0)  # yield to other connections between topics
-        results = await _elect(broker, name, numbers, ElectionType(wanted), timeout_s)
-        if everything:
-            results = {n: error for n, error in results.items() if not _is_not_needed(error)}
-        if results or not everything:
-            rows.append(_row(name, results))
+        results = await _elect(broker, name, numbers, ElectionType(election_type), timeout_s)
+        if selects_all:
+            # A request for all partitions reports only those that needed an election.
+            results = {number: result for number, result in results.items() if not _is_not_needed(result)}
+            if not results:
+                continue
+        rows.append(_topic_row(name, results))
     return {"error_code": ErrorCode.NONE, "replica_election_results": rows}
 
 
-def _request_error(broker: BrokerApi, wanted: int) -> KafkaError | None:
+def _requested_partitions(broker: BrokerApi, entries: Iterable[Any] | None) -> dict[str, list[int]]:
+    """Return partition indexes by topic name. None selects all partitions of the cluster."""
+    if entries is None:
+        return {topic.topic_name: list(range(topic.partition_count)) for topic in broker.view.topics.values()}
+    requested: dict[str, list[int]] = {}
+    for entry in entries:
+        requested.setdefault(entry.topic, []).extend(entry.partitions)
+    return requested
+
+
+def _request_error(broker: BrokerApi, election_type: int) -> KafkaError | None:
     """Return the error that applies to the whole request, or None."""
-    if wanted not in tuple(ElectionType):
-        return KafkaError(ErrorCode.INVALID_REQUEST, f"Unknown election type {wanted}")
+    if election_type not in tuple(ElectionType):
+        return KafkaError(ErrorCode.INVALID_REQUEST, f"Unknown election type {election_type}")
     try:
         topics.check_admin(broker.view, "elect partition leaders")
     except KafkaError as error:
@@ -89,8 +95,9 @@ def _is_not_needed(error: KafkaError | None) -> bool:
 
 
 async def _elect(
-    broker: BrokerApi, name: str, numbers: Iterable[int], wanted: ElectionType, timeout_s: float
+    broker: BrokerApi, name: str, numbers: Iterable[int], election_type: ElectionType, timeout_s: float
 ) -> dict[int, KafkaError | None]:
+    """Elect leaders for some partitions of one topic. Return the error of each partition, or None for success."""
     topic = broker.view.topic_by_name(name)
     if topic is None:
         unknown = KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"No such topic as {name}")
@@ -103,36 +110,41 @@ async def _elect(
             results[number] = KafkaError(
                 ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"No such partition as {name}-{number}"
             )
-        elif _is_settled(state, wanted):
+        elif _is_settled(state, election_type):
             results[number] = KafkaError(
                 ErrorCode.ELECTION_NOT_NEEDED, "Leader election not needed for topic partition."
             )
         else:
-            part = topic.partition_set(number)
-            assert part is not None, "it has the partition"
-            by_slice.setdefault(part.slice_index, []).append(number)
-    for slice_index, open_numbers in by_slice.items():
-        part = topic.slices[slice_index]
-        if wanted is ElectionType.PREFERRED:
+            partition_set = topic.partition_set(number)
+            assert partition_set is not None, "it has the partition"
+            by_slice.setdefault(partition_set.slice_index, []).append(number)
+    for slice_index, unsettled_numbers in by_slice.items():
+        partition_set = topic.slices[slice_index]
+        if election_type is ElectionType.PREFERRED:
             results |= await change_partitions(
-                broker, part, dict.fromkeys(open_numbers, _preferred(broker)), guarded=False
+                broker,
+                partition_set,
+                dict.fromkeys(unsettled_numbers, _preferred_election(broker)),
+                guarded=False,
             )
         else:
-            results |= await _wait_for_unclean(broker, topic, part, open_numbers, timeout_s)
+            results |= await _wait_for_unclean(broker, topic, partition_set, unsettled_numbers, timeout_s)
     return results
 
 
-def _is_settled(state: PartitionState, wanted: ElectionType) -> bool:
-    if wanted is ElectionType.PREFERRED:
+def _is_settled(state: PartitionState, election_type: ElectionType) -> bool:
+    """Return whether the partition already has the leader that this type of election aims for."""
+    if election_type is ElectionType.PREFERRED:
         return state.leader == state.replicas[0]
     return state.leader != NO_LEADER
 
 
-def _preferred(broker: BrokerApi) -> Any:
+def _preferred_election(broker: BrokerApi) -> DecidePartition:
+    """Return the callback that makes a partition's first replica its leader."""
     live = {broker_id: lease.identity for broker_id, lease in broker.view.leases.items() if is_live(lease)}
 
-    def decide(part: PartitionSet, number: int) -> PartitionState:
-        state = part.partition(number)
+    def decide(partition_set: PartitionSet, number: int) -> PartitionState:
+        state = partition_set.partition(number)
         preferred = state.replicas[0]
         if state.leader == preferred:
             return state
@@ -145,7 +157,9 @@ def _preferred(broker: BrokerApi) -> Any:
                 ErrorCode.PREFERRED_LEADER_NOT_AVAILABLE,
                 f"Broker {preferred} is offline, shutting down or not in sync.",
             )
-        election = transitions.elect(state, live=live, min_isr=part.min_insync_replicas, prefer_first=True)
+        election = transitions.elect(
+            state, live=live, min_isr=partition_set.min_insync_replicas, prefer_first=True
+        )
         assert election.state.leader == preferred, "it is the first of the candidates"
         return election.state
 
@@ -153,38 +167,35 @@ def _preferred(broker: BrokerApi) -> Any:
 
 
 async def _wait_for_unclean(
-    broker: BrokerApi, topic: TopicView, part: PartitionSet, numbers: list[int], timeout_s: float
+    broker: BrokerApi, topic: TopicView, partition_set: PartitionSet, numbers: list[int], timeout_s: float
 ) -> dict[int, KafkaError | None]:
     """Wait for the operator to elect unclean leaders, if the topic allows that."""
 
-    def led(number: int) -> bool:
+    def has_leader(number: int) -> bool:
         state = broker.view.partition(topic.topic_name, number)
         return state is not None and state.leader != NO_LEADER
 
-    message = "No replica of the partition is online."
-    if not part.unclean_leader_election:
+    if partition_set.unclean_leader_election:
+        message = "No replica of the partition is online."
+        try:
+            await broker.view.wait_until(lambda _: all(map(has_leader, numbers)), timeout_s)
+        except TimeoutError:
+            pass  # the partitions that still have no leader get the error
+    else:
         message = (
             "No in-sync replica is online. Set unclean.leader.election.enable=true on the topic to accept the loss of "
             "records, or bring a replica's broker back."
         )
-    else:
-        try:
-            await broker.view.wait_until(lambda _: all(map(led, numbers)), timeout_s)
-        except TimeoutError:
-            pass
     error = KafkaError(ErrorCode.ELIGIBLE_LEADERS_NOT_AVAILABLE, message)
-    return {number: None if led(number) else error for number in numbers}
+    return {number: None if has_leader(number) else error for number in numbers}
 
 
-def _row(topic: str, results: Mapping[int, KafkaError | None]) -> dict[str, Any]:
-    return {
-        "topic": topic,
-        "partition_result": [
-            {
-                "partition_id": number,
-                "error_code": error.code if error is not None else ErrorCode.NONE,
-                "error_message": error.message or None if error is not None else None,
-            }
-            for number, error in sorted(results.items())
-        ],
-    }
+def _topic_row(topic: str, results: Mapping[int, KafkaError | None]) -> dict[str, Any]:
+    partitions = [_partition_row(number, error) for number, error in sorted(results.items())]
+    return {"topic": topic, "partition_result": partitions}
+
+
+def _partition_row(number: int, error: KafkaError | None) -> dict[str, Any]:
+    if error is None:
+        return {"partition_id": number, "error_code": ErrorCode.NONE, "error_message": None}
+    return {"partition_id": number, "error_code": error.code, "error_message": error.message or None}

@@ -32,7 +32,7 @@ _FIRST_WITH_EPOCH = 5
 async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     """Commit or abort a producer's open transaction."""
     body = request.body
-    end = EndRequest(
+    end_request = EndRequest(
         body.transactional_id,
         ProducerEpoch(body.producer_id, body.producer_epoch),
         body.committed,
@@ -40,16 +40,19 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     )
     ticket = AwaitedTicket(producer_error)
     try:
-        broker.access.check(request.connection, WRITE_TRANSACTIONAL_ID, end.transactional_id)
-        if not end.transactional_id:
+        broker.access.check(request.connection, WRITE_TRANSACTIONAL_ID, end_request.transactional_id)
+        if not end_request.transactional_id:
             raise KafkaError(ErrorCode.INVALID_REQUEST)
-        new_id = await broker.transactions.new_producer_id(end.transactional_id)
+        new_producer_id = await broker.transactions.new_producer_id(end_request.transactional_id)
     except KafkaError as error:
         return producer_error(error.code)
-    if end.commit:
+    if end_request.commit:
+        # Commits are held while a restore point is cut.
         await broker.transactions.hold.wait()
     broker.transactions.run(
-        end.transactional_id, ticket, lambda shard, now_ms: shard.end_transaction(ticket, end, new_id, now_ms)
+        end_request.transactional_id,
+        ticket,
+        lambda shard, now_ms: shard.end_transaction(ticket, end_request, new_producer_id, now_ms),
     )
     response = await ticket
     return {

@@ -27,6 +27,7 @@ from strandline_cluster.model import NO_LEADER
 KEY = ApiKey.FIND_COORDINATOR
 
 _GROUP, _TRANSACTION, _SHARE = 0, 1, 2
+"""Key types."""
 _PERMISSIONS = {_GROUP: DESCRIBE_GROUP, _TRANSACTION: DESCRIBE_TRANSACTIONAL_ID, _SHARE: CLUSTER_ACTION}
 _FIRST_WITH_KEYS = 4
 _FIRST_WITH_SHARE = 6
@@ -44,44 +45,53 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
 
 
 def _entry(broker: BrokerApi, request: Request, key: str) -> dict[str, Any]:
-    error, message, found = ErrorCode.NONE, "", _NO_BROKER
+    error, message, address = ErrorCode.NONE, "", _NO_BROKER
     try:
-        found = _find(broker, request, key)
+        address = _coordinator_address(broker, request, key)
     except KafkaError as rejection:
         error, message = rejection.code, rejection.message
     return {
         "error_code": error,
         "error_message": message,
-        "node_id": found.broker_id,
-        "host": found.host,
-        "port": found.port,
+        "node_id": address.broker_id,
+        "host": address.host,
+        "port": address.port,
     }
 
 
-def _find(broker: BrokerApi, request: Request, key: str) -> BrokerAddress:
-    key_type = getattr(request.body, "key_type", _GROUP)
-    if (key_type, key) == (_GROUP, GROUPLESS_CONSUMER) and not broker.access.may(
-        request.connection, DESCRIBE_GROUP, key
-    ):
+def _authorize(broker: BrokerApi, request: Request, key_type: int, key: str) -> None:
+    """Raise KafkaError unless the client may look up this key."""
+    is_groupless = key_type == _GROUP and key == GROUPLESS_CONSUMER
+    if is_groupless and not broker.access.may(request.connection, DESCRIBE_GROUP, key):
         # The client does not use the group and cannot avoid this request, so the denial is not logged or counted.
         raise KafkaError(ErrorCode.GROUP_AUTHORIZATION_FAILED)
     if key_type in _PERMISSIONS:
         broker.access.check(request.connection, _PERMISSIONS[key_type], key)
-    if key_type == _SHARE and request.version >= _FIRST_WITH_SHARE:
-        share_key, coordinator = _parse_share_key(key), broker.share_coordinator
-        leader = coordinator.leader_of(coordinator.partition_of(share_key))
-    elif key_type not in (_GROUP, _TRANSACTION):
-        raise KafkaError(ErrorCode.INVALID_REQUEST, f"coordinator type {key_type} is not known")
-    elif key_type == _TRANSACTION:
+
+
+def _coordinator_id(broker: BrokerApi, version: int, key_type: int, key: str) -> int:
+    """Return the id of the broker that coordinates a key, or NO_LEADER. Raises KafkaError."""
+    if key_type == _GROUP:
+        state = broker.view.partition(CONSUMER_OFFSETS, broker.groups.partition_of(key))
+        return state.leader if state is not None else NO_LEADER
+    if key_type == _TRANSACTION:
         if not transaction_version(broker.view):
             raise KafkaError(
                 ErrorCode.COORDINATOR_NOT_AVAILABLE,
                 "a broker runs a version without transactions: upgrade all brokers",
             )
-        leader = broker.transactions.broker_of(key)
-    else:
-        state = broker.view.partition(CONSUMER_OFFSETS, broker.groups.partition_of(key))
-        leader = state.leader if state is not None else NO_LEADER
+        return broker.transactions.broker_of(key)
+    if key_type == _SHARE and version >= _FIRST_WITH_SHARE:
+        share_key, coordinator = _parse_share_key(key), broker.share_coordinator
+        return coordinator.leader_of(coordinator.partition_of(share_key))
+    raise KafkaError(ErrorCode.INVALID_REQUEST, f"coordinator type {key_type} is not known")
+
+
+def _coordinator_address(broker: BrokerApi, request: Request, key: str) -> BrokerAddress:
+    """Return the address of a key's coordinator on the client's listener. Raises KafkaError."""
+    key_type = getattr(request.body, "key_type", _GROUP)
+    _authorize(broker, request, key_type, key)
+    leader = _coordinator_id(broker, request.version, key_type, key)
     addresses = leader_endpoints(broker.view, request.connection.listener.name, (leader,))
     if not addresses:
         raise KafkaError(

@@ -26,8 +26,11 @@ def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest:
     body = request.body
     ticket = PendingGroupRequest(request, _error_response)
     denial = broker.access.denial(request.connection, READ_GROUP, body.group_id)
-    if denial is not None or not body.group_id:
-        ticket.reject(denial.code if denial is not None else ErrorCode.INVALID_GROUP_ID)
+    if denial is not None:
+        ticket.reject(denial.code)
+        return ticket
+    if not body.group_id:
+        ticket.reject(ErrorCode.INVALID_GROUP_ID)
         return ticket
     heartbeat = HeartbeatRequest(
         group_id=body.group_id,

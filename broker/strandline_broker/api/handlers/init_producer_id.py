@@ -23,7 +23,7 @@ from strandline_broker.wire.apis import ApiKey
 
 KEY = ApiKey.INIT_PRODUCER_ID
 
-_NONE = -1
+_UNSET = -1
 _FIRST_WITH_FENCED = 4
 
 
@@ -31,9 +31,9 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     """Allocate a producer id. A known transactional id keeps its producer id and gets the next epoch."""
     try:
         _authorize(broker, request)
-        expected = _expected(request.body)
+        previous = _previous_producer(request.body)
         if request.body.transactional_id is not None:
-            return await _initialise(broker, request, expected)
+            return await _init_transactional(broker, request, previous)
         producer_id = await broker.allocate_producer_id()
     except KafkaError as error:
         return producer_error(error.code)
@@ -52,21 +52,23 @@ def _authorize(broker: BrokerApi, request: Request) -> None:
         access.check(connection, IDEMPOTENT_WRITE)
 
 
-def _expected(body: Any) -> ProducerEpoch | None:
+def _previous_producer(body: Any) -> ProducerEpoch | None:
     """Return the producer's previous id and epoch, or None for a new producer."""
-    old_id, old_epoch = getattr(body, "producer_id", _NONE), getattr(body, "producer_epoch", _NONE)
-    if (old_id == _NONE) != (old_epoch == _NONE):
+    old_id, old_epoch = getattr(body, "producer_id", _UNSET), getattr(body, "producer_epoch", _UNSET)
+    has_id, has_epoch = old_id != _UNSET, old_epoch != _UNSET
+    if has_id != has_epoch:
         raise KafkaError(ErrorCode.INVALID_REQUEST, "producer id and epoch must both be set or both be -1")
-    return None if old_id == _NONE else ProducerEpoch(old_id, old_epoch)
+    return ProducerEpoch(old_id, old_epoch) if has_id else None
 
 
-async def _initialise(
-    broker: BrokerApi, request: Request, expected: ProducerEpoch | None
+async def _init_transactional(
+    broker: BrokerApi, request: Request, previous: ProducerEpoch | None
 ) -> Mapping[str, Any]:
+    """Get the producer id and epoch of a transactional id from its coordinator. Raises KafkaError."""
     transactional_id = request.body.transactional_id
     if not transactional_id:
         raise KafkaError(ErrorCode.INVALID_REQUEST, "the transactional id is empty")
-    init = InitRequest(transactional_id, request.milliseconds("transaction_timeout", 0), expected)
+    init = InitRequest(transactional_id, request.milliseconds("transaction_timeout", 0), previous)
     new_id = await broker.transactions.new_producer_id(transactional_id, may_begin=True)
     ticket = AwaitedTicket(producer_error)
     broker.transactions.run(

@@ -33,8 +33,11 @@ def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest:
 
     ticket = PendingGroupRequest(request, error_response)
     denial = broker.access.denial(request.connection, READ_GROUP, body.group_id)
-    if denial is not None or not body.group_id:
-        ticket.reject(denial.code if denial is not None else ErrorCode.INVALID_GROUP_ID)
+    if denial is not None:
+        ticket.reject(denial.code)
+        return ticket
+    if not body.group_id:
+        ticket.reject(ErrorCode.INVALID_GROUP_ID)
         return ticket
     join = JoinRequest(
         group_id=body.group_id,

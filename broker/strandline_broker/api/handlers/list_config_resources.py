@@ -25,22 +25,22 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     denial = broker.access.denial(request.connection, DESCRIBE_CLUSTER_CONFIGS)
     if denial is not None:
         return {"error_code": denial.code, "config_resources": []}
-    known: set[int] = {ResourceType.CLIENT_METRICS} if request.version == 0 else set(ResourceType)
-    kinds = set(getattr(request.body, "resource_types", ())) or known
-    if not kinds <= known:
+    supported_types: set[int] = {ResourceType.CLIENT_METRICS} if request.version == 0 else set(ResourceType)
+    requested_types = set(getattr(request.body, "resource_types", ())) or supported_types
+    if not requested_types <= supported_types:
         return {"error_code": ErrorCode.UNSUPPORTED_VERSION, "config_resources": []}
     listener = request.connection.listener.name
     return {
         "error_code": ErrorCode.NONE,
         "config_resources": [
             {"resource_name": name, "resource_type": int(kind)}
-            for kind in sorted(kinds)
-            for name in _names(broker, ResourceType(kind), listener)
+            for kind in sorted(requested_types)
+            for name in _resource_names(broker, ResourceType(kind), listener)
         ],
     }
 
 
-def _names(broker: BrokerApi, kind: ResourceType, listener: str) -> Iterator[str]:
+def _resource_names(broker: BrokerApi, kind: ResourceType, listener: str) -> Iterator[str]:
     view = broker.view
     if kind is ResourceType.TOPIC:
         yield from sorted(view.topics)

@@ -28,22 +28,26 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     states = getattr(request.body, "states_filter", ())
     types = getattr(request.body, "types_filter", ())
     access, connection = broker.access, request.connection
-    sees_all = access.may(connection, DESCRIBE_CLUSTER)
+    may_describe_all = access.may(connection, DESCRIBE_CLUSTER)
     groups: list[dict[str, Any]] = []
-    size = 0
+    response_bytes = 0
     try:
         for shard in broker.groups.shards():
-            found = shard.list_groups(states, types)
-            if not sees_all:
-                found = [
-                    group for group in found if access.may(connection, DESCRIBE_GROUP, group["group_id"])
+            shard_groups = shard.list_groups(states, types)
+            if not may_describe_all:
+                shard_groups = [
+                    group
+                    for group in shard_groups
+                    if access.may(connection, DESCRIBE_GROUP, group["group_id"])
                 ]
-            size += sum(len(group["group_id"]) + len(group["protocol_type"]) + _ROW_BYTES for group in found)
-            if size > MAX_ANSWER_BYTES:
+            response_bytes += sum(
+                len(group["group_id"]) + len(group["protocol_type"]) + _ROW_BYTES for group in shard_groups
+            )
+            if response_bytes > MAX_ANSWER_BYTES:
                 raise LimitReached(
                     "answer_bytes", ErrorCode.POLICY_VIOLATION, "too many groups to list them all"
                 )
-            groups += found
+            groups += shard_groups
     except KafkaError as error:
         return {"error_code": error.code, "groups": []}
     return {"error_code": ErrorCode.NONE, "groups": groups}

@@ -32,6 +32,7 @@ from strandline_broker.wire.apis import ApiKey
 
 KEY = ApiKey.LIST_OFFSETS
 
+# Special timestamps, which request a position in the log instead of a time.
 LATEST = -1
 EARLIEST = -2
 MAX_TIMESTAMP = -3
@@ -47,7 +48,11 @@ _MIN_VERSION = {
     LATEST_TIERED: 9,
     EARLIEST_PENDING_UPLOAD: 11,
 }
+_NO_VERSION = 1 << 15
+"""Higher than any API version, so that an unknown special timestamp is never supported."""
+_FIRST_WITH_OFFSET_NOT_AVAILABLE = 5
 _CONSUMER = -1
+"""The replica id of a client that is not a broker."""
 _DEFAULT_TIMEOUT_MS = 30_000
 """Timeout of bucket lookups for requests without one (Kafka's `remote.list.offsets.request.timeout.ms`)."""
 _LOOKUPS_IN_BUCKET = 16
@@ -62,28 +67,20 @@ _Occurrences = Counter[tuple[str, int]]
 def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any] | Awaitable[Mapping[str, Any]]:
     """Return one offset per partition. The response is immediate unless a lookup has to read records."""
     topics = request.body.topics
-    if request.connection.listener.internal and any(
-        part.timestamp <= COUNT_FROM for topic in topics for part in topic.partitions
-    ):
-        return _count_records(broker, request)
-    if request.connection.listener.internal and any(
-        part.timestamp == COPY_SIZE for topic in topics for part in topic.partitions
-    ):
-        return _measure_copies(broker, request)
+    timestamps = [part.timestamp for topic in topics for part in topic.partitions]
+    if request.connection.listener.internal:
+        if any(timestamp <= COUNT_FROM for timestamp in timestamps):
+            return _count_records(broker, request)
+        if COPY_SIZE in timestamps:
+            return _measure_copies(broker, request)
     occurrences = Counter((topic.name, part.partition_index) for topic in topics for part in topic.partitions)
-    if any(_reads_records(part.timestamp) for topic in topics for part in topic.partitions):
+    if any(_reads_records(timestamp) for timestamp in timestamps):
         return _look_up_in_records(broker, request, occurrences)
-    return {
-        "topics": [
-            {
-                "name": topic.name,
-                "partitions": [
-                    _row(broker, request, topic.name, part, occurrences) for part in topic.partitions
-                ],
-            }
-            for topic in topics
-        ]
-    }
+    topic_rows = []
+    for topic in topics:
+        rows = [_immediate_row(broker, request, topic.name, part, occurrences) for part in topic.partitions]
+        topic_rows.append({"name": topic.name, "partitions": rows})
+    return {"topics": topic_rows}
 
 
 async def _count_records(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
@@ -93,19 +90,20 @@ async def _count_records(broker: BrokerApi, request: Request) -> Mapping[str, An
     for topic in request.body.topics:
         rows = []
         for part in topic.partitions:
-            found, error = _NOT_FOUND, ErrorCode.NONE
+            position, error = _NOT_FOUND, ErrorCode.NONE
             try:
                 partition = broker.partition(topic.name, part.partition_index)
+                # The range of the timestamp selects the query. Its distance from the range's start is the offset.
                 if part.timestamp <= JUMP_AFTER:
                     result = await partition.count_jump(JUMP_AFTER - part.timestamp, max_batches)
                 elif part.timestamp <= SKIP_FROM:
                     result = partition.skips.first_from(SKIP_FROM - part.timestamp)
                 else:
                     result = await partition.count_records(COUNT_FROM - part.timestamp, max_batches)
-                found = (*result, partition.leader_epoch)
+                position = (*result, partition.leader_epoch)
             except KafkaError as failure:
                 error = failure.code
-            rows.append(_result_row(request, part, found, error))
+            rows.append(_result_row(request, part, position, error))
             await asyncio.sleep(0)
         topics.append({"name": topic.name, "partitions": rows})
     return {"topics": topics}
@@ -117,13 +115,14 @@ async def _measure_copies(broker: BrokerApi, request: Request) -> Mapping[str, A
     for topic in request.body.topics:
         rows = []
         for part in topic.partitions:
-            found, error = _NOT_FOUND, ErrorCode.NONE
+            position, error = _NOT_FOUND, ErrorCode.NONE
             try:
                 byte_count, start_offset = await broker.copy_size(_topic_id(topic.name), part.partition_index)
-                found = (byte_count, start_offset, -1)
+                # The response's timestamp field carries the size.
+                position = (byte_count, start_offset, -1)
             except KafkaError as failure:
                 error = failure.code
-            rows.append(_result_row(request, part, found, error))
+            rows.append(_result_row(request, part, position, error))
             await asyncio.sleep(0)
         topics.append({"name": topic.name, "partitions": rows})
     return {"topics": topics}
@@ -155,13 +154,15 @@ async def _look_up_in_records(
     """
     timeout_ms = request.milliseconds("timeout", _DEFAULT_TIMEOUT_MS)
     timeout_s = min(max(timeout_ms, 0), broker.config.request_timeout_max_ms) / 1000
-    in_bucket = asyncio.Semaphore(_LOOKUPS_IN_BUCKET)
+    bucket_semaphore = asyncio.Semaphore(_LOOKUPS_IN_BUCKET)
     topics = []
     async with asyncio.TaskGroup() as group:
         for topic in request.body.topics:
             tasks = []
             for part in topic.partitions:
-                row = _row_read(broker, request, topic.name, part, occurrences, in_bucket, timeout_s)
+                row = _searched_row(
+                    broker, request, topic.name, part, occurrences, bucket_semaphore, timeout_s
+                )
                 tasks.append(group.create_task(row))
                 await asyncio.sleep(0)
             topics.append((topic.name, tasks))
@@ -170,72 +171,74 @@ async def _look_up_in_records(
     }
 
 
-async def _row_read(
+async def _searched_row(
     broker: BrokerApi,
     request: Request,
     topic: str,
     part: Any,
     occurrences: _Occurrences,
-    in_bucket: asyncio.Semaphore,
+    bucket_semaphore: asyncio.Semaphore,
     timeout_s: float,
 ) -> dict[str, Any]:
+    """Return one partition's row, and read records if its timestamp requires that."""
     if not _reads_records(part.timestamp):
-        return _row(broker, request, topic, part, occurrences)
-    found, error = _NOT_FOUND, ErrorCode.NONE
+        return _immediate_row(broker, request, topic, part, occurrences)
+    position, error = _NOT_FOUND, ErrorCode.NONE
     try:
-        partition = _partition(broker, request, topic, part, occurrences)
+        partition = _validated_partition(broker, request, topic, part, occurrences)
         end = _visible_end(partition, request, part.timestamp)
-        async with asyncio.timeout(timeout_s), in_bucket:
-            at = (
-                await partition.max_timestamp(end)
-                if part.timestamp == MAX_TIMESTAMP
-                else await partition.offset_for_timestamp(part.timestamp, end)
-            )
-        if at is None:
+        async with asyncio.timeout(timeout_s), bucket_semaphore:
+            if part.timestamp == MAX_TIMESTAMP:
+                match = await partition.max_timestamp(end)
+            else:
+                match = await partition.offset_for_timestamp(part.timestamp, end)
+        if match is None:
             # A matching record may still be hidden by a stale high watermark, so "not found" needs a current one.
             _check_high_watermark(partition)
         else:
-            found = at
+            position = match
     except KafkaError as rejection:
         error = rejection.code
     except TimeoutError:
         error = ErrorCode.REQUEST_TIMED_OUT
-    return _result_row(request, part, found, error)
+    return _result_row(request, part, position, error)
 
 
-def _row(
+def _immediate_row(
     broker: BrokerApi, request: Request, topic: str, part: Any, occurrences: _Occurrences
 ) -> dict[str, Any]:
-    found, error = _NOT_FOUND, ErrorCode.NONE
+    """Return the row of a partition whose timestamp requires no records to be read."""
+    position, error = _NOT_FOUND, ErrorCode.NONE
     try:
-        partition = _partition(broker, request, topic, part, occurrences)
-        found = _look_up(partition, part.timestamp, _visible_end(partition, request, part.timestamp))
+        partition = _validated_partition(broker, request, topic, part, occurrences)
+        position = _look_up(partition, part.timestamp, _visible_end(partition, request, part.timestamp))
     except KafkaError as rejection:
         error = rejection.code
-    return _result_row(request, part, found, error)
+    return _result_row(request, part, position, error)
 
 
-def _partition(
+def _validated_partition(
     broker: BrokerApi, request: Request, topic: str, part: Any, occurrences: _Occurrences
 ) -> PartitionHandle:
     """Authorize and validate one partition of the request, and return its handle. Raises KafkaError."""
     broker.access.check(request.connection, DESCRIBE_TOPIC, topic)
     if occurrences[topic, part.partition_index] > 1:
         raise KafkaError(ErrorCode.INVALID_REQUEST, "the request names a partition twice")
-    if part.timestamp < 0 and _MIN_VERSION.get(part.timestamp, 1 << 15) > request.version:
+    if part.timestamp < 0 and _MIN_VERSION.get(part.timestamp, _NO_VERSION) > request.version:
         raise KafkaError(ErrorCode.UNSUPPORTED_VERSION, f"timestamp {part.timestamp} in v{request.version}")
     return broker.partition(topic, part.partition_index, getattr(part, "current_leader_epoch", -1))
 
 
-def _result_row(request: Request, part: Any, found: OffsetAt, error: ErrorCode) -> dict[str, Any]:
-    if error is ErrorCode.OFFSET_NOT_AVAILABLE and request.version < 5:
+def _result_row(request: Request, part: Any, position: OffsetAt, error: ErrorCode) -> dict[str, Any]:
+    if error is ErrorCode.OFFSET_NOT_AVAILABLE and request.version < _FIRST_WITH_OFFSET_NOT_AVAILABLE:
         error = ErrorCode.LEADER_NOT_AVAILABLE
+    timestamp, offset, leader_epoch = position
     return {
         "partition_index": part.partition_index,
         "error_code": error,
-        "timestamp": found[0],
-        "offset": found[1],
-        "leader_epoch": found[2],
+        "timestamp": timestamp,
+        "offset": offset,
+        "leader_epoch": leader_epoch,
     }
 
 
@@ -244,7 +247,7 @@ def _visible_end(partition: PartitionHandle, request: Request, timestamp: int) -
     if request.body.replica_id != _CONSUMER and request.connection.listener.internal:
         return partition.log_end_offset
     if getattr(request.body, "isolation_level", 0) == _READ_COMMITTED:
-        # A client would take the offset of the damage for the end of the partition.
+        # During a repair, a client would mistake the offset of the damage for the end of the partition.
         if partition.awaits_repair and (timestamp == LATEST or _reads_records(timestamp)):
             raise KafkaError(ErrorCode.OFFSET_NOT_AVAILABLE, "the leader is repairing damaged batches")
         return partition.last_stable_offset
@@ -252,6 +255,7 @@ def _visible_end(partition: PartitionHandle, request: Request, timestamp: int) -
 
 
 def _look_up(partition: PartitionHandle, timestamp: int, end: int) -> OffsetAt:
+    """Resolve a special timestamp without reading records. `end` is the first offset that the requester may not see."""
     if timestamp == LATEST:
         _check_high_watermark(partition)
         return (-1, end, partition.leader_epoch)

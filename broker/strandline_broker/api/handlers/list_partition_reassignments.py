@@ -35,15 +35,17 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     for topic, numbers in requested:
         if topic is None or not any(map(may_be_reassigning, topic.slices)):
             continue
-        if partitions := list(_reassigning(topic, numbers)):
+        partitions = list(_reassignment_rows(topic, numbers))
+        if partitions:
             rows.append({"name": topic.topic_name, "partitions": partitions})
     return {"error_code": ErrorCode.NONE, "error_message": None, "topics": rows}
 
 
-def _reassigning(topic: TopicView, numbers: Iterable[int]) -> Iterator[dict[str, Any]]:
+def _reassignment_rows(topic: TopicView, numbers: Iterable[int]) -> Iterator[dict[str, Any]]:
     for number in dict.fromkeys(numbers):
         state = topic.partition(number)
         if state is not None and is_reassigning(state):
+            # Describe a queued reassignment as if it had started. The new state is not stored.
             begun = begin_reassignment(state)
             yield {
                 "partition_index": number,

@@ -20,6 +20,7 @@ from strandline_broker.wire.apis import ApiKey
 
 KEY = ApiKey.LIST_TRANSACTIONS
 
+# One piece of a pattern: an escaped character, `.*`, or any other character.
 _TOKEN = re.compile(r"\\.|\.\*|.", re.DOTALL)
 _SPECIAL = frozenset("\\^$*+?{}[]|()")
 _STATES = frozenset(state.text for state in TransactionState)
@@ -30,17 +31,17 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     body = request.body
     if broker.transactions.is_loading:
         return {"error_code": ErrorCode.COORDINATOR_LOAD_IN_PROGRESS}
-    wanted = set(body.state_filters)
-    parts = _parts(getattr(body, "transactional_id_pattern", None) or ".*")
+    states = set(body.state_filters)
+    parts = _compile_pattern(getattr(body, "transactional_id_pattern", None) or ".*")
     if parts is None:
         return {"error_code": ErrorCode.INVALID_REGULAR_EXPRESSION}
     now_ms = broker.clock.now_ms()
-    found = []
+    rows = []
     # A filter with only unknown states matches nothing, but an empty filter matches everything.
-    if not wanted or wanted & _STATES:
+    if not states or states & _STATES:
         for shard in broker.transactions.shards():
-            found += shard.list_transactions(
-                wanted,
+            rows += shard.list_transactions(
+                states,
                 body.producer_id_filters,
                 open_for_ms=getattr(body, "duration_filter", -1),
                 now_ms=now_ms,
@@ -48,35 +49,40 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     access, connection = broker.access, request.connection
     return {
         "error_code": ErrorCode.NONE,
-        "unknown_state_filters": sorted(wanted - _STATES),
+        "unknown_state_filters": sorted(states - _STATES),
         "transaction_states": [
             row
-            for row in found
+            for row in rows
             if _matches(parts, row["transactional_id"])
             and access.may(connection, DESCRIBE_TRANSACTIONAL_ID, row["transactional_id"])
         ],
     }
 
 
-def _parts(pattern: str) -> list[re.Pattern[str]] | None:
+def _compile_pattern(pattern: str) -> list[re.Pattern[str]] | None:
     """Split a pattern at each `.*` into fixed-length parts. Return None if it uses unsupported syntax."""
     parts = [""]
     for piece in _TOKEN.findall(pattern):
         if piece == ".*":
             parts.append("")
-        elif piece in _SPECIAL or piece[1:].isalnum():  # an escape such as `\d` is not a literal
+        elif piece == ".":
+            parts[-1] += piece
+        elif piece in _SPECIAL:
             return None
+        elif piece[1:].isalnum():
+            return None  # an escape such as `\d` is not a literal
         else:
-            parts[-1] += piece if piece == "." else re.escape(piece[-1])
+            parts[-1] += re.escape(piece[-1])  # the character without its backslash, if it has one
     # The last part must match at the end of the name.
-    return [re.compile(part, re.DOTALL) for part in parts[:-1]] + [re.compile(rf"{parts[-1]}\Z", re.DOTALL)]
+    parts[-1] += r"\Z"
+    return [re.compile(part, re.DOTALL) for part in parts]
 
 
 def _matches(parts: list[re.Pattern[str]], name: str) -> bool:
     """Return whether the whole name matches these parts in order, with any text between them."""
-    found = parts[0].match(name)
+    match = parts[0].match(name)
     for part in parts[1:]:
-        if found is None:
+        if match is None:
             return False
-        found = part.search(name, found.end())
-    return found is not None
+        match = part.search(name, match.end())
+    return match is not None

@@ -62,7 +62,7 @@ def _reject_all(request: Request, code: ErrorCode) -> PendingGroupRequest:
     """Return `code` for every requested partition, whether or not it exists."""
     rows = []
     for topic in request.body.topics:
-        partitions = [groups.error_row(part.partition_index, code) for part in topic.partitions]
+        partitions = [groups.error_row(partition.partition_index, code) for partition in topic.partitions]
         rows.append(groups.rejected_topic(topic, getattr(topic, "name", ""), partitions))
     ticket = PendingGroupRequest(request, lambda _: {"topics": rows})
     ticket.reject(code)
@@ -72,32 +72,36 @@ def _reject_all(request: Request, code: ErrorCode) -> PendingGroupRequest:
 def _split_topics(broker: BrokerApi, request: Request) -> tuple[tuple[TopicCommit, ...], list[groups.Row]]:
     """Return the topics to commit, and the error entries of unknown or unauthorized partitions."""
     view = broker.view
-    wanted: list[TopicCommit] = []
+    accepted: list[TopicCommit] = []
     rejected: list[groups.Row] = []
     for topic in request.body.topics:
         name = groups.name_of(view, topic)
-        known = view.topic_by_name(name) if name is not None else None
+        topic_view = view.topic_by_name(name) if name is not None else None
         # Store the topic id in every request version, so that a recreated topic does not inherit the offset.
-        topic_id = known.topic_id if known is not None else groups.id_of(topic)
+        topic_id = topic_view.topic_id if topic_view is not None else groups.id_of(topic)
         denial = groups.commit_denial(broker, request, name) if name is not None else None
         if denial is not None:
-            rows = [groups.error_row(part.partition_index, denial.code) for part in topic.partitions]
+            rows = [
+                groups.error_row(partition.partition_index, denial.code) for partition in topic.partitions
+            ]
             rejected.append(groups.rejected_topic(topic, getattr(topic, "name", ""), rows))
             continue
-        missing: list[groups.Row] = []
-        found: list[PartitionCommit] = []
-        for part in topic.partitions:
-            index = part.partition_index
+        error_rows: list[groups.Row] = []
+        commits: list[PartitionCommit] = []
+        for partition in topic.partitions:
+            index = partition.partition_index
             if name is None:
-                missing.append(groups.error_row(index, ErrorCode.UNKNOWN_TOPIC_ID))
+                error_rows.append(groups.error_row(index, ErrorCode.UNKNOWN_TOPIC_ID))
             elif not groups.has_partition(view, name, index):
-                missing.append(groups.error_row(index, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION))
+                error_rows.append(groups.error_row(index, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION))
             else:
-                epoch = getattr(part, "committed_leader_epoch", -1)
-                found.append(PartitionCommit(index, part.committed_offset, epoch, part.committed_metadata))
-        if missing:
-            rejected.append({"name": name or "", "topic_id": topic_id, "partitions": missing})
-        if found:
+                epoch = getattr(partition, "committed_leader_epoch", -1)
+                commits.append(
+                    PartitionCommit(index, partition.committed_offset, epoch, partition.committed_metadata)
+                )
+        if error_rows:
+            rejected.append({"name": name or "", "topic_id": topic_id, "partitions": error_rows})
+        if commits:
             assert name is not None, "only known topics have partitions"
-            wanted.append(TopicCommit(name, tuple(found), topic_id))
-    return tuple(wanted), rejected
+            accepted.append(TopicCommit(name, tuple(commits), topic_id))
+    return tuple(accepted), rejected

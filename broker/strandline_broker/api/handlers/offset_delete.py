@@ -28,36 +28,40 @@ def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest:
         ticket = PendingGroupRequest(request, requests.delete_offsets_error)
         ticket.reject(group_denial.code)
         return ticket
-    wanted: list[TopicPartitions] = []
+    accepted: list[TopicPartitions] = []
     rejected: list[groups.Row] = []
     for topic in request.body.topics:
         denial = broker.access.denial(connection, READ_TOPIC, topic.name)
         if denial is not None:
-            rows = [groups.error_row(part.partition_index, denial.code) for part in topic.partitions]
+            rows = [
+                groups.error_row(partition.partition_index, denial.code) for partition in topic.partitions
+            ]
             rejected.append(groups.rejected_topic(topic, topic.name, rows))
             continue
-        indexes = [part.partition_index for part in topic.partitions]
+        indexes = [partition.partition_index for partition in topic.partitions]
         known = [index for index in indexes if groups.has_partition(broker.view, topic.name, index)]
         missing = [index for index in indexes if not groups.has_partition(broker.view, topic.name, index)]
         if known:
-            wanted.append(TopicPartitions(topic.name, tuple(known)))
+            accepted.append(TopicPartitions(topic.name, tuple(known)))
         if missing:
             rows = [groups.error_row(index, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION) for index in missing]
             rejected.append(groups.rejected_topic(topic, topic.name, rows))
-    merge = groups.merge_topics(rejected)
+    add_rejected = groups.merge_topics(rejected)
 
     def finish(body: Mapping[str, Any]) -> Mapping[str, Any]:
         # As in Kafka, a response with a top-level error has no partition errors.
-        whole = body["error_code"] is not ErrorCode.NONE
-        merged = body if whole or merge is None else merge(body)
+        has_group_error = body["error_code"] is not ErrorCode.NONE
+        merged = body
+        if add_rejected is not None and not has_group_error:
+            merged = add_rejected(body)
         topics = [{"name": topic["name"], "partitions": topic["partitions"]} for topic in merged["topics"]]
         return {**merged, "topics": topics}
 
     ticket = PendingGroupRequest(request, requests.delete_offsets_error, finish)
-    if rejected and not wanted:
+    if rejected and not accepted:
         ticket.respond({"error_code": ErrorCode.NONE, "topics": []})
         return ticket
-    delete = DeleteOffsetsRequest(request.body.group_id, tuple(wanted))
+    delete = DeleteOffsetsRequest(request.body.group_id, tuple(accepted))
     broker.groups.run(
         delete.group_id, ticket, lambda shard, now_ms: shard.delete_offsets(ticket, delete, now_ms)
     )

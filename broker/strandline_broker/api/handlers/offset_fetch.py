@@ -9,7 +9,7 @@ v8 several groups, v9 member id and epoch (KIP-848), v10 topic ids instead of na
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Mapping
+from collections.abc import Awaitable, Iterable, Mapping
 from typing import Any
 from uuid import UUID
 
@@ -42,12 +42,13 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any] | Awaitable
             request,
             "groups",
             groups.values(),
-            describe=lambda group: _group(broker, request, group, stable=stable),
+            describe=lambda group: _group_row(broker, request, group, stable=stable),
             error_row=lambda group, error: _group_error(group.group_id, error),
             build_response=lambda rows: {"groups": rows},
         )
-    group = _group(broker, request, body, stable=stable)
+    group = _group_row(broker, request, body, stable=stable)
     if request.version < _FIRST_WITH_ERROR and group["error_code"] is not ErrorCode.NONE:
+        # Without a top-level error code, every partition gets the error.
         code = group["error_code"]
         return {"topics": [_without_id(_error_row(topic, topic.name, code)) for topic in body.topics]}
     return {"topics": [_without_id(topic) for topic in group["topics"]], "error_code": group["error_code"]}
@@ -58,41 +59,55 @@ def _without_id(topic: Row) -> Row:
     return {"name": topic["name"], "partitions": topic["partitions"]}
 
 
-def _group(broker: BrokerApi, request: Request, group: Any, *, stable: bool) -> Mapping[str, Any]:
+def _group_row(broker: BrokerApi, request: Request, group: Any, *, stable: bool) -> Mapping[str, Any]:
+    """Return the offsets of one group. Before v8, the request's body takes the place of `group`."""
     rejection = broker.access.denial(request.connection, DESCRIBE_GROUP, group.group_id)
     if rejection is not None:
         return _group_error(group.group_id, rejection)
-    # Deduplicate the requested partitions.
-    wanted: dict[tuple[str, UUID], dict[int, None]] = {}
-    rejected: list[Row] = []
-    for topic in group.topics or ():
-        name = name_of(broker.view, topic)
-        if name is None:
-            rejected.append(_error_row(topic, "", ErrorCode.UNKNOWN_TOPIC_ID))
-        elif denial := broker.access.denial(request.connection, DESCRIBE_TOPIC, name):
-            rejected.append(_error_row(topic, getattr(topic, "name", ""), denial.code))
-        else:
-            partitions = wanted.setdefault((name, id_of(topic)), {})
-            partitions.update(dict.fromkeys(topic.partition_indexes))
-    topics_wanted = (TopicPartitions(name, tuple(found), uid) for (name, uid), found in wanted.items())
+    requested, rejected = _split_topics(broker, request, group.topics or ())
     fetch = FetchOffsetsRequest(
         group_id=group.group_id,
-        topics=None if group.topics is None else tuple(topics_wanted),
+        topics=None if group.topics is None else requested,
         member_id=getattr(group, "member_id", None),
         member_epoch=getattr(group, "member_epoch", -1),
         require_stable=stable,
     )
     try:
-        found = broker.groups.shard(fetch.group_id).fetch_offsets(fetch)
+        fetched = broker.groups.shard(fetch.group_id).fetch_offsets(fetch)
     except KafkaError as error:
         return _group_error(fetch.group_id, error)
-    topics = list(found["topics"])
+    topics = list(fetched["topics"])
     if group.topics is None:
         connection = request.connection
         topics = [topic for topic in topics if broker.access.may(connection, DESCRIBE_TOPIC, topic["name"])]
     if request.version >= _FIRST_WITH_TOPIC_IDS:
         topics = _with_ids(broker, topics)
-    return {**found, "topics": topics + rejected}
+    return {**fetched, "topics": topics + rejected}
+
+
+def _split_topics(
+    broker: BrokerApi, request: Request, topics: Iterable[Any]
+) -> tuple[tuple[TopicPartitions, ...], list[Row]]:
+    """Return the partitions to fetch, without duplicates, and the error rows of unknown or unauthorized topics."""
+    # An ordered set of partition indexes, by topic name and id.
+    indexes_by_topic: dict[tuple[str, UUID], dict[int, None]] = {}
+    rejected: list[Row] = []
+    for topic in topics:
+        name = name_of(broker.view, topic)
+        if name is None:
+            rejected.append(_error_row(topic, "", ErrorCode.UNKNOWN_TOPIC_ID))
+            continue
+        denial = broker.access.denial(request.connection, DESCRIBE_TOPIC, name)
+        if denial is not None:
+            rejected.append(_error_row(topic, getattr(topic, "name", ""), denial.code))
+            continue
+        indexes = indexes_by_topic.setdefault((name, id_of(topic)), {})
+        indexes.update(dict.fromkeys(topic.partition_indexes))
+    accepted = tuple(
+        TopicPartitions(name, tuple(indexes), topic_id)
+        for (name, topic_id), indexes in indexes_by_topic.items()
+    )
+    return accepted, rejected
 
 
 def _group_error(group_id: str, error: KafkaError) -> Mapping[str, Any]:
@@ -101,16 +116,16 @@ def _group_error(group_id: str, error: KafkaError) -> Mapping[str, Any]:
 
 def _with_ids(broker: BrokerApi, topics: list[Row]) -> list[Row]:
     """Add the missing topic ids to the coordinator's result, and omit deleted topics that have no id."""
-    shown = []
+    rows_with_ids = []
     for topic in topics:
         topic_id = topic["topic_id"]
         if topic_id == ZERO_UUID:
-            known = broker.view.topic_by_name(topic["name"])
-            if known is None:
+            topic_view = broker.view.topic_by_name(topic["name"])
+            if topic_view is None:
                 continue
-            topic_id = known.topic_id
-        shown.append({**topic, "topic_id": topic_id})
-    return shown
+            topic_id = topic_view.topic_id
+        rows_with_ids.append({**topic, "topic_id": topic_id})
+    return rows_with_ids
 
 
 def _error_row(topic: Any, name: str, code: ErrorCode) -> Row:

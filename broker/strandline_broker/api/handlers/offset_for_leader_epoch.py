@@ -22,30 +22,26 @@ KEY = ApiKey.OFFSET_FOR_LEADER_EPOCH
 
 def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     """Return the end offset of each requested epoch."""
-    return {
-        "topics": [
-            {
-                "topic": topic.topic,
-                "partitions": [_row(broker, request, topic.topic, part) for part in topic.partitions],
-            }
-            for topic in request.body.topics
-        ]
-    }
+    topics = []
+    for topic in request.body.topics:
+        rows = [_row(broker, request, topic.topic, requested) for requested in topic.partitions]
+        topics.append({"topic": topic.topic, "partitions": rows})
+    return {"topics": topics}
 
 
-def _row(broker: BrokerApi, request: Request, topic: str, part: Any) -> dict[str, Any]:
+def _row(broker: BrokerApi, request: Request, topic: str, requested: Any) -> dict[str, Any]:
     epoch, end_offset, error = -1, -1, ErrorCode.NONE
     try:
         if not broker.access.may(request.connection, CLUSTER_ACTION):
             broker.access.check(request.connection, DESCRIBE_TOPIC, topic)
-        partition = broker.partition(topic, part.partition, part.current_leader_epoch)
-        if part.leader_epoch > partition.leader_epoch:
+        partition = broker.partition(topic, requested.partition, requested.current_leader_epoch)
+        if requested.leader_epoch > partition.leader_epoch:
             raise KafkaError(ErrorCode.UNKNOWN_LEADER_EPOCH)
-        epoch, end_offset = partition.epoch_end_offset(part.leader_epoch)
+        epoch, end_offset = partition.epoch_end_offset(requested.leader_epoch)
     except KafkaError as rejection:
         error = rejection.code
     return {
-        "partition": part.partition,
+        "partition": requested.partition,
         "error_code": error,
         "leader_epoch": epoch,
         "end_offset": end_offset,

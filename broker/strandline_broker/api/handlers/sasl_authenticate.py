@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 KEY = ApiKey.SASL_AUTHENTICATE
 
-_NOT_NOW = "SaslAuthenticate request received after successful authentication"
+_ALREADY_AUTHENTICATED = "SaslAuthenticate request received after successful authentication"
 
 
 class SaslAuthenticateHandler:
@@ -40,7 +40,7 @@ class SaslAuthenticateHandler:
         gate: SaslGate | None = connection.context
         if gate is None:
             return encode_sasl_authenticate_response(
-                version, header.correlation_id, ErrorCode.ILLEGAL_SASL_STATE, _NOT_NOW, b"", 0
+                version, header.correlation_id, ErrorCode.ILLEGAL_SASL_STATE, _ALREADY_AUTHENTICATED, b"", 0
             )
         return gate.authenticate(header, token)
 

@@ -33,17 +33,19 @@ def handle(
     request = decode_share_fetch(frame, header.body_offset, header.api_version)
     operation = ShareOperation(service, connection, header, request, encode_share_fetch_response)
     try:
-        session = _session(service, connection, request)
+        session = _open_or_resume_session(service, connection, request)
     except KafkaError as error:
         return operation.reject(error)
     return operation.run(session)
 
 
-def _session(service: ShareDelivery, connection: Connection, request: ShareRequest) -> ShareSession:
+def _open_or_resume_session(
+    service: ShareDelivery, connection: Connection, request: ShareRequest
+) -> ShareSession:
+    """Validate a request, and return its session with the request's partitions applied. Raises KafkaError."""
     group_id, member_id = service.admit(connection, request)
-    if request.is_renewal and any(
-        (request.max_bytes, request.min_bytes, request.max_records, request.max_wait_ms)
-    ):
+    has_fetch_limits = request.max_bytes or request.min_bytes or request.max_records or request.max_wait_ms
+    if request.is_renewal and has_fetch_limits:
         raise KafkaError(
             ErrorCode.INVALID_REQUEST,
             "MaxBytes, MinBytes, MaxRecords and MaxWaitMs must be 0 with IsRenewAck.",

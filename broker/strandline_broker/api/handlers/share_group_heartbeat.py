@@ -21,13 +21,13 @@ KEY = ApiKey.SHARE_GROUP_HEARTBEAT
 def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest:
     """Join, stay in or leave a share group, and respond with the member's epoch and assignment."""
     body, connection = request.body, request.connection
-    names = body.subscribed_topic_names
+    topic_names = body.subscribed_topic_names
     heartbeat = ShareHeartbeatRequest(
         group_id=body.group_id,
         member_id=body.member_id,
         member_epoch=body.member_epoch,
         rack_id=body.rack_id,
-        topic_names=None if names is None else frozenset(names),
+        topic_names=None if topic_names is None else frozenset(topic_names),
         client_id=request.client_id or "",
         client_host=f"/{connection.peer[0]}",
     )
@@ -35,7 +35,7 @@ def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest:
     try:
         check_share_groups(broker)
         broker.access.check(connection, READ_GROUP, heartbeat.group_id)
-        for name in names or ():
+        for name in topic_names or ():
             broker.access.check(connection, DESCRIBE_TOPIC, name)
         validate(heartbeat)
     except KafkaError as error:

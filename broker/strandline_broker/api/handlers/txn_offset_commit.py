@@ -68,6 +68,7 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
 
 
 async def _commit(broker: BrokerApi, request: Request, commit: CommitRequest) -> Mapping[str, Any]:
+    """Verify the transaction, and then write the offsets through the group coordinator."""
     producer = ProducerEpoch(request.body.producer_id, request.body.producer_epoch)
     ticket = AwaitedTicket(lambda code: requests.commit_error(commit, code))
     try:
@@ -87,18 +88,21 @@ async def _commit(broker: BrokerApi, request: Request, commit: CommitRequest) ->
 async def _verify(broker: BrokerApi, request: Request, producer: ProducerEpoch) -> Verification:
     """Verify that the group's partition is in the transaction, adding it from v5 on. Raises KafkaError."""
     group_id, version = request.body.group_id, request.version
-    adds = version >= _FIRST_WITH_IMPLICIT_ADD
+    adds_partition = version >= _FIRST_WITH_IMPLICIT_ADD
     partition = TxnPartition(CONSUMER_OFFSETS, broker.groups.partition_of(group_id))
     verification = IS_OPEN
 
     async def verify() -> Mapping[TxnPartition, ErrorCode]:
         nonlocal verification
-        verification = broker.groups.verify(group_id, producer, bumps_epoch=adds)
+        verification = broker.groups.verify(group_id, producer, bumps_epoch=adds_partition)
         if verification is IS_OPEN:
             return {partition: ErrorCode.NONE}
-        return await broker.gate.admit(request.body.transactional_id, *producer, (partition,), add=adds)
+        return await broker.gate.admit(
+            request.body.transactional_id, *producer, (partition,), add=adds_partition
+        )
 
-    code = (await retry_while_concurrent(verify))[partition]
+    codes = await retry_while_concurrent(verify)
+    code = codes[partition]
     if code in _TXN_COORDINATOR_ERRORS:
         code = ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
     if code is ErrorCode.TRANSACTION_ABORTABLE and version < _FIRST_WITH_ABORTABLE:
@@ -125,25 +129,25 @@ def _reject_all(request: Request, code: ErrorCode) -> Mapping[str, Any]:
 
 def _split_topics(broker: BrokerApi, request: Request) -> tuple[tuple[TopicCommit, ...], list[groups.Row]]:
     """Return the topics to commit, and the error entries of unknown or unauthorized partitions."""
-    wanted: list[TopicCommit] = []
+    accepted: list[TopicCommit] = []
     rejected: list[groups.Row] = []
     for topic in request.body.topics:
-        found_topic = broker.view.topic_by_name(topic.name)
+        topic_view = broker.view.topic_by_name(topic.name)
         denial = groups.commit_denial(broker, request, topic.name)
-        found: list[PartitionCommit] = []
-        missing: list[groups.Row] = []
+        commits: list[PartitionCommit] = []
+        error_rows: list[groups.Row] = []
         for part in topic.partitions:
             index = part.partition_index
             if denial is not None:
-                missing.append(groups.error_row(index, denial.code))
-            elif found_topic is None or found_topic.partition(index) is None:
-                missing.append(groups.error_row(index, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION))
+                error_rows.append(groups.error_row(index, denial.code))
+            elif topic_view is None or topic_view.partition(index) is None:
+                error_rows.append(groups.error_row(index, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION))
             else:
                 epoch = getattr(part, "committed_leader_epoch", -1)
-                found.append(PartitionCommit(index, part.committed_offset, epoch, part.committed_metadata))
-        topic_id = found_topic.topic_id if found_topic is not None else groups.ZERO_UUID
-        if missing:
-            rejected.append({"name": topic.name, "topic_id": topic_id, "partitions": missing})
-        if found:
-            wanted.append(TopicCommit(topic.name, tuple(found), topic_id))
-    return tuple(wanted), rejected
+                commits.append(PartitionCommit(index, part.committed_offset, epoch, part.committed_metadata))
+        topic_id = topic_view.topic_id if topic_view is not None else groups.ZERO_UUID
+        if error_rows:
+            rejected.append({"name": topic.name, "topic_id": topic_id, "partitions": error_rows})
+        if commits:
+            accepted.append(TopicCommit(topic.name, tuple(commits), topic_id))
+    return tuple(accepted), rejected

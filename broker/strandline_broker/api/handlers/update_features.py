@@ -32,7 +32,8 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
         broker.access.check(request.connection, ALTER_CLUSTER)
         current = features(broker.view)
         for name, update in updates.items():
-            if problem := _problem(current, update):
+            problem = _problem(current, update)
+            if problem is not None:
                 raise KafkaError(
                     ErrorCode.INVALID_UPDATE_VERSION,
                     f"Cannot set feature {quoted(name)} to level {update.max_version_level}. {problem}",
@@ -44,14 +45,16 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
 
 
 def _problem(current: Features, update: Any) -> str | None:
-    highest = {name: level for name, _, level in current.supported}
-    level, wanted = dict(current.finalized).get(update.feature, 0), update.max_version_level
+    """Return why an update is rejected, or None if it names the level that is in effect."""
+    max_levels = {name: level for name, _, level in current.supported}
+    level = dict(current.finalized).get(update.feature, 0)
+    requested_level = update.max_version_level
     if getattr(update, "upgrade_type", _UPGRADE) not in _UPGRADE_TYPES:
         return "The upgrade type is unknown."
-    if update.feature not in highest:
-        return f"The features are {', '.join(highest)}."
-    if wanted == level:
+    if update.feature not in max_levels:
+        return f"The features are {', '.join(max_levels)}."
+    if requested_level == level:
         return None
-    if level < wanted <= highest[update.feature]:
+    if level < requested_level <= max_levels[update.feature]:
         return f"Its level is {level}, and rises by itself when all brokers are upgraded."
     return f"Its level is {level}, which is the highest that all brokers support, and cannot be changed."

@@ -31,7 +31,7 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     """End transactions in partitions that this broker leads."""
     error = _request_error(broker, request)
     rows = []
-    written = []
+    pending_writes = []
     for entry in request.body.markers:
         marker = Marker(
             entry.producer_id,
@@ -51,15 +51,18 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
                     continue
                 ticket = AwaitedTicket(error_only)
                 broker.write_marker(partition_named(request, topic.name, index), marker, ticket)
-                written.append((row, ticket))
+                pending_writes.append((row, ticket))
             topics.append({"name": topic.name, "partitions": partitions})
         rows.append({"producer_id": entry.producer_id, "topics": topics})
-    for row, ticket in written:
-        row["error_code"] = (await ticket).get("error_code", ErrorCode.NONE)
+    # All writes have started, so the markers become durable concurrently.
+    for row, ticket in pending_writes:
+        outcome = await ticket
+        row["error_code"] = outcome.get("error_code", ErrorCode.NONE)
     return {"markers": rows}
 
 
 def _request_error(broker: BrokerApi, request: Request) -> KafkaError | None:
+    """Return the error for all partitions, or None. A client needs Alter or ClusterAction on the cluster."""
     access, connection = broker.access, request.connection
     if connection.listener.internal:
         return None
