@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import functools
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from aiohttp import web
 
@@ -29,6 +29,11 @@ HEADERS: Final = {
 _TYPES: Final = {".html": "text/html", ".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}
 
 
+class _Asset(NamedTuple):
+    body: bytes
+    content_type: str
+
+
 def add_routes(app: web.Application) -> None:
     """Serve the front end at `/` and `/web/`."""
     app.router.add_get("/", _serve)
@@ -36,18 +41,19 @@ def add_routes(app: web.Application) -> None:
 
 
 async def _serve(request: web.Request) -> web.Response:
+    assets = await asyncio.to_thread(_load)
     # The requested name is only a dictionary key, and never becomes a path.
-    found = (await asyncio.to_thread(_load)).get(request.match_info.get("name", "index.html"))
-    if found is None:
+    asset = assets.get(request.match_info.get("name", "index.html"))
+    if asset is None:
         raise web.HTTPNotFound
-    body, content_type = found
-    return web.Response(body=body, content_type=content_type, charset="utf-8", headers=HEADERS)
+    return web.Response(body=asset.body, content_type=asset.content_type, charset="utf-8", headers=HEADERS)
 
 
 @functools.cache
-def _load() -> dict[str, tuple[bytes, str]]:
+def _load() -> dict[str, _Asset]:
+    """Read all files once, and return them by their path below `ROOT`."""
     return {
-        path.relative_to(ROOT).as_posix(): (path.read_bytes(), _TYPES[path.suffix])
+        path.relative_to(ROOT).as_posix(): _Asset(path.read_bytes(), _TYPES[path.suffix])
         for path in ROOT.rglob("*")
         if path.suffix in _TYPES
     }

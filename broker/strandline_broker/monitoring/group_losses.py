@@ -1,5 +1,8 @@
 """Sums the records that a group has lost, skipped or given up, by group and topic.
 
+Records are *lost* if they were deleted before the group read them. They are *skipped* if they still existed, but the group
+jumped over them after a loss. A share group *gives up* a record by dropping it or by writing a dead letter.
+
 A consumer group's coordinator has its whole count. A share group's loss has two parts. Its coordinator reports how far the
 start offsets are below the log start, and each partition's leader reports the deleted offsets that the group has passed.
 """
@@ -25,6 +28,7 @@ class TopicLosses(NamedTuple):
     lost: dict[str, dict[str, int | None]]
     """An omitted group is unknown."""
     skipped: dict[str, dict[str, int | None]] | None
+    """An omitted group has skipped nothing. None means that the counts of all groups are unknown."""
 
     def lost_in(self, group: str, topic: str) -> int | None:
         """Return a group's lost records in a topic."""
@@ -49,25 +53,31 @@ class ShareFailure(NamedTuple):
 async def topic_losses(broker: Broker, shares: Sequence[Progress]) -> TopicLosses:
     """Return the counts of the groups that this broker coordinates."""
     checker = broker.groups.losses
-    shared = {(progress.topic, index) for progress in shares for index in progress.offsets}
-    report, logs = await asyncio.gather(checker.report(), checker.log_ranges(shared, set()))
+    share_partitions = {(progress.topic, index) for progress in shares for index in progress.offsets}
+    report, log_ranges = await asyncio.gather(checker.report(), checker.log_ranges(share_partitions, set()))
+    # Add the coordinator's part of each share group's loss.
     for progress in shares:
         counts = report.lost.setdefault(progress.group, {})
         for index, start_offset in progress.offsets.items():
-            log = logs.get((progress.topic, index))
-            counts[progress.topic, index] = None if log is None else max(0, log.start - start_offset)
+            log_range = log_ranges.get((progress.topic, index))
+            if log_range is None:
+                counts[progress.topic, index] = None
+            else:
+                counts[progress.topic, index] = max(0, log_range.start - start_offset)
     lost = {group: _sum_by_topic(counts) for group, counts in report.lost.items()}
     if report.skipped is None:
         return TopicLosses(lost, None)
-    skipped = {
-        group: _sum_by_topic({partition: part.records for partition, part in parts.items()})
-        for group, parts in report.skipped.items()
-    }
+    skipped = {}
+    for group, skips in report.skipped.items():
+        skipped[group] = _sum_by_topic({partition: skip.records for partition, skip in skips.items()})
     return TopicLosses(lost, skipped)
 
 
 def _sum_by_topic(counts: Mapping[tuple[str, int], int | None]) -> dict[str, int | None]:
-    """Return None for a sum with an unknown part. A partial sum would rise again later, and look like a new loss."""
+    """Sum the counts of partitions by topic.
+
+    A sum with an unknown part is None, because a partial sum would rise again later and look like a new loss.
+    """
     totals: dict[str, int | None] = {}
     for (topic, _), count in counts.items():
         total = totals.get(topic, 0)
@@ -76,7 +86,10 @@ def _sum_by_topic(counts: Mapping[tuple[str, int], int | None]) -> dict[str, int
 
 
 def passed_by_share_groups(broker: Broker) -> list[tuple[str, str, int]]:
-    """Return the leader's counts as group, topic and count, the largest first."""
+    """Return the deleted offsets that share groups have passed in the partitions that this broker leads.
+
+    Each row has a group, a topic and a count. The largest count comes first.
+    """
     totals: Counter[tuple[str, str]] = Counter()
     for group, counts in (broker.share_losses() or {}).items():
         for (topic, _), count in counts.items():

@@ -53,7 +53,9 @@ _SAMPLE_INTERVAL_S = 5.0
 # Partitions processed before yielding to the event loop. A slice takes less than a millisecond.
 _SLICE = 100
 _SHUTDOWN_S = 1.0
+# Most reasons that `/readyz` lists.
 _MAX_REASONS = 20
+# Most cached responses of each route that takes a topic.
 _CACHED_TOPICS = 16
 _RESPONSE_HEADERS: Final = {"Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
 _PROMETHEUS_TEXT = "text/plain; version=0.0.4; charset=utf-8"
@@ -105,16 +107,17 @@ class HttpServer:
         self._lags = _Cached(
             group_lag.GroupLags(broker).compute, now, group_lag.CACHE_TTL_S if ttl_s else 0.0
         )
-        self._rendered = _Cached(self._render, now, ttl_s)
+        self._metrics_body = _Cached(self._render, now, ttl_s)
         self._rows = _Cached(self._report, now, ttl_s)
         self._overview = Overview(broker, self._sampler, self._lags.get, in_groups, self._report)
         self._shares = _Cached(self._overview.share, now, ttl_s)
         self._overviews = _Cached(self._overview.build, now, ttl_s, lambda: self._overview.min_ttl_s)
         self._problems = _Cached(self._report_problems, now, ttl_s)
         self._verifications = _Cached(self._report_verifications, now, ttl_s)
-        self._topics = _Cached(self._report_topics, now, ttl_s)
+        self._tiers_body = _Cached(self._report_tiers, now, ttl_s)
+        # Each of these three functions returns the cache for its arguments.
         per_topic = functools.lru_cache(_CACHED_TOPICS)
-        self._details = per_topic(lambda name: _Cached(lambda: self._overview.topic(name), now, ttl_s))
+        self._topic_details = per_topic(lambda name: _Cached(lambda: self._overview.topic(name), now, ttl_s))
         self._topic_rows = per_topic(lambda name: _Cached(lambda: self._report(name), now, ttl_s))
         self._deliveries = per_topic(
             lambda group, topic, local: _Cached(
@@ -133,11 +136,11 @@ class HttpServer:
         app.router.add_get("/healthz", self._healthz)
         app.router.add_get("/readyz", self._readyz)
         app.router.add_get("/metrics", self._show_metrics)
-        app.router.add_get("/v1/partitions", self._partitions)
+        app.router.add_get("/v1/partitions", self._show_partitions)
         app.router.add_get("/v1/deliveries", self._show_deliveries)
         app.router.add_get("/v1/problems", self._show_problems)
-        app.router.add_get("/v1/storage", self._storage)
-        app.router.add_get("/v1/tiers", self._tiers)
+        app.router.add_get("/v1/storage", self._show_storage)
+        app.router.add_get("/v1/tiers", self._show_tiers)
         runner = web.AppRunner(
             app,
             access_log=None,
@@ -164,8 +167,8 @@ class HttpServer:
         server = runner.server
         assert server is not None, "the runner is set up"
         connections = server.connections
-        too_many = len(connections) + 1 - MAX_HTTP_CONNECTIONS
-        for oldest in connections[: max(0, too_many)]:
+        excess = len(connections) + 1 - MAX_HTTP_CONNECTIONS  # including the new connection
+        for oldest in connections[: max(0, excess)]:
             oldest.force_close()
         handler = server()
         self._awaiting_request[handler] = asyncio.get_running_loop().time()
@@ -188,6 +191,7 @@ class HttpServer:
         await self._overview.close()
 
     async def _sample(self) -> None:
+        """Periodically sample the rates of partitions, and close unused connections."""
         while True:
             try:
                 self._sampler.sample(self._broker.replicas, self._broker.clock.monotonic())
@@ -201,29 +205,30 @@ class HttpServer:
         """Close connections that sent no first request in time, and stop tracking closed ones."""
         server = self._runner.server if self._runner is not None else None
         open_now = frozenset(server.connections) if server is not None else frozenset()
-        begun_by = asyncio.get_running_loop().time() - HTTP_IDLE_S
-        for handler, since in tuple(self._awaiting_request.items()):
-            if since < begun_by and handler in open_now:
+        idle_before = asyncio.get_running_loop().time() - HTTP_IDLE_S
+        for handler, opened_at in tuple(self._awaiting_request.items()):
+            if handler not in open_now:
+                del self._awaiting_request[handler]
+            elif opened_at < idle_before:
                 handler.force_close()
-            if since < begun_by or handler not in open_now:
                 del self._awaiting_request[handler]
 
     async def _show_session(self, _: web.Request) -> web.Response:
         return web.json_response({"server": "broker", "views": []}, headers=_RESPONSE_HEADERS)
 
     async def _show_overview(self, request: web.Request) -> web.Response:
-        found = await self._overviews.get()
-        headers = {**_RESPONSE_HEADERS, "Vary": "Accept-Encoding", "ETag": f'"{found.tag}"'}
-        if any(etag.value == found.tag for etag in request.if_none_match or ()):
+        overview = await self._overviews.get()
+        headers = {**_RESPONSE_HEADERS, "Vary": "Accept-Encoding", "ETag": f'"{overview.tag}"'}
+        if any(etag.value == overview.tag for etag in request.if_none_match or ()):
             return web.Response(status=304, headers=headers)
         if "gzip" not in request.headers.get("Accept-Encoding", ""):
-            return web.Response(body=found.plain, content_type="application/json", headers=headers)
+            return web.Response(body=overview.plain, content_type="application/json", headers=headers)
         headers["Content-Encoding"] = "gzip"
-        return web.Response(body=found.compressed, content_type="application/json", headers=headers)
+        return web.Response(body=overview.compressed, content_type="application/json", headers=headers)
 
     async def _show_topic(self, request: web.Request) -> web.Response:
         name = request.match_info["name"]
-        body = await self._details(name).get()
+        body = await self._topic_details(name).get()
         if body is None:
             return web.Response(status=404, text="no such topic\n", headers=_RESPONSE_HEADERS)
         return web.Response(body=body, content_type="application/json", headers=_RESPONSE_HEADERS)
@@ -273,20 +278,20 @@ class HttpServer:
             yield f"{name}-{index}: cannot open the log, retrying: {reason}"
         if self._broker.replicas.has_retired:
             return
-        own = self._broker.own_ref
+        own_ref = self._broker.own_ref
         processed = 0
         for topic in tuple(self._broker.view.topics.values()):
-            for index, state in topic.partitions_on(own.broker_id):
-                wanted = own.broker_id not in (*state.adding, *state.removing)
+            for index, state in topic.partitions_on(own_ref.broker_id):
+                must_be_in_sync = own_ref.broker_id not in (*state.adding, *state.removing)
                 # An ISR entry with an earlier log generation does not count.
-                if wanted and own not in state.isr:
+                if must_be_in_sync and own_ref not in state.isr:
                     yield f"{topic.topic_name}-{index}: not in the in-sync replicas"
                 processed += 1
                 if not processed % _SLICE:
                     await asyncio.sleep(0)
 
     async def _show_metrics(self, _: web.Request) -> web.Response:
-        return web.Response(body=await self._rendered.get(), headers={"Content-Type": _PROMETHEUS_TEXT})
+        return web.Response(body=await self._metrics_body.get(), headers={"Content-Type": _PROMETHEUS_TEXT})
 
     async def _render(self) -> bytes:
         lags = None
@@ -298,7 +303,8 @@ class HttpServer:
         snapshot = begin_snapshot(self._broker)
         async for partitions_slice in in_groups(self._broker.replicas):
             count_partitions(snapshot, partitions_slice)
-        if (tiering := self._broker.tiering) is not None:
+        tiering = self._broker.tiering
+        if tiering is not None:
             async for archivers in in_groups(tiering):
                 count_tiers(snapshot, tiering, archivers)
             snapshot.add_cost(tiering)
@@ -306,18 +312,20 @@ class HttpServer:
             snapshot.add_lags(lags)
         return await asyncio.to_thread(self._metrics.render, snapshot)
 
-    async def _partitions(self, request: web.Request) -> web.Response:
+    async def _show_partitions(self, request: web.Request) -> web.Response:
         topic = request.query.get("topic")
-        rows = await (self._rows if topic is None else self._topic_rows(topic)).get()
+        cache = self._rows if topic is None else self._topic_rows(topic)
+        rows = await cache.get()
         body = await asyncio.to_thread(
             orjson.dumps, {"broker": self._broker.config.broker_id, "partitions": rows}
         )
         return web.Response(body=body, content_type="application/json")
 
     async def _report(self, topic: str | None = None) -> list[dict[str, Any]]:
+        """Return the rows of `/v1/partitions` for one topic, or for all topics."""
         rows: list[dict[str, Any]] = []
         broker = self._broker
-        wanted = (partition for partition in broker.replicas if topic in (None, partition.topic))
+        wanted = (partition for partition in broker.replicas if topic is None or partition.topic == topic)
         partitions = sorted(wanted, key=lambda partition: (partition.topic, partition.index))
         async for partitions_slice in in_groups(partitions):
             now = broker.clock.monotonic()
@@ -326,10 +334,10 @@ class HttpServer:
 
     async def _show_problems(self, request: web.Request) -> web.Response:
         """Respond with the problems. `?verified` adds the times of the scrubs, which have a row for each topic."""
-        shown = await self._problems.get()
+        body_fields = await self._problems.get()
         if "verified" in request.query:
-            shown = {**shown, "verified": await self._verifications.get()}
-        return web.Response(body=orjson.dumps(shown), content_type="application/json")
+            body_fields = {**body_fields, "verified": await self._verifications.get()}
+        return web.Response(body=orjson.dumps(body_fields), content_type="application/json")
 
     async def _report_problems(self) -> dict[str, Any]:
         broker = self._broker
@@ -338,20 +346,22 @@ class HttpServer:
     async def _report_verifications(self) -> list[dict[str, Any]]:
         return verification_report(self._broker.config.broker_id, self._broker.problems, self._broker.view)
 
-    async def _storage(self, _: web.Request) -> web.Response:
+    async def _show_storage(self, _: web.Request) -> web.Response:
         broker = self._broker
-        shown = storage_report(broker.config.broker_id, broker.storage.health, broker.disk_watch)
-        return web.Response(body=orjson.dumps(shown), content_type="application/json")
+        body_fields = storage_report(broker.config.broker_id, broker.storage.health, broker.disk_watch)
+        return web.Response(body=orjson.dumps(body_fields), content_type="application/json")
 
-    async def _tiers(self, _: web.Request) -> web.Response:
-        return web.Response(body=await self._topics.get(), content_type="application/json")
+    async def _show_tiers(self, _: web.Request) -> web.Response:
+        return web.Response(body=await self._tiers_body.get(), content_type="application/json")
 
-    async def _report_topics(self) -> bytes:
-        pressure, copy_room_bytes = self._broker.disk_watch.pressure, None
+    async def _report_tiers(self) -> bytes:
+        """Return the body of `/v1/tiers`."""
+        pressure = self._broker.disk_watch.pressure
+        copy_room_bytes = None
         if pressure.room_bytes is not None:
             admission = self._broker.replication.admission
             copy_room_bytes = admission.room_for_copies(pressure.free_bytes, pressure.total_bytes)
-        found = TierReport(
+        tier_report = TierReport(
             self._broker.config.broker_id,
             self._broker.tiering,
             pressure.room_bytes,
@@ -359,7 +369,10 @@ class HttpServer:
             copy_room_bytes,
         )
         async for partitions_slice in in_groups(self._broker.replicas):
-            found.add(partitions_slice)
+            tier_report.add(partitions_slice)
             self._load.add(partitions_slice)
         load = self._load.finish(self._broker.loop_time())
-        return orjson.dumps(found.body() | ({"load": load} if load is not None else {}))
+        body = tier_report.body()
+        if load is not None:
+            body["load"] = load
+        return orjson.dumps(body)

@@ -40,24 +40,29 @@ class LoadReporter:
         # The event loop's time and each replica's work at the previous report.
         self._previous: LoopTime | None = None
         self._previous_work_s: dict[Partition, float] = {}
+        # The replicas of the current report, each with its work since its log was opened.
         self._work_s: dict[Partition, float] = {}
+        # The replicas with the most work since the previous report, and those with the most bytes.
         self._busiest: list[tuple[float, Partition]] = []
         self._largest: list[tuple[int, Partition]] = []
         self._total_work_s = 0.0
         self._total_bytes = 0
 
     def add(self, partitions: Iterable[Partition]) -> None:
-        """Count some replicas."""
+        """Add some replicas to the current report."""
         for partition in partitions:
             if partition in self._work_s:
-                continue  # A cancelled request has counted it.
-            self._work_s[partition] = total_s = estimate_work_s(partition)
-            if (work_s := total_s - self._previous_work_s.get(partition, 0.0)) > 0:
+                continue  # an earlier request added it, and was cancelled before it called `finish`
+            total_s = estimate_work_s(partition)
+            self._work_s[partition] = total_s
+            work_s = total_s - self._previous_work_s.get(partition, 0.0)
+            if work_s > 0:
                 self._total_work_s += work_s
                 self._busiest.append((work_s, partition))
-            if size := partition.log.size_bytes:
-                self._total_bytes += size
-                self._largest.append((size, partition))
+            size_bytes = partition.log.size_bytes
+            if size_bytes:
+                self._total_bytes += size_bytes
+                self._largest.append((size_bytes, partition))
         self._busiest = heapq.nlargest(MAX_REPLICAS, self._busiest, key=itemgetter(0))
         self._largest = heapq.nlargest(MAX_REPLICAS, self._largest, key=itemgetter(0))
 
@@ -71,24 +76,30 @@ class LoadReporter:
         self._total_work_s, self._total_bytes = 0.0, 0
         return body
 
-    def _body(self, seconds: float, busy_s: float) -> dict[str, Any]:
-        factor = min(_MAX_ESTIMATE_FACTOR, busy_s / self._total_work_s) if self._total_work_s else 0.0
+    def _body(self, elapsed_s: float, busy_s: float) -> dict[str, Any]:
+        # Scale the estimates so that they add up to the time for which the event loop was busy.
+        factor = 0.0
+        if self._total_work_s:
+            factor = min(_MAX_ESTIMATE_FACTOR, busy_s / self._total_work_s)
         return {
-            "seconds": round(seconds, 3),
-            "load": round(busy_s / seconds, 4),
+            "seconds": round(elapsed_s, 3),
+            "load": round(busy_s / elapsed_s, 4),
             "sizeBytes": self._total_bytes,
             "replicas": len(self._work_s),
             "busiest": [
                 {
-                    **_key(partition),
+                    **_identity_fields(partition),
                     "leader": partition.is_leader,
-                    "load": round(work_s * factor / seconds, 4),
+                    "load": round(work_s * factor / elapsed_s, 4),
                 }
                 for work_s, partition in self._busiest
             ],
-            "largest": [{**_key(partition), "sizeBytes": size} for size, partition in self._largest],
+            "largest": [
+                {**_identity_fields(partition), "sizeBytes": size_bytes}
+                for size_bytes, partition in self._largest
+            ],
         }
 
 
-def _key(partition: Partition) -> dict[str, Any]:
+def _identity_fields(partition: Partition) -> dict[str, Any]:
     return {"topicId": str(UUID(bytes=partition.topic_id)), "partition": partition.index}

@@ -64,21 +64,22 @@ _PRESSURE: Final = {Pressure.FREE: 0, Pressure.THROTTLED: 1, Pressure.REFUSED: 2
 
 @dataclass(frozen=True, slots=True)
 class _Row(Generic[_Source]):
-    """One metric. `read` returns its value, a mapping from label values to values, or None to omit the metric.
-
-    If `label` is a tuple, so are the mapping's keys. A histogram's value is its cumulative buckets and its sum.
-    """
+    """The definition of one metric, whose value is read from a `_Source`."""
 
     name: str
     kind: Callable[..., Any]
+    """The metric family class of prometheus_client."""
     help: str
     read: Callable[[_Source], float | _Histogram | Mapping[Any, Any] | None]
+    """Returns the value, or the values by label if the metric has a label. None omits the metric."""
     label: str | tuple[str, ...] = ""
+    """The name of the label, if any. If this is a tuple of names, the keys that `read` returns are tuples too."""
 
 
 # A metric with its value, or its values by label, at one moment.
 _Reading = tuple[_Row[Any], Any]
 
+# The cumulative count for each upper bound, and the sum of all values.
 _Histogram = tuple[list[tuple[str, float]], float]
 
 
@@ -88,9 +89,9 @@ def _durations(metrics: NetMetrics) -> dict[str, _Histogram]:
 
 
 def _histogram(durations: Durations, bucket_step: int = 1) -> _Histogram:
-    below = list(accumulate(durations.counts))
-    buckets = [(str(bound), float(below[at])) for at, bound in enumerate(DURATION_BOUNDS_S)]
-    return [*buckets[::bucket_step], ("+Inf", float(below[-1]))], durations.total_s
+    cumulative = list(accumulate(durations.counts))
+    buckets = [(str(bound), float(cumulative[position])) for position, bound in enumerate(DURATION_BOUNDS_S)]
+    return [*buckets[::bucket_step], ("+Inf", float(cumulative[-1]))], durations.total_s
 
 
 _BROKER: Final[tuple[_Row[Broker], ...]] = (
@@ -1115,7 +1116,7 @@ _KEEPER: Final[tuple[_Row[BucketKeeper], ...]] = (
 
 @dataclass(slots=True)
 class TopicTotals:
-    """Sums over the partitions of one topic on this broker."""
+    """Sums over the partitions of one topic on this broker. The help texts in `_TOPIC` describe the fields."""
 
     partitions: int = 0
     leaders: int = 0
@@ -1136,32 +1137,44 @@ class TopicTotals:
 
     def add(self, partition: Partition, view: ClusterCache | None = None) -> None:
         """Count one more partition. `view` may know a leader that a broker with a failing disk cannot follow."""
-        log, leadership = partition.log, partition.leadership
+        log = partition.log
         self.partitions += 1
-        if leadership is not None:
-            self.leaders += 1
-            state = leadership.state
-            # As in Kafka, a replica that is still being added does not make the partition under-replicated.
-            self.under_replicated += len(state.isr) < len(state.replicas) - len(state.adding)
-            self.under_min_isr += partition.isr_size < partition.min_isr
-            self.at_min_isr += partition.isr_size == partition.min_isr
-            self.recovering += state.recovering
-            for broker_id, follower in leadership.followers.items():
-                lag = log.end_offset - follower.log_end
-                if lag > self.max_follower_lag and broker_id in state.replicas:
-                    self.max_follower_lag = lag
+        if partition.leadership is not None:
+            self._add_leader(partition)
         elif partition.leader_id < 0:
             state_in_store = view.partition(partition.topic, partition.index) if view is not None else None
-            self.offline += state_in_store is None or state_in_store.leader < 0
+            if state_in_store is None or state_in_store.leader < 0:
+                self.offline += 1
         elif partition.lag > self.max_lag:
             self.max_lag = partition.lag
-        self.failed += bool(log.failed)
+        if log.failed:
+            self.failed += 1
         self.size_bytes += log.size_bytes
         self.bytes_in += partition.bytes_in
         self.bytes_out += partition.bytes_out
         self.replicated_in += partition.replicated_in
         self.replicated_out += partition.replicated_out
         self.unsynced_records += log.end_offset - log.synced_end
+
+    def _add_leader(self, partition: Partition) -> None:
+        """Count the state of a partition's replicas, which only its leader knows."""
+        leadership = partition.leadership
+        assert leadership is not None, "this broker leads the partition"
+        state = leadership.state
+        self.leaders += 1
+        # As in Kafka, a replica that is still being added does not make the partition under-replicated.
+        if len(state.isr) < len(state.replicas) - len(state.adding):
+            self.under_replicated += 1
+        if partition.isr_size < partition.min_isr:
+            self.under_min_isr += 1
+        elif partition.isr_size == partition.min_isr:
+            self.at_min_isr += 1
+        if state.recovering:
+            self.recovering += 1
+        for broker_id, follower in leadership.followers.items():
+            lag = partition.log.end_offset - follower.log_end
+            if lag > self.max_follower_lag and broker_id in state.replicas:
+                self.max_follower_lag = lag
 
 
 @dataclass(slots=True)
@@ -1200,16 +1213,15 @@ def take_snapshot(broker: Broker) -> Snapshot:
 def begin_snapshot(broker: Broker) -> Snapshot:
     """Copy every value but those of open partitions, which `count_partitions` and `count_tiers` add."""
     disk, cleaning, share = broker.disk_watch, broker.cleaning, broker.share_delivery
-    snapshot = Snapshot(
-        [
-            *_read(_BROKER, broker),
-            *(_read(_DISK, disk) if disk.pressure.total_bytes >= 0 else ()),
-            *_read(_SERVICE, broker),
-            *_read(_SHARE, share.counters if share is not None else DeliveryCounters()),
-            *_read(_CLEANER, cleaning.cleaner.metrics if cleaning is not None else CleanerMetrics()),
-        ],
-        broker.view,
-    )
+    readings = _read(_BROKER, broker)
+    is_disk_measured = disk.pressure.total_bytes >= 0
+    if is_disk_measured:
+        readings += _read(_DISK, disk)
+    readings += _read(_SERVICE, broker)
+    # A component that has not started reports zeros.
+    readings += _read(_SHARE, share.counters if share is not None else DeliveryCounters())
+    readings += _read(_CLEANER, cleaning.cleaner.metrics if cleaning is not None else CleanerMetrics())
+    snapshot = Snapshot(readings, broker.view)
     if broker.tiering is not None:
         snapshot.tiers, snapshot.bucket = {}, _read(_BUCKET, broker.tiering)
     if broker.keeper is not None:
@@ -1222,6 +1234,7 @@ def begin_snapshot(broker: Broker) -> Snapshot:
 
 
 def _read(rows: Iterable[_Row[_Source]], source: _Source) -> list[_Reading]:
+    """Read the metrics of a table. Mappings are copied, because a thread formats them later."""
     readings = []
     for row in rows:
         value = row.read(source)
@@ -1283,22 +1296,30 @@ class _SnapshotCollector(Collector):
         if snapshot.tiers is not None:
             readings += _by_topic(_TOPIC_TIER, snapshot.tiers)
         for row, value in [*readings, *snapshot.keeper, *snapshot.groups]:
-            if not row.label:
-                if row.kind is _HISTOGRAM:
-                    yield row.kind(row.name, row.help, buckets=value[0], sum_value=value[1])
-                else:
-                    yield row.kind(row.name, row.help, value)
-                continue
-            several = isinstance(row.label, tuple)
-            family = row.kind(row.name, row.help, labels=row.label if several else (row.label,))
-            for label, number in value.items():
-                family.add_metric(
-                    label if several else (label,), *(number if row.kind is _HISTOGRAM else (number,))
-                )
-            yield family
+            yield _metric_family(row, value)
+
+
+def _metric_family(row: _Row[Any], value: Any) -> Any:
+    """Convert a reading into the metric family that prometheus_client formats."""
+    if not row.label:
+        if row.kind is _HISTOGRAM:
+            buckets, total = value
+            return row.kind(row.name, row.help, buckets=buckets, sum_value=total)
+        return row.kind(row.name, row.help, value)
+    has_several_labels = isinstance(row.label, tuple)
+    family = row.kind(row.name, row.help, labels=row.label if has_several_labels else (row.label,))
+    for key, sample in value.items():
+        label_values = key if has_several_labels else (key,)
+        if row.kind is _HISTOGRAM:
+            buckets, total = sample
+            family.add_metric(label_values, buckets, total)
+        else:
+            family.add_metric(label_values, sample)
+    return family
 
 
 def _by_topic(rows: Iterable[_Row[_Source]], topics: Mapping[str, _Source]) -> Iterator[_Reading]:
+    """Read each metric of a table for all topics, and omit the topics that have no value."""
     for row in rows:
         values = ((topic, row.read(totals)) for topic, totals in topics.items())
         yield row, {topic: value for topic, value in values if value is not None}

@@ -52,7 +52,7 @@ if TYPE_CHECKING:
     from strandline_broker.monitoring.reports import RateSampler
     from strandline_broker.replica.partition import Partition
     from strandline_broker.server.broker import Broker
-    from strandline_cluster.model import Endpoint, Object
+    from strandline_cluster.model import Endpoint, Object, PartitionState
 
 logger = logging.getLogger(__name__)
 
@@ -90,6 +90,7 @@ _OFFSET_FIELDS: Final = {
 }
 
 _SUMMARIES = ("Ready", "Reconciling", "Stalled")
+"""The types of conditions that summarize an object's other conditions."""
 
 
 class Encoded(NamedTuple):
@@ -119,6 +120,7 @@ class Share:
     topics: dict[str, TopicShare] = field(default_factory=dict)
     lags: list[GroupLag] = field(default_factory=list)
     lags_left_out: int = 0
+    """The number of pairs of group and topic that `lags` omits."""
     not_loaded: frozenset[str] = frozenset()
     """The topics of which it leads a partition whose manifest is not loaded, so that its bucket sizes are incomplete."""
     share_losses: list[tuple[str, str, int]] = field(default_factory=list)
@@ -144,21 +146,17 @@ class Share:
     def from_json(cls, body: bytes | bytearray) -> Share:
         """Parse another broker's share, ignoring fields that a newer version added. Raises ValueError."""
         try:
-            found = orjson.loads(body)
-            size, free = found["disk"]
+            fields = orjson.loads(body)
+            size, free = fields["disk"]
             return cls(
-                (int(size), int(free)),
-                {name: TopicShare(*map(float, row[:5])) for name, row in found["topics"].items()},
-                [_parse_lag(*row) for row in found["lags"][:MAX_LAGS]],
-                int(found["lagsLeftOut"]),
-                frozenset(map(str, found.get("notLoaded", ()))),
-                [
-                    (str(group), str(topic), int(count))
-                    for group, topic, count in found.get("shareLosses", [])[:MAX_LAGS]
-                ],
-                [
-                    ShareFailure(str(group), str(topic), int(dropped), int(letters))
-                    for group, topic, dropped, letters, *_ in found.get("shareFailures", [])[:MAX_LAGS]
+                disk=(int(size), int(free)),
+                topics={name: _parse_topic_share(row) for name, row in fields["topics"].items()},
+                lags=[_parse_lag(*row) for row in fields["lags"][:MAX_LAGS]],
+                lags_left_out=int(fields["lagsLeftOut"]),
+                not_loaded=frozenset(map(str, fields.get("notLoaded", ()))),
+                share_losses=[_parse_share_loss(row) for row in fields.get("shareLosses", [])[:MAX_LAGS]],
+                share_failures=[
+                    _parse_share_failure(row) for row in fields.get("shareFailures", [])[:MAX_LAGS]
                 ],
             )
         except (TypeError, KeyError, AttributeError) as error:
@@ -171,12 +169,52 @@ class _Layout:
 
     version: int = -1
     topics: list[dict[str, Any]] = field(default_factory=list)
+    """For each topic its name, the leader of each partition, and the under-replicated partitions (`short`)."""
     hosts: dict[str, set[int]] = field(default_factory=dict)
     """The brokers that have a replica of each topic."""
     leads: Counter[int] = field(default_factory=Counter)
+    """The number of partitions that each broker leads. Offline partitions count for NO_LEADER."""
     replicas: Counter[int] = field(default_factory=Counter)
+    """The number of replicas on each broker."""
     moves: list[dict[str, Any]] = field(default_factory=list)
+    """The rows of the first `MAX_MOVES` reassignments."""
     moving: int = 0
+    """The number of all reassignments."""
+
+
+@dataclass(slots=True)
+class _TopicSums:
+    """A `TopicShare` while its partitions are being added up."""
+
+    volume_bytes: float = 0.0
+    bucket_bytes: float = 0.0
+    unprotected_bytes: float = 0.0
+    received: float = 0.0
+    sent: float = 0.0
+
+    def rounded(self) -> TopicShare:
+        return TopicShare(
+            round(self.volume_bytes),
+            round(self.bucket_bytes),
+            round(self.unprotected_bytes),
+            round(self.received),
+            round(self.sent),
+        )
+
+
+def _parse_topic_share(row: Any) -> TopicShare:
+    known_fields = row[: len(TopicShare._fields)]
+    return TopicShare(*map(float, known_fields))
+
+
+def _parse_share_loss(row: Any) -> tuple[str, str, int]:
+    group, topic, count = row
+    return str(group), str(topic), int(count)
+
+
+def _parse_share_failure(row: Any) -> ShareFailure:
+    group, topic, dropped, dead_letters, *_newer = row
+    return ShareFailure(str(group), str(topic), int(dropped), int(dead_letters))
 
 
 def _parse_lag(
@@ -189,7 +227,8 @@ def _parse_lag(
     *_newer: Any,
 ) -> GroupLag:
     """Parse a row of a share. Older brokers count no losses, and the oldest have only classic groups."""
-    lost, skipped = (None if count is None else int(count) for count in (lost, skipped))
+    lost = None if lost is None else int(lost)
+    skipped = None if skipped is None else int(skipped)
     return GroupLag(str(group), str(topic), int(lag), str(group_type), lost, skipped)
 
 
@@ -225,6 +264,10 @@ class Overview:
         slices: Callable[[Iterable[Partition]], Any],
         report: Callable[[str], Awaitable[list[dict[str, Any]]]],
     ) -> None:
+        """`slices` divides partitions into groups, and yields to the event loop between them.
+
+        `lags` returns the lags of this broker's groups, and `report` its rows of `/v1/partitions` for a topic.
+        """
         self._broker = broker
         self._report = report
         self._sampler = sampler
@@ -248,54 +291,59 @@ class Overview:
         """Return this broker's share."""
         broker = self._broker
         lags = await self._lags()
-        sums: dict[str, list[float]] = defaultdict(lambda: [0.0] * 5)
+        sums: dict[str, _TopicSums] = defaultdict(_TopicSums)
         not_loaded = set()
         async for partitions in self._slices(broker.replicas):
             now = broker.clock.monotonic()
             for partition in partitions:
-                row = sums[partition.topic]
+                topic_sums = sums[partition.topic]
                 rates = self._sampler.rates(partition, now)
-                row[0] += partition.log.size_bytes
-                row[3] += rates.bytes_in
-                row[4] += rates.bytes_out
+                topic_sums.volume_bytes += partition.log.size_bytes
+                topic_sums.received += rates.bytes_in
+                topic_sums.sent += rates.bytes_out
                 stats = broker.tiering.stats(partition) if broker.tiering is not None else None
-                if stats is not None and stats.remote_end >= 0:
-                    row[1] += stats.remote_bytes
-                    row[2] += stats.unprotected_bytes
-                elif stats is not None:
+                if stats is None:
+                    continue
+                is_manifest_loaded = stats.remote_end >= 0
+                if is_manifest_loaded:
+                    topic_sums.bucket_bytes += stats.remote_bytes
+                    topic_sums.unprotected_bytes += stats.unprotected_bytes
+                else:
                     not_loaded.add(partition.topic)
         pressure = broker.disk_watch.pressure
         return Share(
-            (pressure.total_bytes, pressure.free_bytes),
-            {topic: TopicShare(*map(round, row)) for topic, row in sums.items()},
-            largest(lags.shown, MAX_LAGS),
-            lags.left_out + max(0, len(lags.shown) - MAX_LAGS),
-            frozenset(not_loaded),
-            list(lags.share_losses[:MAX_LAGS]),
-            failed_in_share_groups(broker)[:MAX_LAGS],
+            disk=(pressure.total_bytes, pressure.free_bytes),
+            topics={topic: totals.rounded() for topic, totals in sums.items()},
+            lags=largest(lags.shown, MAX_LAGS),
+            lags_left_out=lags.left_out + max(0, len(lags.shown) - MAX_LAGS),
+            not_loaded=frozenset(not_loaded),
+            share_losses=list(lags.share_losses[:MAX_LAGS]),
+            share_failures=failed_in_share_groups(broker)[:MAX_LAGS],
         )
 
     async def build(self) -> Encoded:
         """Return a new overview."""
         broker = self._broker
         leases = [lease for lease in broker.view.leases.values() if lease.held]
-        own = broker.config.broker_id
-        others = [lease for lease in leases if lease.broker_id != own]
+        own_id = broker.config.broker_id
+        others = [lease for lease in leases if lease.broker_id != own_id]
         began = broker.clock.monotonic()
         own_share = await self.share()
         sent_at = broker.clock.monotonic()
         responses = await asyncio.gather(*map(self._fetch_share, others))
         received_at = broker.clock.monotonic()
-        other_shares = {
-            lease.broker_id: share for lease, share in zip(others, responses, strict=True) if share
-        }
-        shares: dict[int, Share] = {own: own_share, **other_shares}
+        shares = {own_id: own_share}
+        for lease, share in zip(others, responses, strict=True):
+            if share is not None:
+                shares[lease.broker_id] = share
         await self._refresh_objects()
         if self._layout.version != broker.view.version:
             self._layout = await self._lay_out()
         # Use a thread, because encoding thousands of topics would block the event loop.
         encoded = await asyncio.to_thread(_encode, self._body(shares), self._layout, shares)
-        self.min_ttl_s = TTL_PER_BUILD_TIME * (broker.clock.monotonic() - received_at + sent_at - began)
+        # The build time excludes the wait for other brokers.
+        build_s = broker.clock.monotonic() - received_at + sent_at - began
+        self.min_ttl_s = TTL_PER_BUILD_TIME * build_s
         return encoded
 
     async def _fetch_share(self, lease: BrokerLease) -> Share | None:
@@ -333,16 +381,17 @@ class Overview:
         return parsed
 
     def _internal_listener(self) -> str:
-        return next(
-            (listener.name for listener in self._broker.config.resolve_listeners() if listener.internal), ""
-        )
+        for listener in self._broker.config.resolve_listeners():
+            if listener.internal:
+                return listener.name
+        return ""
 
     async def topic(self, name: str) -> bytes | None:
         """Return the details of a topic as JSON, or None if it does not exist."""
-        found = self._broker.view.topic_by_name(name)
-        if found is None:
+        topic_view = self._broker.view.topic_by_name(name)
+        if topic_view is None:
             return None
-        states = list(islice(found.partitions(), MAX_PARTITIONS))
+        states = list(islice(topic_view.partitions(), MAX_PARTITIONS))
         leaders = sorted({state.leader for _, state in states})
         reports = await asyncio.gather(*(self._leader_offsets(leader, name) for leader in leaders))
         offsets = dict(zip(leaders, reports, strict=True))
@@ -357,9 +406,9 @@ class Overview:
             }
             for index, state in states
         ]
-        left_out = found.partition_count - len(rows)
+        left_out = topic_view.partition_count - len(rows)
         return orjson.dumps(
-            {"name": name, "config": found.config, "partitions": rows, "partitionsLeftOut": left_out}
+            {"name": name, "config": topic_view.config, "partitions": rows, "partitionsLeftOut": left_out}
         )
 
     async def _leader_offsets(self, broker_id: int, topic: str) -> dict[int, dict[str, int]]:
@@ -369,7 +418,8 @@ class Overview:
         lease = self._broker.view.leases.get(broker_id)
         if lease is None:
             return {}
-        return await self._fetch(lease, f"/v1/partitions?topic={quote(topic)}", _parse_offsets) or {}
+        offsets = await self._fetch(lease, f"/v1/partitions?topic={quote(topic)}", _parse_offsets)
+        return offsets if offsets is not None else {}
 
     async def deliveries(self, group: str, topic: str, *, local: bool) -> bytes:
         """Return a share group's records in flight and dropped records in a topic, as JSON.
@@ -377,25 +427,32 @@ class Overview:
         Only a partition's leader knows them. `local` omits the partitions that other brokers lead.
         """
         broker = self._broker
-        found, own = broker.view.topic_by_name(topic), broker.config.broker_id
-        states = list(islice(found.partitions(), MAX_PARTITIONS)) if found is not None else []
+        topic_view = broker.view.topic_by_name(topic)
+        leaders: set[int] = set()
+        if topic_view is not None:
+            leaders = {state.leader for _, state in islice(topic_view.partitions(), MAX_PARTITIONS)}
+        rows = await self._local_deliveries(group, topic)
+        others = set() if local else leaders - {broker.config.broker_id}
+        path = f"/v1/deliveries?{urlencode({'group': group, 'topic': topic, 'local': ''})}"
+        leases = [lease for lease in broker.view.leases.values() if lease.broker_id in others]
+        responses = await asyncio.gather(*(self._fetch(lease, path, _parse_deliveries) for lease in leases))
+        for remote_rows in responses:
+            if remote_rows is not None:
+                rows += remote_rows
+        return orjson.dumps({"partitions": rows})
+
+    async def _local_deliveries(self, group: str, topic: str) -> list[dict[str, Any]]:
+        """Return the rows of `deliveries` for the partitions that this broker leads."""
+        broker = self._broker
         rows: list[dict[str, Any]] = []
-        async for partitions in self._slices(
-            partition for partition in broker.replicas if partition.topic == topic
-        ):
+        replicas = (partition for partition in broker.replicas if partition.topic == topic)
+        async for partitions in self._slices(replicas):
             for partition in partitions:
                 if partition.leadership is not None and broker.share_delivery is not None:
                     name = partition.topic_id, partition.index
                     in_flight, dropped = broker.share_delivery.partitions.deliveries(group, name)
                     rows.append({"partition": partition.index, "inFlight": in_flight, "dropped": dropped})
-        others = set() if local else {state.leader for _, state in states} - {own}
-        path = f"/v1/deliveries?{urlencode({'group': group, 'topic': topic, 'local': ''})}"
-        leases = [lease for lease in broker.view.leases.values() if lease.broker_id in others]
-        for reported in await asyncio.gather(
-            *(self._fetch(lease, path, _parse_deliveries) for lease in leases)
-        ):
-            rows += reported or ()
-        return orjson.dumps({"partitions": rows})
+        return rows
 
     async def _refresh_objects(self) -> None:
         """Refresh the Topics' conditions and the active Rebalances, if that is due."""
@@ -404,13 +461,14 @@ class Overview:
         if began < self._conditions_until:
             return
         self._conditions_until = began + CONDITIONS_S
-        topics, rebalances = await self._list(TOPIC), await self._list(REBALANCE)
+        topics = await self._list(TOPIC)
+        rebalances = await self._list(REBALANCE)
         if topics is not None:
-            found: list[dict[str, str]] = []
+            conditions: list[dict[str, str]] = []
             for obj in topics:
                 name = obj["spec"].get("topicName") or obj["metadata"]["name"]
-                found += problems(f"Topic {name}", obj.get("status") or {})
-            self._conditions = found
+                conditions += problems(f"Topic {name}", obj.get("status") or {})
+            self._conditions = conditions
         if rebalances is not None:
             self._rebalances = list(_active_rebalances(rebalances))
         ended = clock.monotonic()
@@ -424,9 +482,7 @@ class Overview:
             logger.debug("objects of kind %s cannot be listed: %s", kind, error)
             return None
         cluster = self._broker.config.cluster_name
-        return [
-            obj for obj in objects if ((obj.get("spec") or {}).get("clusterRef") or {}).get("name") == cluster
-        ]
+        return [obj for obj in objects if _cluster_name_of(obj) == cluster]
 
     async def _lay_out(self) -> _Layout:
         """Collect leaders, replica counts, under-replicated partitions and reassignments from the view, in slices."""
@@ -434,7 +490,7 @@ class Overview:
         layout = _Layout(view.version)
         processed = 0
         for name, topic in sorted(view.topics.items()):
-            leaders, short = [], []
+            leaders, under_replicated = [], []
             hosts = layout.hosts[name] = set()
             for index, state in topic.partitions():
                 leaders.append(state.leader)
@@ -442,27 +498,15 @@ class Overview:
                 layout.replicas.update(state.replicas)
                 hosts.update(state.replicas)
                 if len(state.isr) < len(state.replicas) - len(state.adding):
-                    short.append(index)
+                    under_replicated.append(index)
                 if transitions.is_reassigning(state):
                     layout.moving += 1
                     if len(layout.moves) < MAX_MOVES:
-                        target = transitions.target_of(state)
-                        missing = [broker_id for broker_id in target if broker_id not in state.isr_ids]
-                        before = [broker_id for broker_id in state.replicas if broker_id not in state.adding]
-                        layout.moves.append(
-                            {
-                                "topic": name,
-                                "partition": index,
-                                "from": before,
-                                "to": target,
-                                "waitingFor": missing,
-                                "begun": transitions.is_moving(state),
-                            }
-                        )
+                        layout.moves.append(_move_row(name, index, state))
                 processed += 1
                 if not processed % _SLICE:
                     await asyncio.sleep(0)
-            layout.topics.append({"name": name, "leaders": leaders, "short": short})
+            layout.topics.append({"name": name, "leaders": leaders, "short": under_replicated})
         return layout
 
     def _body(self, shares: Mapping[int, Share]) -> dict[str, Any]:
@@ -494,21 +538,22 @@ class Overview:
 
     def _rebalance_row(self, rebalance: Rebalance) -> dict[str, Any]:
         """Return a Rebalance's progress. It is counted from the partitions, because the status lags behind them."""
-        states = [
-            (move, self._broker.view.partition(move.topic, move.partition)) for move in rebalance.plan or ()
-        ]
-        completed = sum(
-            state is None or (state.replicas == move.after and not transitions.is_reassigning(state))
-            for move, state in states
-        )
-        reported = ("phase", "message", "toCopy", "inBucket", "estimatedSeconds", "startTime", "later")
+        moves = rebalance.plan or ()
+        completed = 0
+        for move in moves:
+            state = self._broker.view.partition(move.topic, move.partition)
+            if state is None:
+                completed += 1  # the partition no longer exists
+            elif state.replicas == move.after and not transitions.is_reassigning(state):
+                completed += 1
+        status_fields = ("phase", "message", "toCopy", "inBucket", "estimatedSeconds", "startTime", "later")
         return {
             "name": rebalance.name,
             "leaving": sorted(rebalance.leaving),
             "planned": rebalance.plan is not None,
-            "moves": len(states),
+            "moves": len(moves),
             "moved": max(completed, rebalance.status.get("moved", 0)),
-            **{name: rebalance.status[name] for name in reported if name in rebalance.status},
+            **{name: rebalance.status[name] for name in status_fields if name in rebalance.status},
         }
 
     def _current_lags(self, shares: Mapping[int, Share]) -> list[GroupLag]:
@@ -516,16 +561,18 @@ class Overview:
 
         For a few seconds after a failover, the former coordinator reports them too.
         """
-        found: dict[tuple[str, str], GroupLag] = {}
+        lags: dict[tuple[str, str], GroupLag] = {}
         for broker_id, share in shares.items():
             for row in share.lags:
-                if (row.group, row.topic) not in found or self._coordinates(broker_id, row.group):
-                    found[row.group, row.topic] = row
+                if (row.group, row.topic) not in lags or self._coordinates(broker_id, row.group):
+                    lags[row.group, row.topic] = row
+        # The partitions' leaders report a part of each share group's loss.
         for share in shares.values():
             for group, topic, count in share.share_losses:
-                if (lag := found.get((group, topic))) is not None and lag.group_type == "share":
-                    found[group, topic] = lag._replace(lost=(lag.lost or 0) + count)
-        return list(found.values())
+                lag = lags.get((group, topic))
+                if lag is not None and lag.group_type == "share":
+                    lags[group, topic] = lag._replace(lost=(lag.lost or 0) + count)
+        return list(lags.values())
 
     def _coordinates(self, broker_id: int, group: str) -> bool:
         try:
@@ -537,6 +584,7 @@ class Overview:
 
     def _broker_row(self, lease: BrokerLease, share: Share | None) -> dict[str, Any]:
         state = lease.state.value if lease.held else "stopped"
+        # The address of the inter-broker listener is omitted, unless it is the broker's only one.
         internal = self._internal_listener() if len(lease.listeners) > 1 else ""
         size, free = share.disk if share is not None else (-1, -1)
         return {
@@ -554,6 +602,26 @@ class Overview:
         }
 
 
+def _cluster_name_of(obj: Object) -> Any:
+    """Return the `spec.clusterRef.name` of an object, or None."""
+    spec = obj.get("spec") or {}
+    cluster_ref = spec.get("clusterRef") or {}
+    return cluster_ref.get("name")
+
+
+def _move_row(topic: str, index: int, state: PartitionState) -> dict[str, Any]:
+    """Describe the reassignment of one partition."""
+    target = transitions.target_of(state)
+    return {
+        "topic": topic,
+        "partition": index,
+        "from": [broker_id for broker_id in state.replicas if broker_id not in state.adding],
+        "to": target,
+        "waitingFor": [broker_id for broker_id in target if broker_id not in state.isr_ids],
+        "begun": transitions.is_moving(state),
+    }
+
+
 def _address(endpoint: Endpoint) -> str:
     host, port = endpoint
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
@@ -561,10 +629,15 @@ def _address(endpoint: Endpoint) -> str:
 
 def _offsets(rows: Iterable[Mapping[str, Any]]) -> dict[int, dict[str, int]]:
     """Select the offsets and sizes from the leaders' rows of `/v1/partitions`, by partition."""
-    return {
-        row["partition"]: {name: int(row[source]) for name, source in _OFFSET_FIELDS.items() if source in row}
-        for row in ({**report, **report.get("tier", {})} for report in rows if report["role"] == "leader")
-    }
+    offsets: dict[int, dict[str, int]] = {}
+    for row in rows:
+        if row["role"] != "leader":
+            continue
+        fields = {**row, **row.get("tier", {})}
+        offsets[fields["partition"]] = {
+            name: int(fields[source]) for name, source in _OFFSET_FIELDS.items() if source in fields
+        }
+    return offsets
 
 
 def _parse_deliveries(body: bytearray) -> list[dict[str, Any]]:
@@ -589,12 +662,14 @@ def _active_rebalances(objects: Iterable[Object]) -> Iterator[Rebalance]:
     """Yield the Rebalances that move partitions, or are about to, the newest first."""
     for obj in sorted(objects, key=lambda obj: str(obj["metadata"].get("creationTimestamp")), reverse=True):
         try:
-            found = Rebalance.from_object(obj)
+            rebalance = Rebalance.from_object(obj)
         except MALFORMED as error:
             logger.debug("Rebalance %s cannot be read: %r", obj["metadata"]["name"], error)
             continue
-        if found.mode is not RebalanceMode.DRY_RUN and not found.ended and found.plan != ():
-            yield found
+        if rebalance.mode is RebalanceMode.DRY_RUN or rebalance.ended:
+            continue
+        if rebalance.plan != ():  # an empty plan moves nothing, and None is a plan that is still to come
+            yield rebalance
 
 
 def problems(name: str, status: Mapping[str, Any]) -> Iterator[dict[str, str]]:
@@ -614,20 +689,7 @@ def problems(name: str, status: Mapping[str, Any]) -> Iterator[dict[str, str]]:
         for condition in status.get("conditions") or ()
         if not condition.get("message", "").startswith(repeated)
     ]
-    failing = [
-        condition
-        for condition in conditions
-        if condition.get("type") == "Ready" and condition.get("status") == "False"
-    ]
-    reasons = {condition.get("reason") for condition in failing}
-    failing += [
-        condition
-        for condition in conditions
-        if condition.get("type") not in _SUMMARIES
-        and condition.get("status") == ("False" if condition.get("type") in POSITIVE else "True")
-        and condition.get("reason") not in reasons
-    ]
-    for condition in failing:
+    for condition in _failing_conditions(conditions):
         kind, reason = str(condition.get("type", "")), str(condition.get("reason", ""))
         yield {
             "object": name,
@@ -637,27 +699,48 @@ def problems(name: str, status: Mapping[str, Any]) -> Iterator[dict[str, str]]:
         }
 
 
+def _failing_conditions(conditions: list[Object]) -> list[Object]:
+    """Return the Ready condition if it is false, and then the other conditions that report a further problem."""
+    failing = [
+        condition
+        for condition in conditions
+        if condition.get("type") == "Ready" and condition.get("status") == "False"
+    ]
+    not_ready_reasons = {condition.get("reason") for condition in failing}
+    for condition in conditions:
+        kind = condition.get("type")
+        if kind in _SUMMARIES:
+            continue
+        failing_status = "False" if kind in POSITIVE else "True"
+        if condition.get("status") == failing_status and condition.get("reason") not in not_ready_reasons:
+            failing.append(condition)
+    return failing
+
+
 def topic_totals(
     name: str, leaders: Iterable[int], hosts: Iterable[int], shares: Mapping[int, Share]
 ) -> dict[str, float | None]:
     """Return a topic's sizes and rates. A total is None unless all brokers that contribute to it have reported."""
-    found = [share.topics[name] for share in shares.values() if name in share.topics]
-    missing = set(leaders).difference(shares)
-    has_rates, has_volumes = missing <= {NO_LEADER}, shares.keys() >= set(hosts)
-    has_bucket = not missing and not any(name in share.not_loaded for share in shares.values())
+    topic_shares = [share.topics[name] for share in shares.values() if name in share.topics]
+    unreported_leaders = set(leaders).difference(shares)
+    # An offline partition has no traffic, so it leaves the rates complete. Its size in the bucket is unknown.
+    has_rates = unreported_leaders <= {NO_LEADER}
+    has_volumes = all(broker_id in shares for broker_id in hosts)
+    has_bucket = not unreported_leaders and not any(name in share.not_loaded for share in shares.values())
     return {
-        "volumeBytes": sum(entry.volume_bytes for entry in found) if has_volumes else None,
-        "bucketBytes": sum(entry.bucket_bytes for entry in found) if has_bucket else None,
-        "unprotectedBytes": sum(entry.unprotected_bytes for entry in found) if has_bucket else None,
-        "received": sum(entry.received for entry in found) if has_rates else None,
-        "sent": sum(entry.sent for entry in found) if has_rates else None,
+        "volumeBytes": sum(entry.volume_bytes for entry in topic_shares) if has_volumes else None,
+        "bucketBytes": sum(entry.bucket_bytes for entry in topic_shares) if has_bucket else None,
+        "unprotectedBytes": sum(entry.unprotected_bytes for entry in topic_shares) if has_bucket else None,
+        "received": sum(entry.received for entry in topic_shares) if has_rates else None,
+        "sent": sum(entry.sent for entry in topic_shares) if has_rates else None,
     }
 
 
-def _encode(shown: dict[str, Any], layout: _Layout, shares: Mapping[int, Share]) -> Encoded:
-    shown["topics"] = [
+def _encode(overview: dict[str, Any], layout: _Layout, shares: Mapping[int, Share]) -> Encoded:
+    """Add the topics with their totals to `overview`, and encode it. Runs in a thread."""
+    overview["topics"] = [
         {**topic, **topic_totals(topic["name"], topic["leaders"], layout.hosts[topic["name"]], shares)}
         for topic in layout.topics
     ]
-    body = orjson.dumps(shown)
-    return Encoded(body, gzip.compress(body, compresslevel=1), f"{shown['broker']}-{shown['timeMs']}")
+    body = orjson.dumps(overview)
+    return Encoded(body, gzip.compress(body, compresslevel=1), f"{overview['broker']}-{overview['timeMs']}")

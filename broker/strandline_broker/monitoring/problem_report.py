@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 LOSS_SHOWN_MS: Final = 24 * 3_600_000
 """How long a loss on the volume counts as a problem. A loss in the bucket lasts until a user resolves it."""
 _JOINED_KINDS: Final = (Kind.ERRORS_RETURNED, Kind.CONNECTIONS_FAILING, Kind.AUTHENTICATION_UNAVAILABLE)
-"""A group of these kinds shows several causes, so that the one that a stranger provokes does not hide another."""
+"""A group of these kinds shows up to `_MAX_JOINED` causes, so that a cause which any client can provoke hides no other."""
 _MAX_JOINED: Final = 5
 
 
@@ -31,7 +31,10 @@ def _visible(problems: Problems, view: ClusterCache) -> Iterator[tuple[Problem, 
     for problem in problems:
         if problem.partition is None:
             yield problem, None, ""
-        elif (topic := view.topic_by_id(problem.partition[0])) is not None:
+            continue
+        topic_id, _ = problem.partition
+        topic = view.topic_by_id(topic_id)
+        if topic is not None:
             yield problem, topic.topic_id, topic.topic_name
 
 
@@ -56,6 +59,7 @@ def problem_report(broker_id: int, problems: Problems, view: ClusterCache, now_m
     groups: dict[tuple[str, UUID | None], dict[str, Any]] = {}
 
     def add(reason: str, topic_id: UUID | None, index: int | None, row: dict[str, Any]) -> None:
+        """Add a partition to its group. `row` is used only if the group is new."""
         topic = {"topicId": str(topic_id)} if topic_id is not None else {}
         group = groups.setdefault((reason, topic_id), {"reason": reason, **topic, "partitions": [], **row})
         if index is not None and index not in group["partitions"]:
@@ -66,17 +70,14 @@ def problem_report(broker_id: int, problems: Problems, view: ClusterCache, now_m
         row = {"cause": problem.cause, "nextStep": next_step, "sinceMs": problem.since_ms}
         add(problem.kind.value, topic_id, problem.partition[1] if problem.partition else None, row)
     for kind in _JOINED_KINDS:
-        oldest = [problem for problem in problems if problem.kind is kind][:_MAX_JOINED]
-        if (group := groups.get((kind.value, None))) is not None:
-            group["cause"] = "; ".join(problem.cause for problem in oldest)
-            group["nextStep"] = " ".join(
-                dict.fromkeys(problem.next_step or ADVICE[kind] for problem in oldest)
-            )
+        group = groups.get((kind.value, None))
+        if group is not None:
+            group.update(_joined_causes(problems, kind))
     incidents = []
     for incident in problems.incidents:
         topic_id, index = incident.partition
         if view.topic_by_id(topic_id) is None:
-            continue
+            continue  # the topic was deleted
         incidents.append(
             {
                 "topicId": str(topic_id),
@@ -87,7 +88,8 @@ def problem_report(broker_id: int, problems: Problems, view: ClusterCache, now_m
                 "atMs": incident.at_ms,
             }
         )
-        if incident.lost and incident.tier is Tier.VOLUME and now_ms - incident.at_ms < LOSS_SHOWN_MS:
+        is_volume_loss = incident.lost and incident.tier is Tier.VOLUME
+        if is_volume_loss and now_ms - incident.at_ms < LOSS_SHOWN_MS:
             cause = f"no good copy exists of {incident.what}"
             add(
                 Reason.RECORDS_LOST.value,
@@ -96,6 +98,13 @@ def problem_report(broker_id: int, problems: Problems, view: ClusterCache, now_m
                 {"cause": cause, "nextStep": ADVICE_AFTER_VOLUME_LOSS, "sinceMs": incident.at_ms},
             )
     return {"broker": broker_id, "problems": list(groups.values()), "incidents": incidents}
+
+
+def _joined_causes(problems: Problems, kind: Kind) -> dict[str, str]:
+    """Return the fields of a group that list the causes and the distinct next steps of the oldest problems of a kind."""
+    oldest = [problem for problem in problems if problem.kind is kind][:_MAX_JOINED]
+    next_steps = dict.fromkeys(problem.next_step or ADVICE[kind] for problem in oldest)
+    return {"cause": "; ".join(problem.cause for problem in oldest), "nextStep": " ".join(next_steps)}
 
 
 def verification_report(broker_id: int, problems: Problems, view: ClusterCache) -> list[dict[str, Any]]:

@@ -29,7 +29,16 @@ MAX_TOPIC_PROBLEMS = 5
 """Maximum number of problems reported per topic."""
 
 _Counts = tuple[int, int, int, int]
-_Sample = tuple[float, dict[Partition, _Counts]]
+"""A partition's byte counters, in the order of the fields of `Rates`."""
+_TopicKey = tuple[str, UUID]
+"""A topic's name and id."""
+
+
+class _Sample(NamedTuple):
+    """The counters of all partitions at one monotonic time."""
+
+    taken_at: float
+    counts: dict[Partition, _Counts]
 
 
 class Rates(NamedTuple):
@@ -61,21 +70,22 @@ class RateSampler:
 
     def sample(self, partitions: Iterable[Partition], now: float) -> None:
         """Record the counters, unless the last sample is too recent for this many partitions. `now` is monotonic."""
-        if self._newer is not None and now - self._newer[0] < len(self._newer[1]) * _SAMPLE_PAUSE_S:
-            return
-        counters = {partition: _counts(partition) for partition in partitions}
-        self._older, self._newer = self._newer, (now, counters)
+        if self._newer is not None:
+            min_interval_s = len(self._newer.counts) * _SAMPLE_PAUSE_S
+            if now - self._newer.taken_at < min_interval_s:
+                return
+        counts = {partition: _counts(partition) for partition in partitions}
+        self._older, self._newer = self._newer, _Sample(now, counts)
 
     def rates(self, partition: Partition, now: float) -> Rates:
         """Return the partition's rates, which are zero before the first sample."""
-        sample = self._older or self._newer
-        if sample is None or now <= sample[0]:
+        sample = self._older if self._older is not None else self._newer
+        if sample is None or now <= sample.taken_at:
             return Rates(0.0, 0.0, 0.0, 0.0)
-        then = sample[1].get(partition, (0, 0, 0, 0))  # a newly opened partition starts at zero
-        seconds = now - sample[0]
-        return Rates(
-            *((count - before) / seconds for count, before in zip(_counts(partition), then, strict=True))
-        )
+        earlier = sample.counts.get(partition, (0, 0, 0, 0))  # a newly opened partition starts at zero
+        elapsed_s = now - sample.taken_at
+        increases = [count - before for count, before in zip(_counts(partition), earlier, strict=True)]
+        return Rates(*(increase / elapsed_s for increase in increases))
 
 
 class FollowerReport(NamedTuple):
@@ -117,7 +127,7 @@ def report(
     `recovering` (design section 3.3) and `tier`. `copyLimitBytesPerSecond` is present while a replica is catching up.
     """
     rows = []
-    for partition in sorted(partitions, key=lambda p: (p.topic, p.index)):
+    for partition in sorted(partitions, key=lambda replica: (replica.topic, replica.index)):
         log = partition.log
         rates = sampler.rates(partition, now)
         row: dict[str, Any] = {
@@ -137,21 +147,22 @@ def report(
             "replicationBytesInPerSecond": round(rates.replicated_in, 1),
             "replicationBytesOutPerSecond": round(rates.replicated_out, 1),
         }
-        if copying is not None and (limit := copying.rate_of(partition)) is not None:
+        limit = copying.rate_of(partition) if copying is not None else None
+        if limit is not None:
             row["copyLimitBytesPerSecond"] = round(limit)
         if partition.leadership is not None:
-            row |= _leadership(partition)
+            row |= _leader_fields(partition)
         elif partition.leader_id >= 0:
             row["lag"] = partition.lag
         if partition.tier is not None:
-            row |= _tier(partition, tiering)
+            row |= _tier_fields(partition, tiering)
         if log.failed:
             row["problem"] = log.failed
         rows.append(row)
     return rows
 
 
-def _leadership(partition: Partition) -> dict[str, Any]:
+def _leader_fields(partition: Partition) -> dict[str, Any]:
     assert partition.leadership is not None
     state = partition.leadership.state
     return {
@@ -173,26 +184,28 @@ def _leadership(partition: Partition) -> dict[str, Any]:
     }
 
 
-def _tier(partition: Partition, tiering: Tiering | None) -> dict[str, Any]:
+def _tier_fields(partition: Partition, tiering: Tiering | None) -> dict[str, Any]:
     """Return the fields of a tiered partition. Sizes and offsets are -1 until the manifest is loaded."""
     assert partition.tier is not None
-    shown: dict[str, Any] = {
+    fields: dict[str, Any] = {
         "localLogStartOffset": partition.local_log_start_offset,
         "tieredThrough": partition.tier.tiered_through,
     }
     stats = tiering.stats(partition) if tiering is not None else None
     if stats is not None:
-        shown["tier"] = {
+        fields["tier"] = {
             "state": stats.phase,
             "remoteBytes": stats.remote_bytes,
             "remoteLogStartOffset": stats.remote_log_start,
             "remoteEndOffset": stats.remote_end,
             "unprotectedBytes": stats.unprotected_bytes,
             "unprotectedAgeMs": stats.unprotected_age_ms,
-            **({"problem": stats.problem} if stats.problem else {}),
-            **({_PROBLEMS_KEY: [problem.row() for problem in stats.problems]} if stats.problems else {}),
         }
-    return shown
+        if stats.problem:
+            fields["tier"]["problem"] = stats.problem
+        if stats.problems:
+            fields["tier"][_PROBLEMS_KEY] = [problem.row() for problem in stats.problems]
+    return fields
 
 
 def _role(partition: Partition) -> str:
@@ -211,21 +224,30 @@ class TopicTier:
     """
 
     partitions: int = 0
+    """The partitions whose manifests are loaded."""
     size_bytes: int = 0
+    """The size of the logs, in which a record that is both on the volume and in the bucket counts once."""
     remote_bytes: int = 0
+    """The bytes of log in the bucket."""
     object_bytes: int = 0
+    """The size of the objects in the bucket, including indexes."""
     unprotected_bytes: int = 0
     unprotected_age_s: float = 0.0
     should_copy: bool = True
+    """False if uploads are switched off for any partition."""
     not_loaded: int = 0
     stuck: int = 0
+    """The partitions whose tiering has stopped until an administrator intervenes."""
     lost: int = 0
+    """The other partitions with problems, which are objects that are missing from the bucket."""
     problems: list[TierProblem] = field(default_factory=list)
 
     def add(self, stats: TierStats) -> None:
         """Count a partition."""
-        self.stuck += stats.phase == ArchiverPhase.STUCK.value
-        self.lost += bool(stats.problems) and stats.phase != ArchiverPhase.STUCK.value
+        if stats.phase == ArchiverPhase.STUCK.value:
+            self.stuck += 1
+        elif stats.problems:
+            self.lost += 1
         self.problems += stats.problems[: MAX_TOPIC_PROBLEMS - len(self.problems)]
         self.unprotected_age_s = max(self.unprotected_age_s, stats.unprotected_age_ms / 1000)
         self.should_copy &= stats.should_copy
@@ -241,15 +263,17 @@ class TopicTier:
 
     def row(self) -> dict[str, Any]:
         """Return the topic's fields for `/v1/tiers`."""
-        return {
+        row: dict[str, Any] = {
             "partitions": self.partitions,
             "partitionsNotLoaded": self.not_loaded,
             "sizeBytes": self.size_bytes,
             "storedBytes": self.object_bytes,
             "unprotectedBytes": self.unprotected_bytes,
             "unprotectedAgeMs": round(self.unprotected_age_s * 1000),
-            **({_PROBLEMS_KEY: [problem.row() for problem in self.problems]} if self.problems else {}),
         }
+        if self.problems:
+            row[_PROBLEMS_KEY] = [problem.row() for problem in self.problems]
+        return row
 
 
 class TierReport:
@@ -271,7 +295,7 @@ class TierReport:
         `copy_room_bytes` is how much it admits of new replicas, for which it would delete uploaded segments.
         """
         self._copy_room_bytes = copy_room_bytes
-        self._hanging: dict[tuple[str, UUID], list[dict[str, Any]]] = {}
+        self._hanging: dict[_TopicKey, list[dict[str, Any]]] = {}
         for transaction in hanging:
             row = {
                 "partition": transaction.partition,
@@ -284,9 +308,9 @@ class TierReport:
         self._broker_id = broker_id
         self._room_bytes = room_bytes
         self._tiering = tiering
-        self._tiered: dict[tuple[str, UUID], TopicTier] = {}
-        # Partitions and bytes.
-        self._untiered: dict[tuple[str, UUID], tuple[int, int]] = {}
+        self._tiered: dict[_TopicKey, TopicTier] = {}
+        # The number of partitions, and their bytes, of each topic that is not tiered.
+        self._untiered: dict[_TopicKey, tuple[int, int]] = {}
 
     def add(self, partitions: Iterable[Partition]) -> None:
         """Add the partitions that this broker leads."""
@@ -297,12 +321,14 @@ class TierReport:
             if partition.tier is None or self._tiering is None:
                 count, size = self._untiered.get(key, (0, 0))
                 self._untiered[key] = count + 1, size + partition.log.size_bytes
-            elif (stats := self._tiering.stats(partition)) is not None:
+                continue
+            stats = self._tiering.stats(partition)
+            if stats is not None:
                 self._tiered.setdefault(key, TopicTier()).add(stats)
 
     def body(self) -> dict[str, Any]:
         """Return the report, with topics sorted by name."""
-        untiered: dict[tuple[str, UUID], dict[str, Any]] = {
+        untiered: dict[_TopicKey, dict[str, Any]] = {
             key: {"partitions": count, "sizeBytes": size} for key, (count, size) in self._untiered.items()
         }
         tiered = {key: tier.row() for key, tier in self._tiered.items()}
@@ -310,16 +336,17 @@ class TierReport:
             row = tiered.get(key, untiered.get(key))
             if row is not None:
                 row[_PROBLEMS_KEY] = [*row.get(_PROBLEMS_KEY, ()), *problems][:MAX_TOPIC_PROBLEMS]
-        return {
-            "broker": self._broker_id,
-            "topics": _by_name(tiered),
-            **({"untiered": _by_name(untiered)} if untiered else {}),
-            **({"roomBytes": self._room_bytes} if self._room_bytes is not None else {}),
-            **({"copyRoomBytes": self._copy_room_bytes} if self._copy_room_bytes is not None else {}),
-        }
+        body: dict[str, Any] = {"broker": self._broker_id, "topics": _rows_sorted_by_name(tiered)}
+        if untiered:
+            body["untiered"] = _rows_sorted_by_name(untiered)
+        if self._room_bytes is not None:
+            body["roomBytes"] = self._room_bytes
+        if self._copy_room_bytes is not None:
+            body["copyRoomBytes"] = self._copy_room_bytes
+        return body
 
 
-def _by_name(rows: dict[tuple[str, UUID], dict[str, Any]]) -> list[dict[str, Any]]:
+def _rows_sorted_by_name(rows: dict[_TopicKey, dict[str, Any]]) -> list[dict[str, Any]]:
     return [
         {"topic": name, "topicId": str(topic_id), **row} for (name, topic_id), row in sorted(rows.items())
     ]

@@ -24,7 +24,7 @@ logger = logging.getLogger(__name__)
 
 MAX_SUMMARIES: Final = 10_000
 """Share partitions that are read in one round. Those that were read longest ago come first."""
-_AT_ONCE: Final = 500
+_MAX_CONCURRENT_READS: Final = 500
 """Reads in flight. They share connections with the writes of acknowledgements, which must not wait long."""
 
 
@@ -58,8 +58,8 @@ class ShareProgress:
         due = list(islice(self._queue, MAX_SUMMARIES))
         try:
             async with asyncio.timeout(timeout_s):
-                for start in range(0, len(due), _AT_ONCE):
-                    await asyncio.gather(*map(self._read, due[start : start + _AT_ONCE]))
+                for start in range(0, len(due), _MAX_CONCURRENT_READS):
+                    await asyncio.gather(*map(self._read, due[start : start + _MAX_CONCURRENT_READS]))
         except TimeoutError:
             logger.debug("reading the start offsets of share groups timed out")
 
@@ -79,11 +79,13 @@ class ShareProgress:
         for key in self._queue.keys() - current.keys():
             del self._queue[key]
             self._summaries.pop(key, None)
-        self._queue = {key: None for key in current if key not in self._queue} | self._queue
+        new_keys = {key: None for key in current if key not in self._queue}
+        self._queue = new_keys | self._queue
 
     async def _read(self, key: SharePartitionKey) -> None:
         # Requeue before reading, so that a partition whose read fails does not starve the others.
-        self._queue[key] = self._queue.pop(key)
+        del self._queue[key]
+        self._queue[key] = None
         try:
             self._summaries[key] = await self._broker.share_state.summarize(key)
         except KafkaError as error:
@@ -99,7 +101,8 @@ class ShareProgress:
                 continue
             offsets, completed = {}, {}
             for key in partitions:
-                if (summary := self._summaries[key]) is not None and summary.start_offset != UNSET:
+                summary = self._summaries[key]
+                if summary is not None and summary.start_offset != UNSET:
                     offsets[key.partition] = summary.start_offset
                     completed[key.partition] = max(summary.delivery_complete_count, 0)
             if offsets:
