@@ -37,10 +37,12 @@ class BrokerLink:
                 try:
                     return await self._exchange(reused, key, version, data)
                 except PeerError:
-                    pass
-            return await self._exchange(await self._connect(self._broker_id), key, version, data)
+                    pass  # the broker may have closed the connection while it was idle
+            connection = await self._connect(self._broker_id)
+            return await self._exchange(connection, key, version, data)
 
     async def _exchange(self, connection: PeerConnection, key: ApiKey, version: int, data: bytes) -> Any:
+        """Send one request. Keep the connection for the next request if this one succeeds, and close it otherwise."""
         try:
             response = cold.decode_response_body(key, version, await connection.request(key, version, data))
         except DecodeError as error:

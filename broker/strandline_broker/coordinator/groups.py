@@ -12,7 +12,7 @@ import itertools
 import logging
 from collections import deque
 from collections.abc import Collection, Iterable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 from uuid import UUID
 
 from strandline_broker.coordinator.loading import Recoveries, SnapshotSource
@@ -86,14 +86,21 @@ class GroupCoordinator:
         self._share_state = share_state
         self._share_lifecycle: ShareLifecycle | None = None
         self._share_pass: asyncio.TimerHandle | None = None
+        """The timer of `_resume_share_groups_soon`."""
         self._loop = loop
         self._view = view
         self._partition_count = 0
         self._restored_share_groups: RestoredShareGroups | None = None
         self._limits = GroupMemoryLimits()
         self._deleted: DeletedTopics | None = None
+        """The cached result of `_deleted_topics`. A change that may affect it resets it to None."""
         self._cluster = ClusterMetadata(pattern_version=clock.now_ms())
         self._copy_metadata(view.topics)
+        recoveries: Recoveries[GroupShard] | None = None
+        if snapshots is not None:
+            recoveries = Recoveries(
+                lambda slot: self._missing_records(slot, snapshots), clock=clock, loop=loop, rng=rng
+            )
         self._runtime = CoordinatorRuntime(
             CONSUMER_OFFSETS,
             lambda: _new_shard(config, rng, self._cluster),
@@ -103,14 +110,7 @@ class GroupCoordinator:
             run_blocking=run_blocking,
             commit_timeout_ms=commit_timeout_ms,
             on_active=self._on_active,
-            recoveries=None
-            if snapshots is None
-            else Recoveries(
-                lambda slot: self._missing_records(slot, snapshots),
-                clock=clock,
-                loop=loop,
-                rng=rng,
-            ),
+            recoveries=recoveries,
         )
         self.losses = LossChecker(self._runtime, view, OffsetQueries(own_id, view, replicas, connect))
         self._stop_listening = view.on_change(self._on_change)
@@ -256,10 +256,11 @@ class GroupCoordinator:
             from strandline_broker.coordinator.share_recovery import RestoredShareGroups
 
             self._restored_share_groups = RestoredShareGroups(self._view, snapshots)
+        restored_groups = await self._restored_share_groups.read()
         # The snapshots are from different moments, so both may have an id that was reused for another type of group.
         share_groups = {
             group_id: partitions
-            for group_id, partitions in (await self._restored_share_groups.read()).items()
+            for group_id, partitions in restored_groups.items()
             if group_id not in offsets and self.partition_of(group_id) == partition.index
         }
         return itertools.chain(records, slot.machine.missing_share_records(share_groups))
@@ -271,10 +272,11 @@ class GroupCoordinator:
             self._cluster.permissions_changed()
             self._copy_metadata(())
         elif change.kind in (CLUSTER_STATE, PARTITION_SET):
-            parts, version = (change.old, change.new), self._cluster.version
+            version_before = self._cluster.version
+            parts = (change.old, change.new)
             self._copy_metadata({part.topic_name for part in parts if isinstance(part, PartitionSet)})
             self._track_deletions(change)
-            if self._share_lifecycle is not None and self._cluster.version != version:
+            if self._share_lifecycle is not None and self._cluster.version != version_before:
                 self._resume_share_groups_soon()
 
     def _resume_share_groups_soon(self) -> None:
@@ -308,10 +310,12 @@ class GroupCoordinator:
             return
         was_deleting = isinstance(change.old, PartitionSet) and change.old.deleting
         is_deleting = isinstance(change.new, PartitionSet) and change.new.deleting
-        if was_deleting != is_deleting or change.old is None or change.new is None:
+        has_mark_changed = was_deleting != is_deleting
+        is_added_or_removed = change.old is None or change.new is None
+        if has_mark_changed or is_added_or_removed:
             self._deleted = None
-        # This includes an undeleted topic, for which groups may commit again.
-        if was_deleting != is_deleting and isinstance(change.new, PartitionSet):
+        # The shards also learn that a topic was undeleted, because groups may then commit offsets for it again.
+        if has_mark_changed and isinstance(change.new, PartitionSet):
             for slot in self._runtime.active_slots():
                 self._forget_offsets(slot, {change.new.topic_name})
 
@@ -322,18 +326,17 @@ class GroupCoordinator:
             self._runtime.run(slot, lambda shard, now_ms: shard.topics_deleted(deleted, now_ms, names))
 
     def _deleted_topics(self) -> DeletedTopics:
-        if self._deleted is None:
-            from strandline_broker.group.offsets import DeletedTopics  # as in `_new_shard`
+        """Return the ids of purged topics and of those marked as deleted, and the marked names that no topic reuses."""
+        if self._deleted is not None:
+            return self._deleted
+        from strandline_broker.group.offsets import DeletedTopics  # as in `_new_shard`
 
-            waiting = [part for part in self._view.partition_sets() if part.deleting]
-            state = self._view.state
-            purged = state.purged_topic_ids if state is not None else ()
-            self._deleted = DeletedTopics(
-                frozenset(topic_id.int for topic_id in (*purged, *(part.topic_id for part in waiting))),
-                frozenset(
-                    part.topic_name for part in waiting if self._view.topic_by_name(part.topic_name) is None
-                ),
-            )
+        marked = [part for part in self._view.partition_sets() if part.deleting]
+        state = self._view.state
+        topic_ids = list(state.purged_topic_ids) if state is not None else []
+        topic_ids += [part.topic_id for part in marked]
+        names = [part.topic_name for part in marked if self._view.topic_by_name(part.topic_name) is None]
+        self._deleted = DeletedTopics(frozenset(topic_id.int for topic_id in topic_ids), frozenset(names))
         return self._deleted
 
 
@@ -364,6 +367,13 @@ _DELETE_IDLE_GROUPS = (
 )
 
 
+class _MemberUsage(NamedTuple):
+    """A shard's part of `MAX_MEMBERS` and `MAX_METADATA_BYTES`."""
+
+    members: int = 0
+    metadata_bytes: int = 0
+
+
 class GroupMemoryLimits:
     """Limits the memory that all group shards of this broker use together.
 
@@ -373,10 +383,14 @@ class GroupMemoryLimits:
     """
 
     def __init__(self) -> None:
-        # (members, bytes) of each shard at its last count, plus later admissions.
-        self._members: dict[GroupShard, tuple[int, int]] = {}
+        self._members: dict[GroupShard, _MemberUsage] = {}
+        """The usage of each shard at its last count, plus later admissions."""
         self._to_count: deque[GroupShard] = deque()
-        self._groups = self._offsets = self._text = 0
+        """The shards whose members the next calls of `count` recount, one per call."""
+        self._groups = 0
+        self._offsets = 0
+        self._text = 0
+        """Characters of metadata in all committed offsets."""
 
     def count(self, shards: Collection[GroupShard]) -> None:
         """Recount the groups and offsets of all shards, and the members of one. Call this a few times per second."""
@@ -388,7 +402,7 @@ class GroupMemoryLimits:
             self._members = {shard: size for shard, size in self._members.items() if shard in shards}
         if self._to_count:
             shard = self._to_count.popleft()
-            self._members[shard] = shard.count_members()
+            self._members[shard] = _MemberUsage(*shard.count_members())
 
     def reserve_member(self, shard: GroupShard, join: JoinRequest) -> None:
         """Reserve memory for a joining member. Raises KafkaError MESSAGE_TOO_LARGE, GROUP_MAX_SIZE_REACHED."""
@@ -397,24 +411,27 @@ class GroupMemoryLimits:
 
     def reserve_consumer(self, shard: GroupShard, request: ConsumerHeartbeatRequest) -> None:
         """Reserve memory for a heartbeat that adds a member or may enlarge it. Raises KafkaError like `reserve_member`."""
-        texts = (request.instance_id, request.rack_id, request.pattern)
-        if request.member_epoch < 0 or (
-            request.member_epoch > 0 and not request.topic_names and not any(texts[1:])
-        ):
-            return
-        if request.member_epoch > 0 and shard.member_bytes(request.group_id, request.member_id) is None:
-            return  # the shard rejects it
-        size = sum(len(text or "") for text in (request.member_id, request.client_id, *texts))
-        self._reserve(
-            shard, request.group_id, request.member_id, size + sum(map(len, request.topic_names or ()))
-        )
+        if request.member_epoch < 0:
+            return  # the member leaves
+        if request.member_epoch > 0:
+            may_grow = request.topic_names or request.rack_id or request.pattern
+            if not may_grow:
+                return
+            if shard.member_bytes(request.group_id, request.member_id) is None:
+                return  # the shard rejects an unknown member
+        texts = (request.member_id, request.client_id, request.instance_id, request.rack_id, request.pattern)
+        size = sum(len(text or "") for text in texts) + sum(map(len, request.topic_names or ()))
+        self._reserve(shard, request.group_id, request.member_id, size)
 
     def reserve_share_member(self, shard: GroupShard, request: ShareHeartbeatRequest) -> None:
         """Reserve memory for a heartbeat that adds a member or may enlarge it. Raises KafkaError like `reserve_member`."""
-        if request.member_epoch < 0 or not (request.topic_names or request.rack_id):
+        if request.member_epoch < 0:
+            return  # the member leaves
+        may_grow = request.topic_names or request.rack_id
+        if not may_grow:
             return
         if request.member_epoch > 0 and shard.member_bytes(request.group_id, request.member_id) is None:
-            return  # the shard rejects it
+            return  # the shard rejects an unknown member
         texts = (request.member_id, request.client_id, request.rack_id or "", *(request.topic_names or ()))
         self._reserve(shard, request.group_id, request.member_id, sum(map(len, texts)))
 
@@ -429,21 +446,19 @@ class GroupMemoryLimits:
                 ErrorCode.MESSAGE_TOO_LARGE,
                 f"a member's metadata has {size} bytes, and the limit is {MAX_MEMBER_BYTES}",
             )
-        held = shard.member_bytes(group_id, member_id)
-        if held is not None and size <= held:
+        current_size = shard.member_bytes(group_id, member_id)
+        if current_size is not None and size <= current_size:
             return
-        self._reserve_bytes(shard, group_id, size, new_members=int(held is None))
+        self._reserve_bytes(shard, group_id, size, new_members=int(current_size is None))
 
     def _reserve_bytes(self, shard: GroupShard, group_id: str, size: int, *, new_members: int) -> None:
-        members, total = self._members.get(shard, (0, 0))
-        all_members = sum(count for count, _ in self._members.values())
-        all_bytes = sum(taken for _, taken in self._members.values())
+        all_members = sum(usage.members for usage in self._members.values())
         is_new = not shard.has_group(group_id)
         if new_members and all_members >= MAX_MEMBERS:
             raise _limit_error(
                 "group_members", f"this broker has reached its limit of {MAX_MEMBERS} group members"
             )
-        if all_bytes + size > MAX_METADATA_BYTES:
+        if self._metadata_bytes() + size > MAX_METADATA_BYTES:
             raise _limit_error(
                 "group_metadata",
                 f"this broker has reached its limit of {MAX_METADATA_BYTES} bytes of member metadata",
@@ -451,7 +466,14 @@ class GroupMemoryLimits:
         if is_new and self._groups >= MAX_GROUPS:
             raise _limit_error("groups", f"this broker has reached its limit of {MAX_GROUPS} groups")
         self._groups += is_new
-        self._members[shard] = members + new_members, total + size + len(group_id)
+        self._add_usage(shard, members=new_members, metadata_bytes=size + len(group_id))
+
+    def _add_usage(self, shard: GroupShard, *, members: int, metadata_bytes: int) -> None:
+        usage = self._members.get(shard, _MemberUsage())
+        self._members[shard] = _MemberUsage(usage.members + members, usage.metadata_bytes + metadata_bytes)
+
+    def _metadata_bytes(self) -> int:
+        return sum(usage.metadata_bytes for usage in self._members.values())
 
     def reserve_offsets(self, shard: GroupShard, commit: CommitRequest) -> None:
         """Reserve memory for a commit. Raises KafkaError(INVALID_COMMIT_OFFSET_SIZE), which clients do not retry."""
@@ -460,11 +482,9 @@ class GroupMemoryLimits:
         is_new = not shard.has_group(commit.group_id)
         if self._offsets + count > MAX_OFFSETS or self._text + text > MAX_OFFSET_TEXT:
             count, text = shard.growth_by(commit)  # most commits only overwrite existing offsets
-        if (
-            (count > 0 and self._offsets + count > MAX_OFFSETS)
-            or (text > 0 and self._text + text > MAX_OFFSET_TEXT)
-            or (is_new and (self._groups >= MAX_GROUPS or self._names_full(commit.group_id)))
-        ):
+        exceeds_offsets = count > 0 and self._offsets + count > MAX_OFFSETS
+        exceeds_text = text > 0 and self._text + text > MAX_OFFSET_TEXT
+        if exceeds_offsets or exceeds_text or (is_new and not self._has_room_for_group(commit.group_id)):
             raise LimitReached(
                 "committed_offsets",
                 ErrorCode.INVALID_COMMIT_OFFSET_SIZE,
@@ -472,14 +492,13 @@ class GroupMemoryLimits:
                 f"for one broker. {_DELETE_IDLE_GROUPS}",
             )
         if is_new:
-            members, total = self._members.get(shard, (0, 0))
-            self._members[shard] = members, total + len(commit.group_id)
+            self._add_usage(shard, members=0, metadata_bytes=len(commit.group_id))
         self._groups += is_new
         self._offsets += count
         self._text += text
 
-    def _names_full(self, group_id: str) -> bool:
-        return sum(taken for _, taken in self._members.values()) + len(group_id) > MAX_METADATA_BYTES
+    def _has_room_for_group(self, group_id: str) -> bool:
+        return self._groups < MAX_GROUPS and self._metadata_bytes() + len(group_id) <= MAX_METADATA_BYTES
 
 
 def _limit_error(limit: str, message: str) -> KafkaError:

@@ -90,16 +90,14 @@ async def replay_log(
         data = memoryview(cast("bytes", await run_blocking(part.read)))
         if not is_current():
             break
-        before = offset
+        chunk_offset = offset
         for position, header in iter_batches(data):
             batch = data[position : position + header.size]
             # The checksum does not cover the base offset, and one that is too high would skip the later batches.
-            if (
-                not crc_ok(batch)
-                or header.next_offset > log.end_offset
-                or (position and header.base_offset < offset)
-            ):
-                log.report_damage(before)
+            is_beyond_log = header.next_offset > log.end_offset
+            overlaps_previous = position > 0 and header.base_offset < offset
+            if not crc_ok(batch) or is_beyond_log or overlaps_previous:
+                log.report_damage(chunk_offset)
                 raise KafkaError(
                     ErrorCode.CORRUPT_MESSAGE, f"{log.directory}: corrupt batch at {header.base_offset}"
                 )
@@ -107,7 +105,7 @@ async def replay_log(
             if not is_current():
                 return pause.records
             offset = header.next_offset
-        if offset == before:
+        if offset == chunk_offset:
             log.report_damage(offset)
             raise KafkaError(ErrorCode.CORRUPT_MESSAGE, f"{log.directory}: no whole batch at {offset}")
         await pause.wait()
@@ -119,6 +117,7 @@ async def replay_log(
 async def _replay_batch(
     machine: Replayed, header: BatchHeader, batch: memoryview, start: int, pause: _Pause
 ) -> None:
+    """Pass a batch's transaction marker, or its records from offset `start` on, to the state machine."""
     producer_id = header.producer_id if header.is_transactional else -1
     for record in iter_records(batch):
         if header.is_control:
@@ -135,7 +134,7 @@ async def _replay_batch(
                 timestamp_ms=record.timestamp,
                 producer_id=producer_id,
             )
-        if pause.due:
+        if pause.count_record():
             await pause.wait()
 
 
@@ -149,9 +148,8 @@ class _Pause:
         self._end = self._loop.time() + SLICE_S
         self.records = 0
 
-    @property
-    def due(self) -> bool:
-        """Count one record; return whether the slice is used up."""
+    def count_record(self) -> bool:
+        """Count one replayed record, and return whether the time slice is used up."""
         self.records += 1
         return self.records % _STRIDE == 0 and self._loop.time() >= self._end
 
@@ -229,12 +227,14 @@ class Recoveries(Generic[M]):
         """Append the missing records. Raises RemoteError or KafkaError, and a retry then skips those already appended."""
         partition = slot.partition
         count = 0
-        for group in batches(await self._read_missing(slot)):
+        missing_records = await self._read_missing(slot)
+        for records in batches(missing_records):
             if slot.phase is not Phase.LOADING or not slot.leading:
                 return
-            if append_and_replay(slot, group, self._clock.now_ms()):
+            needs_sync = append_and_replay(slot, records, self._clock.now_ms())
+            if needs_sync:
                 partition.log.sync_soon()
-            count += len(group)
+            count += len(records)
             await asyncio.sleep(0)
         logger.info("%r: %d offsets recovered from the bucket", partition, count)
 
@@ -255,17 +255,19 @@ class _Waiter:
 
 def batches(records: Iterable[KeyValue]) -> Iterator[Sequence[KeyValue]]:
     """Split records into batches of at most BATCH_RECORDS records and about BATCH_BYTES bytes."""
-    group: list[KeyValue] = []
-    size = 0
+    batch: list[KeyValue] = []
+    batch_bytes = 0
     for key, value in records:
         record_bytes = len(key) + len(value)
-        if group and (len(group) == BATCH_RECORDS or size + record_bytes > BATCH_BYTES):
-            yield group
-            group, size = [], 0
-        group.append((key, value))
-        size += record_bytes
-    if group:
-        yield group
+        is_full = len(batch) == BATCH_RECORDS or batch_bytes + record_bytes > BATCH_BYTES
+        if batch and is_full:
+            yield batch
+            batch = []
+            batch_bytes = 0
+        batch.append((key, value))
+        batch_bytes += record_bytes
+    if batch:
+        yield batch
 
 
 def append_and_replay(slot: Slot[M], records: Sequence[KeyValue], now_ms: int) -> bool:

@@ -1,14 +1,20 @@
 """Checks committed offsets against the partitions' leaders, to count the records that groups have lost or skipped.
 
-`group.losses` has the terms and the rules. Offsets that have moved are checked in the background, because leaders forget
-skips. Other offsets are checked only when a client or a scrape requests their count, so idle groups cause no requests.
-Checks may run concurrently, because the ledger ignores an outdated one.
+A record that a group never read is *lost* if it was deleted first, and *skipped* if it still existed. Leaders remember the
+evidence: a *skip* is a range of deleted offsets that a consumer passed after OFFSET_OUT_OF_RANGE, and a *jump* is the range
+of existing records that it passed next. Each group shard keeps its counts in a *ledger*, and a *check* updates the counts
+of one committed offset. `group.losses` has the rules, and this module queries the leaders.
+
+Offsets that have moved are checked in the background, because leaders forget skips. Other offsets are checked only when a
+client or a scrape requests their count, so idle groups cause no requests. Checks may run concurrently, because the ledger
+ignores an outdated one.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias, TypeVar
 
 from strandline_broker.coordinator.offset_queries import (
@@ -46,7 +52,9 @@ _MAX_COUNTS: Final = 2_000
 _RECORDS_PER_BATCH: Final = 25
 """Keeps a batch below 1 MiB even if every group id has the greatest length."""
 _MAX_BATCHES: Final = 40
+"""Batches that one check appends to a shard."""
 _SLICE: Final = 250
+"""Offsets that are processed before other tasks may run."""
 
 _Item = TypeVar("_Item")
 Losses: TypeAlias = "dict[str, dict[tuple[str, int], int | None]]"
@@ -94,33 +102,40 @@ class LossChecker:
         next_round_at = loop.time() + CHECK_INTERVAL_S
         urgent_checks = 0
         while True:
-            is_round = True
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout_at(next_round_at):
-                    await self._has_work.wait()
-                is_round = loop.time() >= next_round_at
-            self._has_work.clear()
-            due: list[tuple[GroupShard, OffsetKey]] = []
-            for shard in self._shards():
-                urgent = shard.losses.take_urgent()
-                due += [(shard, key) for key in (shard.losses.due() if is_round else urgent)]
+            is_round = await self._wait_for_work(next_round_at)
+            due = self._take_due(is_round=is_round)
             await self._check(due, set())
-            urgent_checks = 0 if is_round else urgent_checks + 1
-            if urgent_checks > _UNPAUSED_CHECKS:
-                await asyncio.sleep(_PAUSE_PER_RESET_S)
             if is_round:
+                urgent_checks = 0
                 next_round_at = loop.time() + max(CHECK_INTERVAL_S, len(due) * _PAUSE_PER_OFFSET_S)
+            else:
+                urgent_checks += 1
+                if urgent_checks > _UNPAUSED_CHECKS:
+                    await asyncio.sleep(_PAUSE_PER_RESET_S)
+
+    async def _wait_for_work(self, next_round_at: float) -> bool:
+        """Wait for `wake` or for the next periodic round, and return whether that round is due."""
+        is_round = True
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout_at(next_round_at):
+                await self._has_work.wait()
+            is_round = asyncio.get_running_loop().time() >= next_round_at
+        self._has_work.clear()
+        return is_round
+
+    def _take_due(self, *, is_round: bool) -> list[tuple[GroupShard, OffsetKey]]:
+        """Return all offsets that have moved in a periodic round, and only the urgent ones between rounds."""
+        due: list[tuple[GroupShard, OffsetKey]] = []
+        for shard in self._shards():
+            urgent = shard.losses.take_urgent()
+            keys = shard.losses.due() if is_round else urgent
+            due += [(shard, key) for key in keys]
+        return due
 
     async def report(self, group_ids: Collection[str] | None = None) -> LossReport:
         """Return the current losses of these groups, or of all. A group is omitted unless this broker coordinates it."""
         unavailable: set[int] = set()
-        groups = [
-            (shard, group_id)
-            for shard in self._shards()
-            for group_id in (
-                shard.groups_with_offsets() if group_ids is None else filter(shard.has_group, group_ids)
-            )
-        ]
+        groups = self._coordinated_groups(group_ids)
         partitions = {(entry.key.topic, entry.key.partition) async for entry in _paced(self._offsets(groups))}
         logs = await self.log_ranges(partitions, unavailable)
         losses: Losses = {group_id: {} for _, group_id in groups}
@@ -143,7 +158,18 @@ class LossChecker:
         # A shard that was unloaded meanwhile is empty, which would look like no loss.
         active = set(self._shards())
         lost = {group_id: losses[group_id] for shard, group_id in groups if shard in active}
-        return LossReport(lost, self._skipped(lost) if self._view.format_version >= FORMAT_8 else None)
+        skipped = self._skipped(lost) if self._view.format_version >= FORMAT_8 else None
+        return LossReport(lost, skipped)
+
+    def _coordinated_groups(self, group_ids: Collection[str] | None) -> list[tuple[GroupShard, str]]:
+        """Return those of the groups that this broker coordinates, with their shards. None means all with offsets."""
+        groups: list[tuple[GroupShard, str]] = []
+        for shard in self._shards():
+            if group_ids is None:
+                groups += [(shard, group_id) for group_id in shard.groups_with_offsets()]
+            else:
+                groups += [(shard, group_id) for group_id in group_ids if shard.has_group(group_id)]
+        return groups
 
     def _skipped(self, lost: Losses) -> dict[str, dict[tuple[str, int], Skipped]]:
         skipped: dict[str, dict[tuple[str, int], Skipped]] = {}
@@ -159,11 +185,13 @@ class LossChecker:
         """Return the offsets from the log start to the high watermark, for the partitions whose leaders respond."""
         starts = await self._queries.run((Query(*name, EARLIEST) for name in partitions), unavailable)
         ends = await self._queries.run((Query(*name, LATEST) for name in partitions), unavailable)
-        return {
-            name: range(start.offset, end.offset)
-            for name in partitions
-            if (start := starts.get(Query(*name, EARLIEST))) and (end := ends.get(Query(*name, LATEST)))
-        }
+        ranges = {}
+        for name in partitions:
+            start = starts.get(Query(*name, EARLIEST))
+            end = ends.get(Query(*name, LATEST))
+            if start is not None and end is not None:
+                ranges[name] = range(start.offset, end.offset)
+        return ranges
 
     def close(self) -> None:
         """Close the connections to other brokers."""
@@ -175,7 +203,8 @@ class LossChecker:
     def _offsets(self, groups: Iterable[tuple[GroupShard, str]]) -> Iterator[_Offset]:
         for shard, group_id in groups:
             for name, offsets in shard.committed_offsets(group_id).items():
-                if (topic_id := self._consumed_topic_id(group_id, name)) is not None:
+                topic_id = self._consumed_topic_id(group_id, name)
+                if topic_id is not None:
                     for index, offset in offsets.items():
                         yield _Offset(shard, OffsetKey(group_id, name, index), offset, topic_id)
 
@@ -190,17 +219,7 @@ class LossChecker:
         self, due: Sequence[tuple[GroupShard, OffsetKey]], unavailable: set[int]
     ) -> set[OffsetKey]:
         """Check offsets, and return those whose leader did not respond."""
-        checks: list[tuple[GroupShard, Check]] = []
-        to_count: list[Check] = []
-        async for shard, key in _paced(due):
-            topic_id = self._consumed_topic_id(key.group_id, key.topic)
-            check = None if topic_id is None else shard.losses.open_check(key, topic_id)
-            if check is None:
-                shard.losses.dismiss(key)
-                continue
-            checks.append((shard, check))
-            if shard.losses.needs_count(key) and check.unread_from <= MAX_QUERIED_OFFSET:
-                to_count.append(check)
+        checks, to_count = await self._open_checks(due)
         # The log start is read after the count, so that it reveals a deletion that the count has missed.
         await self._count_unread(to_count[:_MAX_COUNTS], unavailable)
         queries = {_query(check, EARLIEST) async for _, check in _paced(checks)}
@@ -213,22 +232,46 @@ class LossChecker:
             if start is None or state is None:
                 failed.add(check.key)
                 continue
-            check.log_start, check.leader_epoch = start.offset, state.leader_epoch
-            if check.passed and 0 <= check.passed.start < check.log_start <= MAX_QUERIED_OFFSET:
+            check.log_start = start.offset
+            check.leader_epoch = state.leader_epoch
+            if _has_passed_deleted_offsets(check):
                 passed_deleted.append(check)
         if self._view.format_version >= FORMAT_7:
             failed |= await self._add_skips(passed_deleted, unavailable)
         if self._view.format_version >= FORMAT_8:
             failed |= await self._add_jumps(passed_deleted, unavailable)
         async for shard, check in _paced(checks):
-            topic = self._view.topic_by_name(check.key.topic)
-            if check.key not in failed and topic is not None and topic.topic_id == check.loss.topic_id:
-                has_members = shard.has_members(check.key.group_id)
-                # The offsets that a mirror copies trail those of the source, where the group really reads.
-                is_copy = is_following(topic.config) and not has_members
-                shard.losses.settle(check, has_members=has_members, is_exempt=is_copy)
+            if check.key not in failed:
+                self._settle(shard, check)
         self._store()
         return failed
+
+    async def _open_checks(
+        self, due: Sequence[tuple[GroupShard, OffsetKey]]
+    ) -> tuple[list[tuple[GroupShard, Check]], list[Check]]:
+        """Open a check for each offset. Return all checks with their shards, and those that need a count of records."""
+        checks: list[tuple[GroupShard, Check]] = []
+        to_count: list[Check] = []
+        async for shard, key in _paced(due):
+            topic_id = self._consumed_topic_id(key.group_id, key.topic)
+            check = None if topic_id is None else shard.losses.open_check(key, topic_id)
+            if check is None:
+                shard.losses.dismiss(key)
+                continue
+            checks.append((shard, check))
+            if shard.losses.needs_count(key) and check.unread_from <= MAX_QUERIED_OFFSET:
+                to_count.append(check)
+        return checks, to_count
+
+    def _settle(self, shard: GroupShard, check: Check) -> None:
+        """Pass a finished check to its ledger."""
+        topic = self._view.topic_by_name(check.key.topic)
+        if topic is None or topic.topic_id != check.loss.topic_id:
+            return  # the topic was deleted during the check
+        has_members = shard.has_members(check.key.group_id)
+        # The offsets that a mirror copies trail those of the source, where the group really reads.
+        is_copy = is_following(topic.config) and not has_members
+        shard.losses.settle(check, has_members=has_members, is_exempt=is_copy)
 
     async def _count_unread(self, checks: Sequence[Check], unavailable: set[int]) -> None:
         """Find the offsets that only markers and aborted records follow. Their deletion will be no loss."""
@@ -244,6 +287,7 @@ class LossChecker:
     async def _add_skips(self, checks: Sequence[Check], unavailable: set[int]) -> set[OffsetKey]:
         """Find the skips that each offset has passed, one per request. Return the offsets whose leader did not respond."""
         failed = set()
+        # Each search is a check and the offset from which its next skip is sought.
         searches = [(check, check.passed.start) for check in checks]
         for _ in range(MAX_SKIPS):
             if not searches:
@@ -267,9 +311,9 @@ class LossChecker:
 
     async def _add_jumps(self, checks: Sequence[Check], unavailable: set[int]) -> set[OffsetKey]:
         """Find the jumps that each offset has passed. Return the offsets whose leader did not respond."""
-        searches = [
-            (check, skip) for check in checks for skip in check.skips if skip.stop < check.passed.stop
-        ]
+        searches: list[tuple[Check, range]] = []
+        for check in checks:
+            searches += [(check, skip) for skip in check.skips if skip.stop < check.passed.stop]
         jumps = await self._queries.run(
             (_query(check, JUMP_AFTER - skip.start) for check, skip in searches), unavailable
         )
@@ -290,9 +334,16 @@ class LossChecker:
         if self._view.format_version < FORMAT_7:
             return
         for slot in self._runtime.active_slots():
-            batch_count = -(-slot.machine.losses.unstored_count // _RECORDS_PER_BATCH)
+            batch_count = math.ceil(slot.machine.losses.unstored_count / _RECORDS_PER_BATCH)
             for _ in range(min(batch_count, _MAX_BATCHES)):
                 self._runtime.run(slot, lambda shard, now_ms: shard.store_losses(_RECORDS_PER_BATCH, now_ms))
+
+
+def _has_passed_deleted_offsets(check: Check) -> bool:
+    """Whether the committed offset has moved over offsets that are deleted now, and that a query can express."""
+    if not check.passed or check.log_start > MAX_QUERIED_OFFSET:
+        return False
+    return 0 <= check.passed.start < check.log_start
 
 
 def _query(check: Check, timestamp: int) -> Query:

@@ -85,6 +85,13 @@ class _Attempt(NamedTuple):
     target: TxnPartition
 
 
+class _RequestEntry(NamedTuple):
+    """An attempt in a WriteTxnMarkers request. Since format version 5, `topic_name` includes the topic id."""
+
+    attempt: _Attempt
+    topic_name: str
+
+
 class _LocalTicket:
     """The `machine.Ticket` of a marker that this broker writes itself."""
 
@@ -140,7 +147,8 @@ class MarkerWriter:
 
     def write(self, target: TxnPartition, marker: Marker, ticket: Ticket) -> None:
         """Write a marker to one partition. `ticket` is completed when the marker is committed or has failed."""
-        key, index = target.topic_id.bytes if target.has_id else target.topic, target.partition
+        key = target.topic_id.bytes if target.has_id else target.topic
+        index = target.partition
         if target.topic == CONSUMER_OFFSETS:
             self._groups.write_marker(index, marker, ticket)
             return
@@ -183,6 +191,8 @@ class MarkerSender:
         self._confirmed = confirmed
         self._loop = loop
         self._owners: dict[Hashable, int] = {}
+        """The owners whose markers are still delivered, with their coordinator epochs."""
+        # Queues, sending tasks and connections are by broker id. A queue exists only while its task runs.
         self._queues: dict[int, deque[_Attempt]] = {}
         self._tasks: dict[int, asyncio.Task[None]] = {}
         self._links: dict[int, BrokerLink] = {}
@@ -231,18 +241,13 @@ class MarkerSender:
         finished = []
         for delivery in deliveries:
             if delivery.job.owner not in self._owners:
-                continue
-            topic = next(
-                (
-                    candidate
-                    for candidate in self._topics_of(delivery.partition)
-                    if candidate.topic_id not in delivery.marked
-                ),
-                None,
-            )
-            if self._may_skip(delivery.partition) or (topic is None and delivery.marked):
+                continue  # the shard was unloaded
+            topic = self._unmarked_topic(delivery)
+            has_marked_all = topic is None and bool(delivery.marked)
+            if self._may_skip(delivery.partition) or has_marked_all:
                 finished.append(delivery)
             elif topic is None:
+                # The view lacks the topic, which does not prove that it was purged.
                 self._purged.request_audit(delivery.partition)
                 self._retry_later([delivery])
             else:
@@ -250,6 +255,13 @@ class MarkerSender:
         if finished:
             # Deferred, because the caller may be a shard in the middle of a change.
             self._loop.call_soon(self._report, finished)
+
+    def _unmarked_topic(self, delivery: _Delivery) -> TopicView | None:
+        """Return the next topic that needs the marker, or None if the view has no such topic."""
+        for topic in self._topics_of(delivery.partition):
+            if topic.topic_id not in delivery.marked:
+                return topic
+        return None
 
     def _may_skip(self, partition: TxnPartition) -> bool:
         """Whether a transaction may complete without a marker in this partition."""
@@ -259,24 +271,22 @@ class MarkerSender:
         """Return the visible and hidden topics that may hold records of the transaction in this partition."""
         view = self._view
         visible = view.topic_by_name(partition.topic)
-        named = (
-            view.hidden_named(partition.topic)
-            if visible is None
-            else [visible, *view.hidden_named(partition.topic)]
-        )
-        found = [topic for topic in named if partition.partition < topic.partition_count]
+        hidden = view.hidden_named(partition.topic)
+        same_name = hidden if visible is None else [visible, *hidden]
+        candidates = [topic for topic in same_name if partition.partition < topic.partition_count]
         if partition.has_id:
-            return [topic for topic in found if topic.topic_id == partition.topic_id]
-        if len(found) > 1 and view.format_version < FORMAT_5:
+            return [topic for topic in candidates if topic.topic_id == partition.topic_id]
+        if len(candidates) > 1 and view.format_version < FORMAT_5:
             # Hidden partitions have no leader yet. Waiting for them would block every producer of a recreated topic.
-            return found[:1]
-        return found
+            return candidates[:1]
+        return candidates
 
     def _route(self, delivery: _Delivery, topic: TopicView) -> None:
         state = topic.partition(delivery.partition.partition)
         assert state is not None, "`_topics_of` returns only topics that have the partition"
         attempt = _Attempt(delivery, delivery.partition._replace(topic_id=topic.topic_id))
-        if state.leader == NO_LEADER or (topic.deleting and self._view.format_version < FORMAT_5):
+        awaits_upgrade = topic.deleting and self._view.format_version < FORMAT_5
+        if state.leader == NO_LEADER or awaits_upgrade:
             self._retry_later([delivery])
         elif state.leader == self._own_id:
             self._write_locally(attempt)
@@ -312,32 +322,32 @@ class MarkerSender:
             while queue:
                 attempts = [queue.popleft() for _ in range(min(len(queue), MAX_PARTITIONS))]
                 attempts = [attempt for attempt in attempts if attempt.delivery.job.owner in self._owners]
-                if not attempts:
-                    continue
-                with_ids = self._view.format_version >= FORMAT_5
-                named = [
-                    (attempt, attempt.target.qualified_name if with_ids else attempt.target.topic)
-                    for attempt in attempts
-                ]
-                try:
-                    async with asyncio.timeout(REQUEST_TIMEOUT_S):
-                        response = await link.request(ApiKey.WRITE_TXN_MARKERS, _VERSION, _request(named))
-                except (PeerError, TimeoutError) as error:
-                    reason = (
-                        error if isinstance(error, PeerError) else f"broker {leader} did not respond in time"
-                    )
-                    self._log.log(logging.WARNING, "unsent", f"transaction markers are delayed: {reason}")
-                    self.retries += len(attempts)
-                    self._retry_later(attempt.delivery for attempt in attempts)
-                    continue
-                except Exception:
-                    # Retry even after a bug, so that no transaction is left partly complete.
-                    logger.exception("sending markers to broker %d failed", leader)
-                    self._retry_later(attempt.delivery for attempt in attempts)
-                    continue
-                self._settle(_outcomes(named, response))
+                if attempts:
+                    await self._send_request(leader, link, attempts)
         finally:
             del self._tasks[leader], self._queues[leader]
+
+    async def _send_request(self, leader: int, link: BrokerLink, attempts: list[_Attempt]) -> None:
+        """Send markers in one request, and settle them. If the request fails, retry all of them later."""
+        with_ids = self._view.format_version >= FORMAT_5
+        entries = [
+            _RequestEntry(attempt, attempt.target.qualified_name if with_ids else attempt.target.topic)
+            for attempt in attempts
+        ]
+        try:
+            async with asyncio.timeout(REQUEST_TIMEOUT_S):
+                response = await link.request(ApiKey.WRITE_TXN_MARKERS, _VERSION, _request(entries))
+        except (PeerError, TimeoutError) as error:
+            reason = error if isinstance(error, PeerError) else f"broker {leader} did not respond in time"
+            self._log.log(logging.WARNING, "unsent", f"transaction markers are delayed: {reason}")
+            self.retries += len(attempts)
+            self._retry_later(attempt.delivery for attempt in attempts)
+        except Exception:
+            # Retry even after a bug, so that no transaction is left partly complete.
+            logger.exception("sending markers to broker %d failed", leader)
+            self._retry_later(attempt.delivery for attempt in attempts)
+        else:
+            self._settle(_outcomes(entries, response))
 
     def _settle(self, outcomes: Iterable[tuple[_Attempt, ErrorCode]]) -> None:
         """Continue with the deliveries that were confirmed, and retry the others."""
@@ -358,23 +368,27 @@ class MarkerSender:
             if delivery.partition.has_id:
                 finished.append(delivery)
             else:
+                # Another topic of the same name may need the marker too.
                 continued.append(delivery._replace(marked=delivery.marked | {target.topic_id}))
         self._report(finished)
         self._dispatch(continued)
 
     def _report(self, finished: Iterable[_Delivery]) -> None:
+        """Tell each job's owner which partitions no longer need a marker."""
         by_job: dict[int, tuple[Job, list[TxnPartition]]] = {}
         for job, partition, _ in finished:
-            by_job.setdefault(id(job), (job, []))[1].append(partition)
+            _, partitions = by_job.setdefault(id(job), (job, []))
+            partitions.append(partition)
         for job, partitions in by_job.values():
             if job.owner in self._owners:
                 self._confirmed(job, partitions)
 
 
-def _request(named: Iterable[tuple[_Attempt, str]]) -> Mapping[str, Any]:
+def _request(entries: Iterable[_RequestEntry]) -> Mapping[str, Any]:
     by_marker: dict[Marker, dict[str, list[int]]] = {}
-    for (delivery, target), name in named:
-        by_marker.setdefault(delivery.job.marker, {}).setdefault(name, []).append(target.partition)
+    for attempt, topic_name in entries:
+        indexes_by_topic = by_marker.setdefault(attempt.delivery.job.marker, {})
+        indexes_by_topic.setdefault(topic_name, []).append(attempt.target.partition)
     return {
         "markers": [
             {
@@ -390,21 +404,15 @@ def _request(named: Iterable[tuple[_Attempt, str]]) -> Mapping[str, Any]:
     }
 
 
-def _outcomes(named: Iterable[tuple[_Attempt, str]], response: Any) -> list[tuple[_Attempt, ErrorCode]]:
+def _outcomes(entries: Iterable[_RequestEntry], response: Any) -> list[tuple[_Attempt, ErrorCode]]:
     """Match attempts with their error codes. A partition that the response omits is not confirmed."""
-    codes: dict[tuple[int, str, int], ErrorCode] = {
-        (marker.producer_id, topic.name, part.partition_index): part.error_code
-        for marker in response.markers
-        for topic in marker.topics
-        for part in topic.partitions
-    }
-    return [
-        (
-            attempt,
-            codes.get(
-                (attempt.delivery.job.marker.producer_id, name, attempt.target.partition),
-                ErrorCode.UNKNOWN_SERVER_ERROR,
-            ),
-        )
-        for attempt, name in named
-    ]
+    codes: dict[tuple[int, str, int], ErrorCode] = {}
+    for marker in response.markers:
+        for topic in marker.topics:
+            for row in topic.partitions:
+                codes[marker.producer_id, topic.name, row.partition_index] = row.error_code
+    outcomes = []
+    for attempt, topic_name in entries:
+        key = attempt.delivery.job.marker.producer_id, topic_name, attempt.target.partition
+        outcomes.append((attempt, codes.get(key, ErrorCode.UNKNOWN_SERVER_ERROR)))
+    return outcomes

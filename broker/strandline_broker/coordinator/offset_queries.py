@@ -7,6 +7,8 @@ A query has the form of a row in ListOffsets. Three ranges of timestamps are Str
 | `COUNT_FROM - offset` | the number of records from that offset (`replica.record_count`) | where the count stopped |
 | `SKIP_FROM - offset` | the start of the first skip from that offset (`replica.skips`), or -1 | the end of the skip |
 | `JUMP_AFTER - offset` | the number of records in the jump after the skip that starts there, or -1 | the end of the jump |
+
+The offset to start from is encoded in the timestamp. For example, `COUNT_FROM - 42` counts the records from offset 42.
 """
 
 from __future__ import annotations
@@ -101,20 +103,26 @@ class OffsetQueries:
 
         async def run_at(leader: int) -> None:
             try:
-                for start in range(0, len(by_leader[leader]), _QUERIES_PER_REQUEST):
-                    batch = by_leader[leader][start : start + _QUERIES_PER_REQUEST]
-                    async with asyncio.timeout(TIMEOUT_S):
-                        is_local = leader == self._own_id
-                        results.update(
-                            await (self._run_here(batch) if is_local else self._send(leader, batch))
-                        )
-                    await asyncio.sleep(0)
+                await self._run_in_batches(leader, by_leader[leader], results)
             except (PeerError, TimeoutError) as error:
                 unavailable.add(leader)
                 logger.debug("broker %d did not list its offsets: %r", leader, error)
 
         await asyncio.gather(*map(run_at, by_leader))
         return results
+
+    async def _run_in_batches(
+        self, leader: int, queries: Sequence[Query], results: dict[Query, Result]
+    ) -> None:
+        """Add the results of one leader to `results`. Those of earlier batches remain if a later batch fails."""
+        for start in range(0, len(queries), _QUERIES_PER_REQUEST):
+            batch = queries[start : start + _QUERIES_PER_REQUEST]
+            async with asyncio.timeout(TIMEOUT_S):
+                if leader == self._own_id:
+                    results.update(await self._run_here(batch))
+                else:
+                    results.update(await self._send(leader, batch))
+            await asyncio.sleep(0)
 
     async def high_watermarks(
         self, leader: int, partitions: Mapping[str, Sequence[int]]
@@ -162,6 +170,7 @@ class OffsetQueries:
 
 
 async def _look_up(partition: Partition, timestamp: int, max_batches: int) -> Result:
+    """Run one query in a partition that this broker leads. The ranges of timestamps are tested from the lowest up."""
     if timestamp <= JUMP_AFTER:
         return Result(*await partition.count_jump(JUMP_AFTER - timestamp, max_batches))
     if timestamp <= SKIP_FROM:

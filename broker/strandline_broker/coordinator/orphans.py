@@ -87,18 +87,20 @@ class OrphanAborter:
 
     async def check(self) -> None:
         """Abort the current orphans. If any coordinator is unavailable, they stay until a later check."""
-        suspects = [
-            _Suspect(partition, entry)
-            for partition in self._replicas.take_inheriting()
-            for entry in partition.inherited_transactions()
-        ][:MAX_SUSPECTS]
+        suspects: list[_Suspect] = []
+        for partition in self._replicas.take_inheriting():
+            suspects += [_Suspect(partition, entry) for entry in partition.inherited_transactions()]
+        suspects = suspects[:MAX_SUSPECTS]
         if not suspects:
             return
         try:
             async with asyncio.timeout(_TIMEOUT_S + self._view.list_allowance_s):
                 # Most suspects are ordinary transactions. The first round excludes them without listing the store.
                 suspects = await self._unknown(suspects)
-                if not suspects or not await self._view.refresh(PARTITION_SET):
+                if not suspects:
+                    return
+                is_view_fresh = await self._view.refresh(PARTITION_SET)
+                if not is_view_fresh:
                     return
                 suspects = await self._unknown(suspects)
             for partition, entry in suspects:
@@ -119,20 +121,21 @@ class OrphanAborter:
         producer_ids = {suspect.entry.producer_id for suspect in suspects}
         known: dict[int, list[_Unfinished]] = {}
         for leader, epochs in epochs_by_leader.items():
-            found = (
-                self._list_here(epochs)
-                if leader == self._own_id
-                else await self._list_at(leader, epochs, producer_ids)
-            )
-            for transaction in found:
+            if leader == self._own_id:
+                transactions = self._list_here(epochs)
+            else:
+                transactions = await self._list_at(leader, epochs, producer_ids)
+            for transaction in transactions:
                 known.setdefault(transaction.producer.producer_id, []).append(transaction)
-        return [
-            suspect
-            for suspect in suspects
-            if not any(map(suspect.belongs_to, known.get(suspect.entry.producer_id, ())))
-        ]
+        unknown = []
+        for suspect in suspects:
+            of_producer = known.get(suspect.entry.producer_id, ())
+            if not any(suspect.belongs_to(transaction) for transaction in of_producer):
+                unknown.append(suspect)
+        return unknown
 
     def _list_here(self, epochs: Mapping[int, int]) -> list[_Unfinished]:
+        """Return this broker's unfinished transactions. It must lead the partitions in `epochs` in those epochs."""
         for index, epoch in epochs.items():
             self._replicas.partition(TRANSACTION_STATE, index).check_leader(epoch)
         if self._coordinator.is_loading:
@@ -146,6 +149,7 @@ class OrphanAborter:
     async def _list_at(
         self, leader: int, epochs: Mapping[int, int], producer_ids: Collection[int]
     ) -> list[_Unfinished]:
+        """Like `_list_here`, for these producers at another broker. Raises KafkaError, PeerError."""
         link = BrokerLink(leader, self._connect)
         try:
             await _check_epochs(link, epochs)
@@ -158,15 +162,16 @@ class OrphanAborter:
             await _check_epochs(link, epochs)
         finally:
             link.close()
-        found = []
+        unfinished = []
         for state in described.transaction_states:
             _raise_for(state.error_code)
             partitions = {
                 TxnPartition.parse(topic.topic, index) for topic in state.topics for index in topic.partitions
             }
             producer = ProducerEpoch(state.producer_id, state.producer_epoch)
-            found.append(_Unfinished(producer, state.transaction_state.startswith("Prepare"), partitions))
-        return found
+            is_prepared = state.transaction_state.startswith("Prepare")
+            unfinished.append(_Unfinished(producer, is_prepared, partitions))
+        return unfinished
 
 
 async def _check_epochs(link: BrokerLink, epochs: Mapping[int, int]) -> None:
@@ -176,7 +181,8 @@ async def _check_epochs(link: BrokerLink, epochs: Mapping[int, int]) -> None:
         for index, epoch in epochs.items()
     ]
     body = {"topics": [{"topic": TRANSACTION_STATE, "partitions": partitions}]}
-    (topic,) = (await link.request(ApiKey.OFFSET_FOR_LEADER_EPOCH, 4, body)).topics
+    response = await link.request(ApiKey.OFFSET_FOR_LEADER_EPOCH, 4, body)
+    (topic,) = response.topics
     for partition in topic.partitions:
         _raise_for(partition.error_code)
 

@@ -3,14 +3,14 @@
 Absence alone is no evidence (invariant 5): the view may lag, and a PartitionSet that vanished may be restored with records
 that wait for the marker. The usual evidence is the topic id in `ClusterState`. It is unavailable for a partition that was
 recorded without a topic id, and for an id that has dropped out of that bounded list. Such a partition counts as purged when
-consistent lists show that neither a PartitionSet nor a Topic has it.
+consistent lists show that neither a PartitionSet nor a Topic has it. Reading these lists is called an *audit*.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from strandline_cluster.internal_topics import INTERNAL_TOPICS
 from strandline_cluster.model import MALFORMED, MAX_PURGED_IDS, PARTITION_SET, TOPIC, Topic
@@ -28,6 +28,14 @@ AUDIT_INTERVAL_S: Final = 10.0
 """Minimum time between two audits. The result of an audit is valid until the interval ends."""
 
 
+class _ExistingTopic(NamedTuple):
+    """A topic that a PartitionSet or a Topic describes, with partitions below `partition_count`."""
+
+    name: str
+    topic_id: str | None
+    partition_count: int
+
+
 class PurgedPartitions:
     """The evidence of purges for one broker's coordinators. Its sets are bounded by the markers that wait."""
 
@@ -36,7 +44,9 @@ class PurgedPartitions:
         self._store = store
         self._loop = loop
         self._requested: set[TxnPartition] = set()
+        """The partitions that the next audit searches for."""
         self._absent: Collection[TxnPartition] = ()
+        """The partitions that the last audit did not find."""
         self._task: asyncio.Task[None] | None = None
 
     def __contains__(self, partition: TxnPartition) -> bool:
@@ -65,7 +75,8 @@ class PurgedPartitions:
             topics = [
                 topic for topic in map(Topic.from_object, objects) if topic.cluster == self._view.cluster_name
             ]
-            if await self._view.refresh(PARTITION_SET):
+            is_view_fresh = await self._view.refresh(PARTITION_SET)
+            if is_view_fresh:
                 self._absent = {partition for partition in partitions if not self._exists(partition, topics)}
         except (StoreError, *MALFORMED) as error:
             logger.warning(
@@ -77,17 +88,18 @@ class PurgedPartitions:
     def _exists(self, partition: TxnPartition, topics: Collection[Topic]) -> bool:
         """Whether a PartitionSet has the partition, or the status of a Topic shows that one should."""
         stored = [
-            (part.topic_name, str(part.topic_id), part.first_partition + len(part.partitions))
+            _ExistingTopic(part.topic_name, str(part.topic_id), part.first_partition + len(part.partitions))
             for part in self._view.partition_sets()
             if part.topic_id not in self._view.purged_ids
         ]
         declared = [
-            (topic.topic_name, topic.status.get("topicId"), topic.status.get("partitions", 0))
+            _ExistingTopic(topic.topic_name, topic.status.get("topicId"), topic.status.get("partitions", 0))
             for topic in topics
         ]
+        existing = stored + declared
+        if partition.has_id:
+            return any(topic.topic_id == str(partition.topic_id) for topic in existing)
         return any(
-            topic_id == str(partition.topic_id)
-            if partition.has_id
-            else name == partition.topic and partition.partition < count
-            for name, topic_id, count in (*stored, *declared)
+            topic.name == partition.topic and partition.partition < topic.partition_count
+            for topic in existing
         )

@@ -5,7 +5,10 @@
               │                └ a recovering partition first appends the offsets from the bucket
               └── epoch over, or its log failed: unloaded; waiting requests get NOT_COORDINATOR
 
-A shard makes the decisions and the runtime executes them. The records of one input become one batch, appended in the
+A *shard* is the state machine of one partition of the topic, for example the groups whose ids hash to that partition. A
+*slot* binds a shard to one leader epoch. A shard turns each input into `Effects`: records, responses and timers.
+
+The runtime executes the effects that a shard decides on. The records of one input become one batch, appended in the
 shard's epoch, and dependent responses are sent once the high watermark passes it. All methods run on the event loop.
 `reconcile` is level-triggered and compares partition roles with the slots. Between calls, a slot whose epoch has ended
 rejects all input.
@@ -99,8 +102,9 @@ class CoordinatorRuntime(Generic[M]):
         self._notes = RateLimitedLog(logger, loop.time, burst=1_000, lines_per_s=10)
         self._slots: dict[int, Slot[M]] = {}
         self._timers = Timers(loop, self._on_timer)
-        self._settling = False
-        self._settle_again: dict[Slot[M], None] = {}
+        self._is_settle_scheduled = False
+        self._slots_to_settle: dict[Slot[M], None] = {}
+        """An ordered set of the slots with an append whose outcome their shard has not received yet."""
         self._to_load: list[Slot[M]] = []
         self._loader: asyncio.Task[None] | None = None
         self._closed = False
@@ -160,9 +164,9 @@ class CoordinatorRuntime(Generic[M]):
         while waiting:
             effects = waiting.popleft()
             if effects.records:
-                failed = self._append(slot, effects, verification)
-                if failed is not None:
-                    waiting.append(failed)
+                failure_effects = self._append(slot, effects, verification)
+                if failure_effects is not None:
+                    waiting.append(failure_effects)
             for note in effects.notes:
                 self._notes.log(logging.INFO, "note", f"{self._topic}-{slot.partition.index}: {note}")
             for ticket, body in effects.replies:
@@ -230,8 +234,11 @@ class CoordinatorRuntime(Generic[M]):
             )
             slot.partition.write_marker(append, row, marker, self._clock.now_ms())
         except KafkaError as error:
-            is_ours = error.code in (ErrorCode.NOT_COORDINATOR, ErrorCode.COORDINATOR_LOAD_IN_PROGRESS)
-            ticket.reject(ErrorCode.NOT_LEADER_OR_FOLLOWER if is_ours else error.code)
+            is_shard_inactive = error.code in (
+                ErrorCode.NOT_COORDINATOR,
+                ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
+            )
+            ticket.reject(ErrorCode.NOT_LEADER_OR_FOLLOWER if is_shard_inactive else error.code)
             return
         self._commit(append)
 
@@ -243,15 +250,15 @@ class CoordinatorRuntime(Generic[M]):
             partition.log.sync_soon()
 
     def _settle_soon(self, slot: Slot[M]) -> None:
-        self._settle_again[slot] = None
-        if not self._settling:
-            self._settling = True
+        self._slots_to_settle[slot] = None
+        if not self._is_settle_scheduled:
+            self._is_settle_scheduled = True
             self._loop.call_soon(self._settle)
 
     def _settle(self) -> None:
         """Report the outcomes of appends to their shards, in order."""
-        self._settling = False
-        slots, self._settle_again = self._settle_again, {}
+        self._is_settle_scheduled = False
+        slots, self._slots_to_settle = self._slots_to_settle, {}
         for slot in slots:
             if slot.phase is not Phase.ACTIVE:
                 continue
@@ -314,11 +321,12 @@ class CoordinatorRuntime(Generic[M]):
         partitions = served.partitions if served is not None else {}
         retry_delays_s: dict[int, float] = {}
         for index, slot in list(self._slots.items()):
-            usable = slot.leading and not slot.broken and not slot.partition.log.failed
-            retry = slot.is_retry_due(self._loop.time())
-            if retry:
+            is_usable = slot.leading and not slot.broken and not slot.partition.log.failed
+            is_retry_due = slot.is_retry_due(self._loop.time())
+            if is_retry_due:
                 retry_delays_s[index] = slot.retry_delay_s
-            if partitions.get(index) is not slot.partition or not usable or retry:
+            is_replaced = partitions.get(index) is not slot.partition
+            if is_replaced or not is_usable or is_retry_due:
                 self._unload(slot)
         for index, partition in partitions.items():
             if partition.is_leader and not partition.log.failed and index not in self._slots:
@@ -339,10 +347,10 @@ class CoordinatorRuntime(Generic[M]):
     async def _load_all(self) -> None:
         """Load the shards one at a time, smallest log first, so that most become available quickly."""
         while self._to_load:
-            slot = min(self._to_load, key=lambda s: s.partition.log.size_bytes)
+            slot = min(self._to_load, key=lambda candidate: candidate.partition.log.size_bytes)
             self._to_load.remove(slot)
             if slot.phase is not Phase.LOADING:
-                continue
+                continue  # it was unloaded while it waited
             try:
                 with gc_disabled():
                     await self._load(slot)
@@ -387,6 +395,7 @@ class CoordinatorRuntime(Generic[M]):
         if slot.phase is not Phase.LOADING or not slot.leading:
             return
         if slot.partition.high_watermark < end:
+            # The waiter registers itself with the partition.
             _HighWatermarkWaiter(
                 slot.partition, end, lambda: self._loop.call_soon(self._try_activate, slot, end)
             )
@@ -404,7 +413,8 @@ class CoordinatorRuntime(Generic[M]):
 
     def _fail_load(self, slot: Slot[M], error: Exception) -> None:
         # The first retries are quick, because a damaged batch is usually repaired from another replica at once.
-        slot.retry_delay_s = min(max(2 * slot.retry_delay_s, _FIRST_LOAD_RETRY_S), _MAX_LOAD_RETRY_S)
+        doubled_delay_s = max(2 * slot.retry_delay_s, _FIRST_LOAD_RETRY_S)
+        slot.retry_delay_s = min(doubled_delay_s, _MAX_LOAD_RETRY_S)
         logger.error("%r: cannot be loaded, retrying in %d s: %s", slot.partition, slot.retry_delay_s, error)
         if slot.phase is not Phase.CLOSED:
             slot.phase = Phase.FAILED
@@ -415,14 +425,14 @@ class CoordinatorRuntime(Generic[M]):
             )
 
     def _unload(self, slot: Slot[M]) -> None:
-        active = slot.phase is Phase.ACTIVE
+        was_active = slot.phase is Phase.ACTIVE
         slot.phase = Phase.CLOSED
         if self._slots.get(slot.partition.index) is slot:
             del self._slots[slot.partition.index]
         self._timers.drop(slot)
         if self._recoveries is not None:
             self._recoveries.cancel(slot)
-        if active:
+        if was_active:
             for ticket in slot.machine.unload():
                 ticket.reject(ErrorCode.NOT_COORDINATOR)
             self._on_unloaded(slot)
@@ -497,6 +507,8 @@ class _Timer:
 
 
 class _Entry(NamedTuple):
+    """An entry of the heap. It is obsolete unless the timer of `owner` and `key` still has its `number`."""
+
     at: float
     number: int
     owner: Hashable
@@ -529,6 +541,7 @@ class Timers:
             timers[key] = self._push(owner, key, at, payload)
             self._count += 1
         elif at >= timer.at:
+            # The heap entry keeps its earlier time, and `_fire_due` moves it.
             timer.at = at
             timer.payload = payload
         else:
@@ -579,6 +592,7 @@ class Timers:
         self._handle = self._loop.call_at(at, self._fire_due)
 
     def _fire_due(self) -> None:
+        """Fire the timers that are due, for at most `_MAX_FIRING_S`, and schedule the next call."""
         self._handle = None
         end = self._loop.time() + _MAX_FIRING_S
         heap = self._heap
@@ -589,8 +603,9 @@ class Timers:
             entry = heapq.heappop(heap)
             timer = self._current(entry)
             if timer is None:
-                continue
+                continue  # cancelled, or replaced by an earlier entry
             if timer.at > now:
+                # The timer was postponed after this entry was pushed.
                 timer.entry = next(self._numbers)
                 heapq.heappush(heap, _Entry(timer.at, timer.entry, entry.owner, entry.key))
                 continue
@@ -600,6 +615,6 @@ class Timers:
             except Exception:
                 # A bug in one timer's callback must not stop the others.
                 logger.exception("timer %r failed", entry.key)
-            heap = self._heap
+            heap = self._heap  # the callback may have set a timer, and `_compact` replaces the list
         if heap and self._handle is None:
             self._arm(heap[0].at)

@@ -70,6 +70,12 @@ class ShareCoordinator:
         # The calls of this loop iteration, by partition.
         self._queues: dict[int, deque[Call]] = {}
         self._purge_failed = False
+        """Whether deleting the state of a purged topic has failed, so that `expire` must retry."""
+        recoveries: Recoveries[ShareShard] | None = None
+        if snapshots is not None:
+            recoveries = Recoveries(
+                lambda slot: _missing_records(slot, snapshots, clock), clock=clock, loop=loop, rng=rng
+            )
         self._runtime = CoordinatorRuntime(
             SHARE_GROUP_STATE,
             lambda: ShareShard(self._environment),
@@ -79,11 +85,7 @@ class ShareCoordinator:
             run_blocking=run_blocking,
             commit_timeout_ms=commit_timeout_ms,
             on_active=self._delete_purged,
-            recoveries=None
-            if snapshots is None
-            else Recoveries(
-                lambda slot: _missing_records(slot, snapshots, clock), clock=clock, loop=loop, rng=rng
-            ),
+            recoveries=recoveries,
         )
 
     # -- requests ------------------------------------------------------------------------------------------------------
@@ -155,6 +157,7 @@ class ShareCoordinator:
                 )
             except StoreError as error:
                 logger.info("cannot request the creation of %s yet: %s", SHARE_GROUP_STATE, error)
+        # `partition_of` starts no other request while this task runs.
         await asyncio.sleep(_REQUEST_TOPIC_EVERY_S)
 
     # -- upkeep --------------------------------------------------------------------------------------------------------
@@ -164,7 +167,8 @@ class ShareCoordinator:
             self.submit(slot.partition.index, Operation(DELETE, key), ResultTicket(self._note_purge))
 
     def _note_purge(self, result: Result) -> None:
-        self._purge_failed |= isinstance(result, KafkaError)
+        if isinstance(result, KafkaError):
+            self._purge_failed = True
 
     def reconcile(self) -> None:
         """Load and unload shards to match partition leadership. Call this after every role change."""
@@ -173,10 +177,14 @@ class ShareCoordinator:
     def expire(self) -> None:
         """Time out requests, recount memory use and delete the state of purged topics. Call this a few times per second."""
         self._runtime.expire()
-        slots, environment = self._runtime.active_slots(), self._environment
-        environment.used_bytes = sum(slot.machine.size_bytes for slot in slots)
-        former, environment.purged_ids = environment.purged_ids, self._view.purged_ids
-        if self._purge_failed or (former is not environment.purged_ids and former != environment.purged_ids):
+        slots = self._runtime.active_slots()
+        self._environment.used_bytes = sum(slot.machine.size_bytes for slot in slots)
+        former_ids = self._environment.purged_ids
+        purged_ids = self._view.purged_ids
+        self._environment.purged_ids = purged_ids
+        # The identity test avoids comparing the ids on most calls.
+        have_ids_changed = former_ids is not purged_ids and former_ids != purged_ids
+        if self._purge_failed or have_ids_changed:
             self._purge_failed = False
             for slot in slots:
                 self._delete_purged(slot)

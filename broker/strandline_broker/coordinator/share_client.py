@@ -72,6 +72,7 @@ class _Call:
         self.index = UNSET
         self.retry_s = _FIRST_RETRY_S
         self.failure = "no response"
+        """Why the last attempt failed. The caller gets this text if the deadline passes."""
 
 
 class ShareStateClient:
@@ -142,6 +143,7 @@ class ShareStateClient:
         return call.future
 
     def _route(self, call: _Call) -> None:
+        """Start an attempt at the current coordinator of the call."""
         if call.future.done():
             return
         try:
@@ -158,17 +160,21 @@ class ShareStateClient:
         link = self._links.get(broker_id)
         if link is None:
             link = self._links[broker_id] = _Link(broker_id, self._connect, self._settle, self._loop)
-        if not link.add(call):
+        is_queued = link.add(call)
+        if not is_queued:
             self._finish(call, _too_many_calls(MAX_QUEUED))
 
     def _settle(self, call: _Call, result: messages.Result) -> None:
         """Finish a call with the result of an attempt, or schedule the next attempt."""
         if not isinstance(result, KafkaError) or result.code not in _RETRIABLE:
             self._finish(call, result)
-        elif not call.future.done():
-            call.failure = str(result)
-            self._loop.call_later(call.retry_s * self._rng.uniform(0.5, 1.0), self._route, call)
-            call.retry_s = min(2 * call.retry_s, _MAX_RETRY_S)
+            return
+        if call.future.done():
+            return  # the call has expired or was cancelled
+        call.failure = str(result)
+        delay_s = call.retry_s * self._rng.uniform(0.5, 1.0)
+        self._loop.call_later(delay_s, self._route, call)
+        call.retry_s = min(2 * call.retry_s, _MAX_RETRY_S)
 
     def _finish(self, call: _Call, result: messages.Result) -> None:
         self._calls.pop(call, None)
@@ -183,7 +189,8 @@ class ShareStateClient:
     def expire(self) -> None:
         """Fail overdue calls, and stop waiting for former coordinators. Call this a few times per second."""
         now = self._loop.time()
-        for call in list(itertools.takewhile(lambda call: call.deadline <= now, self._calls)):
+        overdue_calls = list(itertools.takewhile(lambda call: call.deadline <= now, self._calls))
+        for call in overdue_calls:
             message = f"the share coordinator is unavailable ({call.failure})"
             if not call.future.done():
                 self._log.log(logging.WARNING, "deadline", f"{call.operation.api.display_name}: {message}")
@@ -233,11 +240,11 @@ class _Link:
         if self._queued >= MAX_QUEUED:
             return False
         self._queued += 1
-        name = call.operation.api, call.operation.key.group_id
-        if name not in self._queues:
-            self._queues[name] = deque()
+        queue_key = call.operation.api, call.operation.key.group_id
+        if queue_key not in self._queues:
+            self._queues[queue_key] = deque()
             self._add_sender()
-        self._queues[name].append(call)
+        self._queues[queue_key].append(call)
         return True
 
     def _add_sender(self) -> None:
@@ -246,11 +253,12 @@ class _Link:
             self._senders[self._loop.create_task(self._send_all(calls))] = calls
 
     async def _send_all(self, calls: list[_Call]) -> None:
+        """Send requests until the queues are empty. `calls` is shared with `_senders`, and holds the request in flight."""
         task = asyncio.current_task()
         assert task is not None
         try:
             while self._queues:
-                calls += self._take()
+                calls += self._dequeue_request()
                 if calls:
                     results = await self._exchange([call.operation for call in calls])
                     for call, result in zip(calls, results, strict=True):
@@ -259,10 +267,10 @@ class _Link:
         finally:
             self._senders.pop(task, None)
 
-    def _take(self) -> list[_Call]:
+    def _dequeue_request(self) -> list[_Call]:
         """Remove the calls for one request from the oldest queue. What remains of that queue becomes the newest."""
-        name = next(iter(self._queues))
-        queue = self._queues.pop(name)
+        queue_key = next(iter(self._queues))
+        queue = self._queues.pop(queue_key)
         calls, weight = [], 0
         while queue and weight < _MAX_REQUEST_WEIGHT:
             call = queue.popleft()
@@ -271,12 +279,14 @@ class _Link:
                 calls.append(call)
                 weight += 1 + len(call.operation.state.batches)
         if queue:
-            self._queues[name] = queue
+            self._queues[queue_key] = queue
             self._add_sender()
         return calls
 
     async def _exchange(self, operations: list[Operation]) -> list[messages.Result]:
-        api, connection = operations[0].api, None
+        """Send one request, and return a result for each operation. A failure becomes the result of all of them."""
+        api = operations[0].api
+        connection: PeerConnection | None = None
         try:
             request = messages.encode_request(operations)
             connection = self._idle.pop() if self._idle else await self._connect(self._broker_id)
@@ -290,7 +300,7 @@ class _Link:
             return [KafkaError(ErrorCode.UNKNOWN_SERVER_ERROR)] * len(operations)
         else:
             self._idle.append(connection)
-            connection = None
+            connection = None  # it stays open
             return results
         finally:
             if connection is not None:
@@ -299,18 +309,24 @@ class _Link:
     def abandon_requests(self, leader_of: Callable[[int], int]) -> None:
         """Cancel the requests that have no caller or whose coordinator has moved, because the broker may be frozen."""
         for task, calls in list(self._senders.items()):
-            waiting = {call.index for call in calls if not call.future.done()}
-            try:
-                is_useful = bool(waiting) and all(leader_of(index) == self._broker_id for index in waiting)
-            except KafkaError:
-                is_useful = True  # there is no successor yet
-            if calls and not is_useful:
-                task.cancel()
-                del self._senders[task]
-                for call in calls:
-                    self._settle(call, KafkaError(ErrorCode.NOT_COORDINATOR))
-                if self._queues:
-                    self._add_sender()
+            if not calls or self._is_worth_waiting_for(calls, leader_of):
+                continue
+            task.cancel()
+            del self._senders[task]
+            for call in calls:
+                self._settle(call, KafkaError(ErrorCode.NOT_COORDINATOR))
+            if self._queues:
+                self._add_sender()
+
+    def _is_worth_waiting_for(self, calls: list[_Call], leader_of: Callable[[int], int]) -> bool:
+        """Whether a request still has a caller, and none of its partitions is known to have another leader."""
+        indexes = {call.index for call in calls if not call.future.done()}
+        if not indexes:
+            return False
+        try:
+            return all(leader_of(index) == self._broker_id for index in indexes)
+        except KafkaError:
+            return True  # there is no successor yet
 
     def _close_idle(self) -> None:
         while self._idle:

@@ -4,8 +4,9 @@
 which runs one change at a time: administrators' requests first, then whatever the group's record still lists as unfinished.
 The task retries with backoff, and exits when nothing is left or this broker no longer coordinates the group.
 
-While a group has members, the task also checks periodically that the state still exists. State is lost if a partition of
-`__share_group_state` is recovered from an older snapshot, and the partition's leader could then never serve the group.
+While a group has members, the task also *audits* it: it checks periodically that the state still exists. State is lost if
+a partition of `__share_group_state` is recovered from an older snapshot, and the partition's leader could then never
+serve the group.
 
 Source: Apache Kafka 4.2, `GroupCoordinatorService`.
 """
@@ -108,7 +109,9 @@ class ShareLifecycle:
 
     def resume(self, group_id: str) -> None:
         """Start the group's task if it has work. Call this after a heartbeat, a change of topics, or a load."""
-        group = None if group_id in self._workers else self._find(group_id)
+        if group_id in self._workers:
+            return
+        group = self._find(group_id)
         if group is not None and (lifecycle.has_pending(group) or self._needs_audit(group)):
             self._start_worker(group_id)
 
@@ -130,7 +133,9 @@ class ShareLifecycle:
 
         The request calls `reset_offsets`, `delete_offsets` or `delete_group`.
         """
-        worker = self._workers.get(group_id) or self._start_worker(group_id)
+        worker = self._workers.get(group_id)
+        if worker is None:
+            worker = self._start_worker(group_id)
         if len(worker.requests) >= _MAX_REQUESTS_PER_GROUP:
             ticket.reject(ErrorCode.COORDINATOR_LOAD_IN_PROGRESS)
             return
@@ -172,7 +177,9 @@ class ShareLifecycle:
 
     async def delete_group(self, group_id: str) -> Body:
         """Delete an empty group's state and then the group. Return its entry in DeleteGroups. Raises KafkaError."""
-        if error := first_error((await self.delete_offsets(group_id, None)).values()):
+        outcomes = await self.delete_offsets(group_id, None)
+        error = first_error(outcomes.values())
+        if error:
             raise KafkaError(error)
         ticket = _FutureTicket()
         self._groups.run(group_id, ticket, lambda shard, now_ms: shard.delete_group(ticket, group_id, now_ms))
@@ -190,17 +197,19 @@ class ShareLifecycle:
         try:
             while True:
                 if worker.requests:
-                    await _serve(*worker.requests[0])
+                    # The request stays in the queue while it runs, so that `close` and a failure can reject it.
+                    ticket, request = worker.requests[0]
+                    await _serve(ticket, request)
                     worker.requests.popleft()
-                elif (group := self._find(group_id)) is None:
+                    continue
+                group = self._find(group_id)
+                if group is None:
                     return
-                elif lifecycle.has_pending(group):
+                if lifecycle.has_pending(group):
                     worker.has_request.clear()
-                    if not await self._resume_changes(group):
-                        if self._needs_audit(group):
-                            await self._audit(group)
-                        with contextlib.suppress(TimeoutError):
-                            await asyncio.wait_for(worker.has_request.wait(), backoff_s)
+                    has_succeeded = await self._resume_changes(group)
+                    if not has_succeeded:
+                        await self._back_off(group, worker, backoff_s)
                         backoff_s = min(backoff_s * 2, _MAX_BACKOFF_S)
                 elif self._needs_audit(group):
                     await self._audit(group)
@@ -212,6 +221,13 @@ class ShareLifecycle:
                 ticket.reject(ErrorCode.UNKNOWN_SERVER_ERROR)
         finally:
             del self._workers[group_id]
+
+    async def _back_off(self, group: ShareGroup, worker: _Worker, delay_s: float) -> None:
+        """Wait after a failed change, until the delay ends or a request arrives. An audit that is due runs first."""
+        if self._needs_audit(group):
+            await self._audit(group)
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(worker.has_request.wait(), delay_s)
 
     def _find(self, group_id: str) -> ShareGroup | None:
         """Return a share group if this broker coordinates it."""
@@ -234,7 +250,7 @@ class ShareLifecycle:
                 lost.append(partition)
 
         visible = [topic_id for topic_id in group.assignable if topic_id in group.cluster.by_id]
-        partitions = [(key, index) for key in visible for index in group.assignable[key]]
+        partitions = [(topic_id, index) for topic_id in visible for index in group.assignable[topic_id]]
         outcomes = await self._call_all(group, partitions, check)
         if lost:
             self._warn(
@@ -246,8 +262,10 @@ class ShareLifecycle:
 
     async def _resume_changes(self, group: ShareGroup) -> bool:
         """Try the initializations and the deletions, even if one kind fails. Return whether all succeeded."""
-        group_id, has_succeeded = group.group_id, True
-        if wanted := lifecycle.pending_initializations(group):
+        group_id = group.group_id
+        has_succeeded = True
+        wanted = lifecycle.pending_initializations(group)
+        if wanted:
             begin = partial(lifecycle.resume_initializations, group_id)
             has_succeeded = await self._try_change(group_id, begin, wanted)
         if lifecycle.pending_deletions(group):
@@ -262,7 +280,8 @@ class ShareLifecycle:
     ) -> bool:
         """Run a change for which no client waits, and return whether it succeeded."""
         try:
-            error = first_error((await self._change(group_id, begin, wanted)).values())
+            outcomes = await self._change(group_id, begin, wanted)
+            error = first_error(outcomes.values())
         except KafkaError as failure:
             error = failure.code
         if error and error is not ErrorCode.NOT_COORDINATOR:
@@ -280,14 +299,19 @@ class ShareLifecycle:
         begin: Callable[[GroupRegistry, Outbox], StateChange],
         wanted: Collection[TopicIdPartition] = (),
     ) -> Outcomes:
-        """Run the three steps of a change. Memory is reserved for the `wanted` partitions that are new to the group."""
+        """Commit the start of a change, call the share coordinators, and commit which of the calls succeeded.
+
+        Memory is reserved first for the `wanted` partitions that are new to the group.
+        """
         group = self._find(group_id)
-        if count := sum(group is None or not group.lists(*partition) for partition in wanted):
-            self._groups.reserve_share_state(group_id, count)
+        new_partitions = [partition for partition in wanted if group is None or not group.lists(*partition)]
+        if new_partitions:
+            self._groups.reserve_share_state(group_id, len(new_partitions))
         change = await self._commit(group_id, begin)
         outcomes = await self._call_all(change.group, change.partitions, partial(self._call, change))
-        if done := [partition for partition, error in outcomes.items() if not error]:
-            await self._commit(group_id, partial(lifecycle.finish, change, done))
+        succeeded = [partition for partition, error in outcomes.items() if not error]
+        if succeeded:
+            await self._commit(group_id, partial(lifecycle.finish, change, succeeded))
         return outcomes
 
     async def _commit(self, group_id: str, step: Callable[[GroupRegistry, Outbox], T]) -> T:
@@ -338,9 +362,11 @@ class ShareLifecycle:
             await self._store.delete(key)
             return
         start_offset = change.start_offsets.get(partition, UNSET)
-        if start_offset == UNSET and partition in change.added and await self._store.summarize(key) is None:
-            self._check_coordinator(change.group)
-            start_offset = 0
+        if start_offset == UNSET and partition in change.added:
+            summary = await self._store.summarize(key)
+            if summary is None:
+                self._check_coordinator(change.group)
+                start_offset = 0
         leader_epoch = change.leader_epochs.get(partition, UNSET)
         await self._store.initialize(key, change.state_epoch, start_offset, leader_epoch)
 
@@ -361,7 +387,8 @@ def _unless_overtaken(outcomes: Outcomes) -> Outcomes:
 
 
 def _key(group: ShareGroup, partition: TopicIdPartition) -> SharePartitionKey:
-    return SharePartitionKey(group.group_id, UUID(bytes=partition[0]), partition[1])
+    topic_id, index = partition
+    return SharePartitionKey(group.group_id, UUID(bytes=topic_id), index)
 
 
 async def _serve(ticket: Ticket, request: Callable[[], Awaitable[Body]]) -> None:

@@ -27,6 +27,7 @@ Groups: TypeAlias = "dict[str, list[tuple[str, UUID, int]]]"
 """The (topic name, topic id, partition) of each share group."""
 _READS_AT_ONCE: Final = 8
 _KEEP_S: Final = 30.0
+"""How long the groups that were read stay in memory for other shards."""
 
 
 def saved_states(snapshot: OffsetsSnapshot | None) -> Iterator[tuple[SharePartitionKey, ShareState]]:
@@ -37,14 +38,18 @@ def saved_states(snapshot: OffsetsSnapshot | None) -> Iterator[tuple[SharePartit
             StateBatch(first, last, DeliveryState(state), count) for first, last, state, count in ranges
         ]
         state = ShareState(UNSET, saved.offset, saved.leader_epoch, UNSET, batches)
-        yield key, with_epochs(state, epochs) if epochs else state
+        if epochs:
+            state = with_epochs(state, epochs)
+        yield key, state
 
 
 def _entries(snapshot: OffsetsSnapshot | None) -> Iterator[tuple[SharePartitionKey, CommittedOffset]]:
-    for group_id, offsets in snapshot.groups.items() if snapshot is not None else ():
-        for where, saved in offsets.items():
+    if snapshot is None:
+        return
+    for group_id, offsets in snapshot.groups.items():
+        for topic_partition, saved in offsets.items():
             if saved.topic_id is not None:
-                yield SharePartitionKey(group_id, saved.topic_id, where.partition), saved
+                yield SharePartitionKey(group_id, saved.topic_id, topic_partition.partition), saved
 
 
 class RestoredShareGroups:
@@ -79,8 +84,12 @@ class RestoredShareGroups:
                 for index in indexes[first : first + _READS_AT_ONCE]
             )
             for snapshot in await asyncio.gather(*reads):
-                for (group_id, topic_id, partition), _ in _entries(snapshot):
-                    topic = self._view.topic_by_id(topic_id)
-                    if topic is not None:
-                        groups.setdefault(group_id, []).append((topic.topic_name, topic_id, partition))
+                self._add_partitions(groups, snapshot)
         return groups
+
+    def _add_partitions(self, groups: Groups, snapshot: OffsetsSnapshot | None) -> None:
+        """Add a snapshot's share partitions to `groups`, without those whose topic no longer exists."""
+        for key, _ in _entries(snapshot):
+            topic = self._view.topic_by_id(key.topic_id)
+            if topic is not None:
+                groups.setdefault(key.group_id, []).append((topic.topic_name, key.topic_id, key.partition))

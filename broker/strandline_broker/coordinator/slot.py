@@ -41,9 +41,11 @@ class Slot(Generic[M]):
         self.machine = machine
         self.phase = Phase.LOADING
         self.appends: deque[PendingBatch[M]] = deque()
+        """The batches whose outcome the shard has not received yet, in log order."""
         self.broken = False
         """True if the log failed, so the shard may hold state that the log lacks."""
         self.retry_at = 0.0
+        """The loop time at which a failed load is retried."""
         self.retry_delay_s = 0.0
         """The delay after the partition's last failed load, which the slot of the retry inherits."""
 
@@ -73,7 +75,7 @@ class PendingBatch(Generic[M]):
     """An uncommitted batch of a shard, and the `replica.partition.AppendWaiter` of that batch."""
 
     __slots__ = (
-        "_settled",
+        "_on_settled",
         "acks",
         "base_offset",
         "committed",
@@ -99,11 +101,15 @@ class PendingBatch(Generic[M]):
         self.slot = slot
         self.base_offset = base_offset
         self.token = token
+        """The shard's `Effects.token`, or the `Marker` if the batch is a transaction marker."""
         self.committed = committed
+        """The responses to send when the batch is committed."""
         self.deadline = deadline
+        """The loop time at which the waiting requests fail."""
         self.settled = False
+        """Whether the outcome is known. It is then in `error`."""
         self.error = ErrorCode.NONE
-        self._settled = on_settled
+        self._on_settled = on_settled
 
     def partition_done(self, row: ProduceResult) -> None:
         """Record the outcome.
@@ -114,4 +120,4 @@ class PendingBatch(Generic[M]):
         self.settled = True
         if row.error_code and self.slot.partition.log.failed:
             self.slot.broken = True
-        self._settled()
+        self._on_settled()

@@ -54,6 +54,7 @@ class _Check:
         self.producer = producer
         self.partitions = partitions
         self.add = add
+        """Whether the coordinator adds the partitions to the transaction, instead of only verifying them."""
         self.response = response
 
     def settle(self, codes: Codes | ErrorCode) -> None:
@@ -124,22 +125,34 @@ class CoordinatorGate:
             coordinator = self._coordinator.broker_of(transactional_id)
         except KafkaError as error:
             return dict.fromkeys(partitions, error.code)
-        sent = [self._coordinator.recordable(partition) for partition in partitions]
+        recordable_partitions = [self._coordinator.recordable(partition) for partition in partitions]
         try:
             async with asyncio.timeout(REQUEST_TIMEOUT_S):
                 if coordinator == self._own_id:
-                    codes = await self._coordinator.admit(transactional_id, producer, sent, add=add)
+                    codes = await self._coordinator.admit(
+                        transactional_id, producer, recordable_partitions, add=add
+                    )
                 else:
                     check = _Check(
-                        transactional_id, producer, sent, add=add, response=self._loop.create_future()
+                        transactional_id,
+                        producer,
+                        recordable_partitions,
+                        add=add,
+                        response=self._loop.create_future(),
                     )
-                    self._queues.setdefault(coordinator, deque()).append(check)
-                    if coordinator not in self._tasks:
-                        self._tasks[coordinator] = self._loop.create_task(self._send_checks(coordinator))
+                    self._enqueue(coordinator, check)
                     codes = await check.response
         except TimeoutError:
             return dict.fromkeys(partitions, ErrorCode.COORDINATOR_NOT_AVAILABLE)
-        return {partition: codes[key] for partition, key in zip(partitions, sent, strict=True)}
+        return {
+            partition: codes[key] for partition, key in zip(partitions, recordable_partitions, strict=True)
+        }
+
+    def _enqueue(self, coordinator: int, check: _Check) -> None:
+        """Queue a check for another broker, and start the task that sends to that broker unless it is running."""
+        self._queues.setdefault(coordinator, deque()).append(check)
+        if coordinator not in self._tasks:
+            self._tasks[coordinator] = self._loop.create_task(self._send_checks(coordinator))
 
     async def _send_checks(self, coordinator: int) -> None:
         """Send a broker's queued checks until the queue is empty."""
@@ -165,18 +178,18 @@ class CoordinatorGate:
 
 def _dequeue_batch(queue: deque[_Check]) -> list[_Check]:
     """Dequeue the checks for one request, at most one per transactional id because the response is keyed by that id."""
-    taken: dict[str, _Check] = {}
-    left: list[_Check] = []
-    while queue and len(taken) < MAX_CHECKS_PER_REQUEST:
+    batch: dict[str, _Check] = {}
+    deferred: list[_Check] = []
+    while queue and len(batch) < MAX_CHECKS_PER_REQUEST:
         check = queue.popleft()
         if check.response.done():
             continue  # timed out
-        if check.transactional_id in taken:
-            left.append(check)
+        if check.transactional_id in batch:
+            deferred.append(check)
         else:
-            taken[check.transactional_id] = check
-    queue.extendleft(reversed(left))
-    return list(taken.values())
+            batch[check.transactional_id] = check
+    queue.extendleft(reversed(deferred))
+    return list(batch.values())
 
 
 def _request(checks: Sequence[_Check]) -> Mapping[str, Any]:
@@ -202,19 +215,21 @@ def _settle(checks: Sequence[_Check], response: Any) -> None:
         for check in checks:
             check.settle(response.error_code)
         return
-    found = {
-        result.transactional_id: {
-            TxnPartition.parse(topic.name, part.partition_index): part.partition_error_code
-            for topic in result.topic_results
-            for part in topic.results_by_partition
-        }
-        for result in response.results_by_transaction
-    }
+    codes_by_id = {result.transactional_id: _codes_of(result) for result in response.results_by_transaction}
     for check in checks:
-        codes = found.get(check.transactional_id, {})
+        codes = codes_by_id.get(check.transactional_id, {})
         check.settle(
             {
                 partition: codes.get(partition, ErrorCode.UNKNOWN_SERVER_ERROR)
                 for partition in check.partitions
             }
         )
+
+
+def _codes_of(result: Any) -> Codes:
+    """Return the error codes of one transaction in an AddPartitionsToTxn response."""
+    return {
+        TxnPartition.parse(topic.name, row.partition_index): row.partition_error_code
+        for topic in result.topic_results
+        for row in topic.results_by_partition
+    }

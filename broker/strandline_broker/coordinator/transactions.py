@@ -45,6 +45,7 @@ logger = logging.getLogger(__name__)
 MAX_IDS = 200_000
 """Transactional ids that one broker coordinates."""
 MAX_NAME_CHARACTERS = 64 << 20
+"""The total length of those ids."""
 STUCK_AFTER_MS = 60_000
 """A transaction that has been in a Prepare state for this long is reported. A failover takes less."""
 
@@ -74,7 +75,7 @@ class TransactionCoordinator:
         self._clock = clock
         self._replicas = replicas
         self._loop = loop
-        self._allocate = allocate_producer_id
+        self._allocate_producer_id = allocate_producer_id
         self._partition_count = 0
         self._topic_request: asyncio.Task[None] | None = None
         self.outcomes = Counter({"commit": 0, "abort": 0})
@@ -153,10 +154,13 @@ class TransactionCoordinator:
             return dict.fromkeys(partitions, error.code)
         codes = shard.verify_partitions(transactional_id, producer, partitions)
         verified = [partition for partition, code in codes.items() if code is ErrorCode.NONE]
-        if verified and (missing := shard.missing_ids(transactional_id, verified)):
-            code = await self.add_partitions(transactional_id, producer, missing, client_version=0)
-            return {**codes, **dict.fromkeys(missing, code)}
-        return codes
+        if not verified:
+            return codes
+        missing = shard.missing_ids(transactional_id, verified)
+        if not missing:
+            return codes
+        code = await self.add_partitions(transactional_id, producer, missing, client_version=0)
+        return {**codes, **dict.fromkeys(missing, code)}
 
     async def new_producer_id(self, transactional_id: str, *, may_begin: bool = False) -> int:
         """Return a new producer id if the transactional id's next transition may need one, and -1 otherwise.
@@ -171,11 +175,12 @@ class TransactionCoordinator:
             if not may_begin:
                 return NO_ID
             self._check_id_limit()
-        return await self._allocate()
+        return await self._allocate_producer_id()
 
     def _check_id_limit(self) -> None:
         shards = tuple(self.shards())
-        count, characters = sum(map(len, shards)), sum(shard.name_characters for shard in shards)
+        count = sum(len(shard) for shard in shards)
+        characters = sum(shard.name_characters for shard in shards)
         if count >= MAX_IDS or characters >= MAX_NAME_CHARACTERS:
             raise LimitReached(
                 "transactional_ids",
@@ -209,8 +214,10 @@ class TransactionCoordinator:
     def is_loading(self) -> bool:
         """Whether this broker leads a partition of `__transaction_state` whose shard does not serve."""
         topic = self._replicas.by_key.get(TRANSACTION_STATE)
-        led = sum(partition.is_leader for partition in topic.partitions.values()) if topic is not None else 0
-        return len(self._runtime.active_slots()) < led
+        if topic is None:
+            return False
+        led_count = sum(partition.is_leader for partition in topic.partitions.values())
+        return len(self._runtime.active_slots()) < led_count
 
     def partition_of(self, transactional_id: str) -> int:
         """Return the partition of `__transaction_state` that an id belongs to, as `GroupCoordinator.partition_of` does.
@@ -278,7 +285,8 @@ class TransactionCoordinator:
         return f"transaction {quoted(oldest.transactional_id)} is in {state} and waits for {awaited}{others}"
 
     def _describe(self, partition: TxnPartition) -> str:
-        name, view = f"{partition.topic}-{partition.partition}", self._view
+        view = self._view
+        name = f"{partition.topic}-{partition.partition}"
         if partition.topic_id in view.hidden_topics:
             return f"{name} of the deleted topic {partition.topic_id}"
         if partition.has_id and view.topic_by_id(partition.topic_id) is None:

@@ -66,12 +66,20 @@ class _Position(NamedTuple):
 
 
 class _Counted(NamedTuple):
-    """The last count for a position, made in round `round`. Offsets from the position up to `start` have no records."""
+    """The last count of the records after a position."""
 
     start: int
+    """Where the next count starts. The offsets from the position up to this one have no records."""
     records: int
     end: int
+    """Where the count stopped. Later offsets are assumed to be records."""
     round: int
+    """The round in which a count was last attempted."""
+
+    @classmethod
+    def before_first_count(cls, position: _Position) -> _Counted:
+        """Return the count of a position for which no leader has counted anything."""
+        return cls(start=position.offset, records=0, end=position.offset, round=0)
 
 
 class GroupLag(NamedTuple):
@@ -122,20 +130,21 @@ class GroupLags:
         losses, _ = await asyncio.gather(
             topic_losses(self._broker, list(self._shares.by_topic())), self._query_leaders()
         )
-        found: list[GroupLag] = []
+        lags: list[GroupLag] = []
         processed = 0
         for group, group_type, topic, offsets, completed in self._committed():
             lag = self._lag(topic, offsets, completed)
             if lag is not None:
                 lost, skipped = losses.lost_in(group, topic), losses.skipped_in(group, topic)
-                found.append(GroupLag(group, topic, lag, group_type, lost, skipped))
+                lags.append(GroupLag(group, topic, lag, group_type, lost, skipped))
             processed += len(offsets)
             if processed >= _SLICE:
                 processed = 0
                 await asyncio.sleep(0)
         # Use a thread, because there may be a hundred thousand pairs.
-        shown = await asyncio.to_thread(largest, found, MAX_LAGS)
-        return Lags(shown, len(found) - len(shown), tuple(passed_by_share_groups(self._broker)[:MAX_LAGS]))
+        shown = await asyncio.to_thread(largest, lags, MAX_LAGS)
+        share_losses = tuple(passed_by_share_groups(self._broker)[:MAX_LAGS])
+        return Lags(shown, len(lags) - len(shown), share_losses)
 
     async def _query_leaders(self) -> None:
         await self._fetch_remote_ends()
@@ -147,33 +156,48 @@ class GroupLags:
             for group in slot.machine.groups_with_offsets():
                 group_type = "consumer" if slot.machine.is_consumer_group(group) else "classic"
                 for topic, offsets in slot.machine.committed_offsets(group).items():
-                    view = self._broker.view.topic_by_name(topic)
-                    # A copier's offsets stay at the promotion, so their lag would grow and fire an alert.
-                    if view is not None and not (
-                        is_copier_group_of(group, topic) and view.config.get(MIRROR_SOURCE)
-                    ):
+                    if self._is_reported(group, topic):
                         yield Progress(group, group_type, topic, offsets, {})
         yield from self._shares.by_topic()
 
-    def _distances(self, topic: str, offsets: Mapping[int, int]) -> Iterator[tuple[_Position, int]]:
+    def _is_reported(self, group: str, topic: str) -> bool:
+        view = self._broker.view.topic_by_name(topic)
+        if view is None:
+            return False
+        # A mirror's copier stops at the promotion, so the lag of its offsets would grow and fire an alert.
+        is_copier = is_copier_group_of(group, topic) and view.config.get(MIRROR_SOURCE)
+        return not is_copier
+
+    def _lagging_positions(self, topic: str, offsets: Mapping[int, int]) -> Iterator[tuple[_Position, int]]:
         """Yield each position that is not at the end of its partition, with that end; -1 if the end is unknown."""
         view = self._broker.view.topic_by_name(topic)
+        if view is None:
+            return
         for index, offset in offsets.items():
             end = self._end(topic, index)
-            if view is not None and not 0 <= end <= offset:
+            is_caught_up = 0 <= end <= offset
+            if not is_caught_up:
                 yield _Position(topic, view.topic_id, index, max(offset, 0)), end
 
     def _lag(self, topic: str, offsets: Mapping[int, int], completed: Mapping[int, int]) -> int | None:
+        """Return a group's lag in a topic, or None if the end of a partition is unknown.
+
+        `completed` has the number of offsets after a share group's start offset that are finished, by partition.
+        """
         lag = 0
-        for position, end in self._distances(topic, offsets):
+        for position, end in self._lagging_positions(topic, offsets):
             if end < 0:
                 return None
             counted = self._counted.get(position)
-            records = (
-                end - position.offset if counted is None else counted.records + max(0, end - counted.end)
-            )
-            if done := completed.get(position.partition):
-                records = min(records, max(0, end - position.offset - done))
+            if counted is None:
+                records = end - position.offset
+            else:
+                uncounted_offsets = max(0, end - counted.end)
+                records = counted.records + uncounted_offsets
+            completed_offsets = completed.get(position.partition)
+            if completed_offsets:
+                unfinished_offsets = max(0, end - position.offset - completed_offsets)
+                records = min(records, unfinished_offsets)
             lag += records
         return lag
 
@@ -182,7 +206,7 @@ class GroupLags:
         ends: dict[_Position, int] = {}
         processed = 0
         for _, _, topic, offsets, _ in self._committed():
-            ends.update(self._distances(topic, offsets))
+            ends.update(self._lagging_positions(topic, offsets))
             if len(ends) >= MAX_TRACKED:
                 break
             processed += len(offsets)
@@ -190,8 +214,12 @@ class GroupLags:
                 processed = 0
                 await asyncio.sleep(0)
         self._round += 1
+        due: list[_Position] = []
+        if ends:
+            self._counted, due = await asyncio.to_thread(_plan_round, self._counted, ends)
+        else:
+            self._counted = {}
         by_leader: dict[int, list[_Position]] = defaultdict(list)
-        self._counted, due = await asyncio.to_thread(_plan_round, self._counted, ends) if ends else ({}, [])
         for position in due:
             state = self._broker.view.partition(position.topic, position.partition)
             if state is not None and state.leader >= 0:
@@ -200,21 +228,20 @@ class GroupLags:
 
     async def _count_at(self, leader: int, positions: list[_Position]) -> None:
         # Record the round before counting, so that a position whose count fails does not starve the others.
-        for entry in positions:
-            last = self._counted.get(entry, _Counted(entry.offset, 0, entry.offset, 0))
-            self._counted[entry] = last._replace(round=self._round)
+        for position in positions:
+            last = self._counted.get(position, _Counted.before_first_count(position))
+            self._counted[position] = last._replace(round=self._round)
         if leader == self._broker.config.broker_id:
             await self._count_here(positions)
             return
-        wanted = [
-            Query(entry.topic, entry.partition, COUNT_FROM - self._counted[entry].start)
-            for entry in positions
+        queries = [
+            Query(position.topic, position.partition, COUNT_FROM - self._counted[position].start)
+            for position in positions
         ]
-        for position, row in zip(
-            positions, await self._list_offsets(leader, wanted, MAX_COUNTS), strict=False
-        ):
+        rows = await self._list_offsets(leader, queries, MAX_COUNTS)
+        for position, row in zip(positions, rows, strict=False):
             if row.error_code is ErrorCode.NONE:
-                self._note(position, RecordCount(row.timestamp, row.offset))
+                self._store_count(position, RecordCount(row.timestamp, row.offset))
 
     async def _count_here(self, positions: list[_Position]) -> None:
         max_batches = batch_limit(len(positions))
@@ -223,10 +250,8 @@ class GroupLags:
                 for position in positions:
                     try:
                         partition = self._broker.partition(position.topic, position.partition)
-                        self._note(
-                            position,
-                            await partition.count_records(self._counted[position].start, max_batches),
-                        )
+                        count = await partition.count_records(self._counted[position].start, max_batches)
+                        self._store_count(position, count)
                     except KafkaError as error:
                         logger.debug(
                             "cannot count the records of %s-%d: %r", position.topic, position.partition, error
@@ -235,7 +260,8 @@ class GroupLags:
         except TimeoutError:
             logger.debug("counting records for the lag of groups timed out")
 
-    def _note(self, position: _Position, count: RecordCount) -> None:
+    def _store_count(self, position: _Position, count: RecordCount) -> None:
+        # If the count found no record, the next count starts where this one stopped.
         start = self._counted[position].start if count.records else count.end
         self._counted[position] = _Counted(start, count.records, count.end, self._round)
 
@@ -299,10 +325,12 @@ def _plan_round(
     kept = {position: count for position, count in counted.items() if position in ends}
     candidates = []
     for position, end in ends.items():
-        count = kept.get(position, _Counted(position.offset, 0, position.offset, 0))
+        count = kept.get(position, _Counted.before_first_count(position))
         if count.start < end:
+            # The oldest count comes first, and then the smallest lag.
             candidates.append((count.round, end - count.start, position))
-    return kept, sorted(position for *_, position in heapq.nsmallest(MAX_COUNTS, candidates))
+    chosen = heapq.nsmallest(MAX_COUNTS, candidates)
+    return kept, sorted(position for _, _, position in chosen)
 
 
 def largest(rows: Sequence[GroupLag], limit: int) -> list[GroupLag]:
