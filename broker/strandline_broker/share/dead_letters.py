@@ -1,6 +1,8 @@
 """The rules for a share group's dead-letter topic, its *target*: its name, its settings and the permissions. Pure.
 
-The admin API applies them when a group is configured. A leader applies them again before each write, because topics,
+A *dead letter* reports a record that the group has rejected or delivered too often (`share.letters`).
+
+The admin API applies the rules when a group is configured. A leader applies them again before each write, because topics,
 tenants and ACLs change.
 """
 
@@ -41,7 +43,8 @@ class DeadLetterSettings(NamedTuple):
 
 def settings_of(configs: Mapping[str, str]) -> DeadLetterSettings | None:
     """Return the settings among a group's configs, or None if the group has no target."""
-    if not (topic := configs.get(DEAD_LETTER_TOPIC)):
+    topic = configs.get(DEAD_LETTER_TOPIC)
+    if not topic:
         return None
     copies_records = configs.get(DEAD_LETTER_COPY) == "true"
     return DeadLetterSettings(topic, copies_records, configs.get(PRINCIPAL, ""), configs.get(HOST, ""))

@@ -106,7 +106,8 @@ class LetterBuilder:
     def with_payloads(self, delivery_counts: Mapping[int, int], source: SourceBatches) -> list[LetterBatch]:
         """Return the letters for the lowest offsets, at least one. Each source batch is decompressed once."""
         copied: dict[int, Record] = {}
-        end_offset, copied_bytes = source.end_offset, 0
+        end_offset = source.end_offset
+        copied_bytes = 0
         for batch in source.batches:
             if copied_bytes >= BATCH_BYTES:
                 end_offset = read_header(batch).base_offset
@@ -114,11 +115,14 @@ class LetterBuilder:
             for offset, letter in self._copy(batch, delivery_counts):
                 copied[offset] = letter
                 copied_bytes += encoded_size(letter)
-        letters = {
-            offset: copied.get(offset) or self._letter(offset, count, "the record is no longer in the log")
-            for offset, count in delivery_counts.items()
-            if offset < end_offset
-        }
+        letters: dict[int, Record] = {}
+        for offset, count in delivery_counts.items():
+            if offset >= end_offset:
+                continue  # a later call builds this letter
+            if offset in copied:
+                letters[offset] = copied[offset]
+            else:
+                letters[offset] = self._letter(offset, count, "the record is no longer in the log")
         return list(self._batches(letters))
 
     def _copy(self, batch: bytes, delivery_counts: Mapping[int, int]) -> Iterator[tuple[int, Record]]:
@@ -127,9 +131,9 @@ class LetterBuilder:
             for number, record in enumerate(iter_records(batch)):
                 if number % RECORDS_PER_PAUSE == 0:
                     self.pause()
-                if (count := delivery_counts.get(record.offset)) is None:
-                    continue
-                yield record.offset, self._largest_letter(record, count)
+                count = delivery_counts.get(record.offset)
+                if count is not None:
+                    yield record.offset, self._largest_letter(record, count)
         except DecodeError:
             # The checksum is correct, so no repair or retry would help.
             header = read_header(batch)
@@ -139,14 +143,14 @@ class LetterBuilder:
 
     def _largest_letter(self, record: Record, delivery_count: int) -> Record:
         """Return the letter with as much of the record's payload as the topic accepts."""
-        headers = own_headers(record.headers)
+        record_headers = own_headers(record.headers)
         omission = "the record is too large for this topic"
         for parts in _CHOICES:
             letter = self._letter(record.offset, delivery_count, omission, parts)
             letter = letter._replace(
                 key=record.key if Part.KEY in parts else None,
                 value=record.value if Part.VALUE in parts else None,
-                headers=letter.headers + headers if Part.HEADERS in parts else letter.headers,
+                headers=letter.headers + record_headers if Part.HEADERS in parts else letter.headers,
             )
             if HEADER_SIZE + encoded_size(letter) <= self.max_batch_bytes:
                 return letter
@@ -179,10 +183,12 @@ class LetterBuilder:
         return Record(timestamp=self.now_ms, headers=headers)
 
     def _batches(self, letters: Mapping[int, Record]) -> Iterator[LetterBatch]:
+        """Encode letters, which are keyed by the offsets of their records, into batches that the topic accepts."""
+        limit_bytes = min(self.max_batch_bytes, BATCH_BYTES)
         batch: dict[int, Record] = {}
         batch_bytes = HEADER_SIZE
         for offset, letter in letters.items():
-            if batch and batch_bytes + encoded_size(letter) > min(self.max_batch_bytes, BATCH_BYTES):
+            if batch and batch_bytes + encoded_size(letter) > limit_bytes:
                 yield LetterBatch(list(batch), build_batch(batch.values()))
                 batch, batch_bytes = {}, HEADER_SIZE
                 self.pause()

@@ -3,6 +3,9 @@
 After a truncation, new records may have taken the offsets of lost ones, so the log end proves nothing. Leader epochs do,
 because two logs that share a record of an epoch are identical up to that record (KIP-101). A follower finds that record in
 several rounds with its leader. The writer of a share state may be gone, so the state carries its log's last epochs.
+
+For example, a state describes the offsets below 120, and its last epoch 3 starts at offset 100. In the new leader's log,
+epoch 3 starts at 100 and epoch 4 at 110. The records from 110 on are new ones, so the state is valid only below 110.
 """
 
 from __future__ import annotations
@@ -22,10 +25,13 @@ def epochs_below(end: int, known: Sequence[EpochStart], log: Sequence[EpochStart
     Without any, the result has only the log's first epoch, with an UNSET start.
     """
     first_epoch, first_start = log[0] if log else (UNSET, 0)
-    epochs = [entry for entry in known if entry[0] <= first_epoch and 0 <= entry[1] < min(first_start, end)]
+    deleted_below = min(first_start, end)
+    epochs = [(epoch, start) for epoch, start in known if epoch <= first_epoch and 0 <= start < deleted_below]
     last_epoch = epochs[-1][0] if epochs else UNSET
-    epochs += [entry for entry in log if entry[0] > last_epoch and entry[1] < end]
-    return tuple(epochs[-MAX_EPOCHS:]) or ((first_epoch, UNSET),)
+    epochs += [(epoch, start) for epoch, start in log if epoch > last_epoch and start < end]
+    if not epochs:
+        return ((first_epoch, UNSET),)
+    return tuple(epochs[-MAX_EPOCHS:])
 
 
 def with_epochs(state: ShareState, epochs: Sequence[EpochStart]) -> ShareState:
@@ -41,12 +47,23 @@ def surviving_end(state: ShareState, end: int, log: Sequence[EpochStart], log_en
     if state.record_epoch_start == UNSET:
         # The records of later epochs were written after the start offset was chosen.
         return min(end, log_end, *(start for epoch, start in log if epoch > state.record_epoch))
-    spans = {}
-    for epoch, start in reversed(log):
-        spans[epoch], log_end = (start, log_end), start
+    offsets_in_log = _offsets_by_epoch(log, log_end)
+    # Find the state's newest epoch of which the log has a record. `end` is where that epoch ends in the state.
     for epoch, start in reversed(state.epochs):
-        span_start, span_end = spans.get(epoch, (0, 0))
-        if max(start, span_start) < min(end, span_end):
-            return min(end, span_end)
+        in_log = offsets_in_log.get(epoch, range(0))
+        common_start = max(start, in_log.start)
+        common_end = min(end, in_log.stop)
+        if common_start < common_end:
+            return common_end
         end = min(end, start)
     return 0
+
+
+def _offsets_by_epoch(log: Sequence[EpochStart], log_end: int) -> dict[int, range]:
+    """Return the offsets of each epoch in a log. An epoch ends where the next one starts."""
+    offsets = {}
+    epoch_end = log_end
+    for epoch, start in reversed(log):
+        offsets[epoch] = range(start, epoch_end)
+        epoch_end = start
+    return offsets

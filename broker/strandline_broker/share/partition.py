@@ -8,6 +8,10 @@
 
 With a dead-letter topic, a record that is rejected or reaches the limit is ARCHIVING until its letter is written.
 
+A share group hands out single records instead of whole partitions. A member *acquires* records, which locks them for a
+while, and then *acknowledges* them. The *in-flight window* limits how many offsets from `start_offset` on may be
+delivered. An *update* is a write to the share coordinator, which stores the states.
+
 The ranges cover `[start_offset, end_offset)` without holes. Records from `end_offset` on have never been delivered.
 
 A change takes effect in memory at once and is never rolled back, because a write that failed may still be committed. The
@@ -97,6 +101,7 @@ class Demand:
     is_exact: bool
     lock_deadline: float
     has_records: bool = False
+    """Whether the fetch has acquired any records yet."""
 
 
 class BatchSource(Protocol):
@@ -121,6 +126,7 @@ class _Offer(NamedTuple):
     end: int
     limit: int
     is_isolated: bool
+    """The offsets have failed often, so a fetch gets them without any other records (see `_offer_again`)."""
 
 
 @dataclass(slots=True)
@@ -175,16 +181,22 @@ class SharePartition:
                 self.archiving_count += last + 1 - first
         # The end of the offsets that the stored state, with the pending changes, describes.
         self._described_end = self.end_offset
+        # Updates are numbered. A range is pending while its `version` is above `_committed_version`.
         self._next_version = 1
-        self._committed_version = self._changed_version = 0
+        self._committed_version = 0
+        self._changed_version = 0
+        """The highest version of any range."""
         self._in_flight = 0
+        """The number of offsets that count towards the in-flight window."""
         self._may_have_available = True
+        """False if no range can be offered again, which lets `_offer` skip its search."""
         self._compact(self._done_until())
 
     def set_limits(self, delivery_limit: int, max_in_flight: int) -> None:
         """Change the limits. An available record that has reached a lowered delivery limit gets one more delivery."""
         self._delivery_limit = delivery_limit
         self._isolate_from = math.ceil(delivery_limit / 2)
+        """The delivery count from which a range is offered in smaller parts."""
         self._max_in_flight = max_in_flight
 
     @property
@@ -213,23 +225,32 @@ class SharePartition:
         """Lock records for a member, lowest offsets first, and archive the offsets that `source` skips."""
         acquired: list[AcquiredRecords] = []
         offset = self.start_offset
-        while demand.records > 0 and (offer := self._offer(offset)) is not None:
+        while demand.records > 0:
+            offer = self._offer(offset)
+            if offer is None:
+                break  # the in-flight window is full
             first = offer.first
             offset = source.seek(first)
             if offset > first:
-                self.skip(first, offset)
+                self.skip(first, offset)  # these offsets have no records for consumers
                 continue
             if offer.is_isolated and demand.has_records:
-                break
+                break  # a later fetch gets these offsets alone
             stop = min(offer.end, first + demand.records)
             if demand.is_exact:
                 offset = min(source.take(first, stop), stop)
             else:
-                offset = min(source.take(first, min(stop, first + demand.batch_size)), offer.limit)
+                # The range continues to the end of its last batch, as far as the offer allows.
+                preferred_stop = min(stop, first + demand.batch_size)
+                offset = min(source.take(first, preferred_stop), offer.limit)
             if offset == first:
-                break
-            acquired.append((first, offset - 1, self._lock(first, offset, demand)))
-            demand.records = 0 if offer.is_isolated else demand.records - (offset - first)
+                break  # the source has no more batches, or the response is full
+            delivery_count = self._lock(first, offset, demand)
+            acquired.append((first, offset - 1, delivery_count))
+            if offer.is_isolated:
+                demand.records = 0
+            else:
+                demand.records -= offset - first
             demand.has_records = True
         return acquired
 
@@ -268,7 +289,9 @@ class SharePartition:
             self._in_flight += end - first
         else:
             (entry,) = self._cut(first, end)
-        entry.state, entry.member_id, entry.lock_deadline = _ACQUIRED, demand.member_id, demand.lock_deadline
+        entry.state = _ACQUIRED
+        entry.member_id = demand.member_id
+        entry.lock_deadline = demand.lock_deadline
         entry.delivery_count += 1
         return entry.delivery_count
 
@@ -297,10 +320,13 @@ class SharePartition:
         The batches must have passed `check_acknowledgements`. Offsets below the start offset are ignored, as in Kafka. A
         member may repeat a pending acknowledgement. Raises KafkaError INVALID_RECORD_STATE or INVALID_REQUEST.
         """
-        if batches[-1][1] >= self.end_offset:
+        _, last_offset, _ = batches[-1]
+        if last_offset >= self.end_offset:
             code = ErrorCode.INVALID_REQUEST if self._ranges else ErrorCode.INVALID_RECORD_STATE
-            raise KafkaError(code, f"Offset {batches[-1][1]} has not been acquired.")
+            raise KafkaError(code, f"Offset {last_offset} has not been acquired.")
         runs = list(_runs(batches, self.start_offset))
+        # Check every run before applying the first. An offset passes if the member holds its lock, or if the member
+        # repeats a pending acknowledgement. In that case the offset already has the state that would result.
         for first, end, kind in runs:
             for entry in self._overlapping(first, end):
                 state = _ARCHIVED if entry.state is _ARCHIVING else entry.state
@@ -313,10 +339,11 @@ class SharePartition:
                     )
         must_wait = False
         for first, end, kind in runs:
-            must_wait = must_wait or kind != _RENEW
+            if kind != _RENEW:
+                must_wait = True
             for entry in self._cut(first, end):
                 if entry.state is not _ACQUIRED:
-                    continue
+                    continue  # a repeated acknowledgement
                 self._counters.acknowledged[kind] += entry.end - entry.first
                 if kind == _RENEW:
                     entry.lock_deadline = renewed_deadline
@@ -361,8 +388,11 @@ class SharePartition:
                 self._may_have_available = True
 
     def _state_after(self, kind: int, entry: _Range) -> DeliveryState:
+        """Return the state to which an acknowledge type leads. A release at the delivery limit archives the range."""
         state = _STATE_AFTER[kind]
-        return _ARCHIVED if state is _AVAILABLE and entry.delivery_count >= self._delivery_limit else state
+        if state is _AVAILABLE and entry.delivery_count >= self._delivery_limit:
+            return _ARCHIVED
+        return state
 
     def _end_delivery(self, entry: _Range, kind: int) -> None:
         state = self._state_after(kind, entry)
@@ -370,12 +400,14 @@ class SharePartition:
             state = _ARCHIVING
             self.archiving_count += entry.end - entry.first
         elif state is not _STATE_AFTER[kind]:
+            # The range was released at the delivery limit, and is dropped without a letter.
             self._counters.archived_at_limit += entry.end - entry.first
             if self._on_limit is not None:
                 self._on_limit(entry.first, entry.end - 1)
         self._change(entry, state)
 
     def _change(self, entry: _Range, state: DeliveryState) -> None:
+        """Set a range's state, and make the range pending."""
         entry.state = state
         entry.version = self._changed_version = self._next_version
         self._described_end = max(self._described_end, entry.end)
@@ -416,22 +448,30 @@ class SharePartition:
     def begin_update(self, epochs_below: EpochLookup) -> ShareState:
         """Return an update with all pending changes."""
         self._next_version += 1
-        start_offset, complete_count = self._done_until(), 0
+        start_offset = self._done_until()
+        complete_count = 0
         batches: list[StateBatch] = []
         for entry in self._overlapping(start_offset, self.end_offset):
             state, count, first = entry.state, entry.delivery_count, entry.first
             if state in COMPLETE_STATES:
                 complete_count += entry.end - first
             if entry.version > self._committed_version:
+                # Extend the previous batch if it adjoins this range and has the same state and count.
                 if batches and batches[-1][1:] == (first - 1, state, count):
                     first = batches.pop().first_offset
                 batches.append(StateBatch(first, entry.end - 1, state, count))
         epochs = epochs_below(self._described_end)
         epoch, epoch_start = epochs[-1]
         return ShareState(
-            self._state_epoch, start_offset, epoch, min(complete_count, _MAX_INT32), batches, self._generation,
-            epoch_start, epochs[:-1],
-        )  # fmt: skip
+            state_epoch=self._state_epoch,
+            start_offset=start_offset,
+            record_epoch=epoch,
+            delivery_complete_count=min(complete_count, _MAX_INT32),
+            batches=batches,
+            generation=self._generation,
+            record_epoch_start=epoch_start,
+            earlier_epochs=epochs[:-1],
+        )
 
     def commit_update(self, update: ShareState) -> None:
         """Note that the latest result of `begin_update` is committed."""
@@ -439,6 +479,7 @@ class SharePartition:
         self._compact(update.start_offset)
 
     def _done_until(self) -> int:
+        """Return the first offset that is neither acknowledged nor archived."""
         for entry in self._ranges:
             if entry.state not in COMPLETE_STATES:
                 return entry.first
@@ -447,7 +488,10 @@ class SharePartition:
     def _compact(self, start_offset: int) -> None:
         """Drop the ranges below a new start offset, join equal neighbours and count the offsets in flight."""
         kept: list[_Range] = []
-        in_flight, has_available, joinable = 0, False, None
+        in_flight = 0
+        has_available = False
+        # The previous range, unless it is locked or pending. An equal range that follows is joined to it.
+        joinable: _Range | None = None
         for entry in self._overlapping(start_offset, self.end_offset):
             state = entry.state
             # Skipped offsets are not in flight, so the gaps of a compacted log do not close the window.
@@ -460,8 +504,10 @@ class SharePartition:
                 joinable.first_delivery_size = max(joinable.first_delivery_size, entry.first_delivery_size)
                 continue
             else:
-                joinable, entry.member_id = entry, None
-                has_available = has_available or state is _AVAILABLE
+                joinable = entry
+                entry.member_id = None  # its acknowledgement is no longer pending
+                if state is _AVAILABLE:
+                    has_available = True
             kept.append(entry)
         self.start_offset, self._ranges = start_offset, kept
         self._in_flight, self._may_have_available = in_flight, has_available
@@ -475,19 +521,26 @@ class SharePartition:
         return entry
 
     def _overlapping(self, first: int, end: int) -> list[_Range]:
+        """Return the whole ranges that have an offset in `[first, end)`."""
         ranges = self._ranges
-        return ranges[bisect_right(ranges, first, key=_END) : bisect_right(ranges, end - 1, key=_END) + 1]
+        first_index = bisect_right(ranges, first, key=_END)
+        last_index = bisect_right(ranges, end - 1, key=_END)
+        return ranges[first_index : last_index + 1]
 
     def _cut(self, first: int, end: int) -> list[_Range]:
         """Split the ranges at both offsets, and return the ranges between them."""
         low = self._split(first)
-        return self._ranges[low : self._split(end)]
+        high = self._split(end)
+        return self._ranges[low:high]
 
     def _split(self, offset: int) -> int:
         """Make a range begin at `offset`, unless it is the end offset, and return the index of that range."""
         ranges = self._ranges
         index = bisect_right(ranges, offset, key=_END)
-        if index == len(ranges) or (entry := ranges[index]).first == offset:
+        if index == len(ranges):
+            return index
+        entry = ranges[index]
+        if entry.first == offset:
             return index
         rest = _Range(
             offset, entry.end, entry.state, entry.delivery_count, entry.first_delivery_size,
@@ -503,17 +556,23 @@ def check_acknowledgements(batches: Sequence[AcknowledgementBatch], *, may_renew
     previous_last = -1
     for first, last, types in batches:
         if not previous_last < first <= last:
-            problem = "The offsets of acknowledgement batches must be ascending and must not overlap."
-        elif len(types) not in (1, last - first + 1):
-            problem = "An acknowledgement batch needs one acknowledge type, or one for each offset."
-        elif (highest := max(types)) > _RENEW:
-            problem = f"Unknown acknowledge type {highest}."
-        elif highest == _RENEW and not may_renew:
-            problem = "The acknowledge type Renew requires version 2 and IsRenewAck."
-        else:
-            previous_last = last
-            continue
-        raise KafkaError(ErrorCode.INVALID_REQUEST, problem)
+            raise KafkaError(
+                ErrorCode.INVALID_REQUEST,
+                "The offsets of acknowledgement batches must be ascending and must not overlap.",
+            )
+        if len(types) not in (1, last - first + 1):
+            raise KafkaError(
+                ErrorCode.INVALID_REQUEST,
+                "An acknowledgement batch needs one acknowledge type, or one for each offset.",
+            )
+        highest = max(types)
+        if highest > _RENEW:
+            raise KafkaError(ErrorCode.INVALID_REQUEST, f"Unknown acknowledge type {highest}.")
+        if highest == _RENEW and not may_renew:
+            raise KafkaError(
+                ErrorCode.INVALID_REQUEST, "The acknowledge type Renew requires version 2 and IsRenewAck."
+            )
+        previous_last = last
 
 
 def _runs(batches: Sequence[AcknowledgementBatch], start_offset: int) -> Iterator[tuple[int, int, int]]:
@@ -524,6 +583,7 @@ def _runs(batches: Sequence[AcknowledgementBatch], start_offset: int) -> Iterato
         if len(types) == 1:
             yield max(first, start_offset), last + 1, types[0]
             continue
+        # `types` has one byte for each offset. The regular expression finds the runs without a Python loop per offset.
         for run in _EQUAL_BYTES.finditer(types, max(start_offset - first, 0)):
             yield first + run.start(), first + run.end(), types[run.start()]
 

@@ -55,7 +55,9 @@ _ABORTED_LOOKAHEAD: Final = 10_000
 _unpack_header = struct.Struct(">qi4xb4xhi16xq6xi").unpack_from
 
 _Batch = tuple[int, int, int, int, bool]
-"""(base offset, end offset, position, size, whether it has records for consumers)"""
+"""(base offset, end offset, position, size, whether it has records for consumers)
+
+It is a plain tuple because a fetch creates one for each batch, and a NamedTuple takes longer to create."""
 
 
 class _Aborted:
@@ -69,16 +71,16 @@ class _Aborted:
         self._by_producer: dict[int, list[AbortedTransaction]] = {}
 
     def contains(self, producer_id: int, offset: int) -> bool:
-        """Offsets must not decrease between calls."""
+        """Return whether a producer's batch at `offset` was aborted. Offsets must not decrease between calls."""
         if offset >= self._known_until:
             self._known_until = min(offset + _ABORTED_LOOKAHEAD, self._end_offset)
             self._by_producer = defaultdict(list)
             for transaction in reversed(self._lookup(offset, self._known_until)):
                 self._by_producer[transaction.producer_id].append(transaction)
-        own = self._by_producer[producer_id]
-        while own and own[-1].last_offset < offset:
-            own.pop()
-        return bool(own) and own[-1].first_offset <= offset
+        transactions = self._by_producer[producer_id]
+        while transactions and transactions[-1].last_offset < offset:
+            transactions.pop()
+        return bool(transactions) and transactions[-1].first_offset <= offset
 
 
 def _scan(
@@ -90,6 +92,7 @@ def _scan(
 ) -> Iterator[_Batch]:
     """Yield the batches between two positions that are below `end_offset`. `read` takes a length and a position."""
     position, end_position = positions
+    # One read usually covers several batches. `chunk` holds the bytes from `chunk_start` to `chunk_end`.
     chunk: bytes | memoryview = b""
     chunk_start = chunk_end = position
     while position < end_position:
@@ -103,12 +106,14 @@ def _scan(
         if magic != MAGIC or delta < 0 or not HEADER_SIZE <= size <= end_position - position:
             raise CorruptBatch(name, position, f"a batch of {size} bytes with magic {magic}")
         if base >= end_offset:
+            # An empty batch tells the caller that no record is left below `end_offset`.
             yield end_offset, end_offset, position, 0, False
             return
         if position + size > chunk_end:
             chunk = read(max(size + HEADER_SIZE, _CHUNK_BYTES), position)
             chunk_start, chunk_end = position, position + len(chunk)
-        if not crc_ok(memoryview(chunk)[position - chunk_start : position - chunk_start + size]):
+        start_in_chunk = position - chunk_start
+        if not crc_ok(memoryview(chunk)[start_in_chunk : start_in_chunk + size]):
             raise CorruptBatch(name, position, f"wrong checksum of the batch at offset {base}")
         is_data = count > 0 and not flags & CONTROL_FLAG
         if is_data and aborted is not None and flags & TRANSACTIONAL_FLAG:
@@ -125,7 +130,9 @@ def _checked(batches: Iterator[_Batch], log: Log, segment: Segment, offset: int)
     gaps_below = log.gaps_below
     for batch in batches:
         base, end, position, _, _ = batch
-        if offset < base > gaps_below or any(
+        # Missing offsets are expected only up to `gaps_below`.
+        follows_unexpected_gap = base > offset and base > gaps_below
+        if follows_unexpected_gap or any(
             damaged.start <= position < damaged.end for damaged in segment.damage
         ):
             raise CorruptBatch(segment.path, position, f"the batch at offset {offset} is damaged")
@@ -137,9 +144,12 @@ def _select(
     batches: Iterator[_Batch], read: Callable[[int, int], bytes | memoryview], offsets: Sequence[int]
 ) -> SourceBatches:
     """Copy the batches that contain any of the ascending `offsets`, from about `REMOTE_READ_BYTES` of the log."""
-    selected, end, scanned_bytes = [], offsets[0], 0
+    selected = []
+    end = offsets[0]
+    scanned_bytes = 0
     for base, end, position, size, is_data in batches:
-        if is_data and bisect_left(offsets, base) < bisect_left(offsets, end):
+        has_wanted_offset = bisect_left(offsets, base) < bisect_left(offsets, end)
+        if is_data and has_wanted_offset:
             selected.append(bytes(read(size, position)))
         scanned_bytes += size
         if scanned_bytes >= REMOTE_READ_BYTES:
@@ -160,13 +170,16 @@ class _Cursor:
         self._room_bytes = room_bytes
         self._may_exceed = may_exceed
         self._batch: _Batch = (-1, -1, 0, 0, False)
+        """The current batch. At first it is an empty placeholder below every offset."""
         self._is_taken = False
+        """Whether `spans` has the current batch. Several acquisitions may take offsets from one batch."""
         self.is_done = False
         self.error: CorruptBatch | OSError | KafkaError | ColdRead | None = None
         self.spans: list[list[int]] = []
         """[start, end] of each byte range to send."""
 
     def _advance(self) -> bool:
+        """Move to the next batch, and return whether there is one."""
         try:
             self._batch = next(self._batches)
         except StopIteration:
@@ -178,6 +191,7 @@ class _Cursor:
         return not self.is_done
 
     def seek(self, offset: int) -> int:
+        """See `BatchSource.seek`."""
         while True:
             base, end, _, _, is_data = self._batch
             if end > offset:
@@ -188,6 +202,7 @@ class _Cursor:
                 return offset
 
     def take(self, offset: int, stop: int) -> int:
+        """See `BatchSource.take`."""
         spans = self.spans
         while True:
             base, end, position, size, is_data = self._batch
@@ -195,11 +210,11 @@ class _Cursor:
                 return offset
             if not self._is_taken:
                 if size > self._room_bytes and (spans or not self._may_exceed):
-                    return offset
+                    return offset  # the response is full
                 self._is_taken = True
                 self._room_bytes -= size
                 if spans and spans[-1][1] == position:
-                    spans[-1][1] += size
+                    spans[-1][1] += size  # the batch adjoins the previous one in the file
                 else:
                     spans.append([position, position + size])
             offset = end
@@ -208,11 +223,16 @@ class _Cursor:
 
     def resume_point(self, acquired: Sequence[AcquiredRecords]) -> tuple[int, int] | None:
         """Return the offset and position at which the next fetch probably starts, or None if unknown."""
-        base, end, position, size, _ = self._batch
-        offset = acquired[-1][1] + 1 if acquired else -1
-        if offset < 0 or not base <= offset <= end:
+        if not acquired:
             return None
-        return offset, position + size if offset == end else position
+        _, last_offset, _ = acquired[-1]
+        next_offset = last_offset + 1
+        base, end, position, size, _ = self._batch
+        if next_offset == end:
+            return next_offset, position + size
+        if base <= next_offset < end:
+            return next_offset, position
+        return None
 
 
 class _RemoteSpan(NamedTuple):
@@ -221,8 +241,10 @@ class _RemoteSpan(NamedTuple):
     first: int
     end: int
     read_at: float
+    """The read's `ended_at`, which distinguishes it from a later read of the same offset."""
     resume_offset: int = 0
     resume_position: int = 0
+    """Where the batch with `resume_offset` starts in the data, so that the next fetch need not scan up to it."""
 
 
 class PartitionReader:
@@ -270,16 +292,21 @@ class PartitionReader:
         except CorruptBatch as error:
             self._partition.log.report_damage(offsets[0])
             raise KafkaError(ErrorCode.CORRUPT_MESSAGE, str(error)) from error
-        return batches if batches is not None else await self._read_remote_batches(offsets)
+        if batches is None:
+            return await self._read_remote_batches(offsets)
+        return batches
 
     def _read_local_batches(self, offsets: Sequence[int]) -> SourceBatches | None:
         """Return None if the first offset is only in the bucket."""
-        partition, first, end = self._partition, offsets[0], offsets[-1] + 1
+        partition = self._partition
+        first = offsets[0]
+        end = offsets[-1] + 1
         if first < partition.log_start_offset:
             return SourceBatches((), partition.log_start_offset)
         if partition.tier is not None and partition.tier.holds(first):
             return None
-        if (location := self._locate(first)) is None:
+        location = self._locate(first)
+        if location is None:
             return SourceBatches((), end)  # compaction has removed the last batches of the log
         segment, position = location
         batches = _scan(segment.pread, (position, segment.size), end, None, segment.path)
@@ -296,7 +323,8 @@ class PartitionReader:
         try:
             async with asyncio.timeout(_REMOTE_TIMEOUT_S):
                 data = memoryview(await tier.remote.read(offsets[0], REMOTE_READ_BYTES))
-            return _select(_scan(read, (0, len(data)), offsets[-1] + 1, None, "the bucket"), read, offsets)
+            batches = _scan(read, (0, len(data)), offsets[-1] + 1, aborted=None, name="the bucket")
+            return _select(batches, read, offsets)
         except (RemoteError, CorruptBatch, TimeoutError) as error:
             text = f"the bucket does not return offset {offsets[0]}"
             self._log.log(logging.WARNING, "bucket", f"{self._partition!r}: {text}: {error!r}")
@@ -307,11 +335,11 @@ class PartitionReader:
     ) -> tuple[list[AcquiredRecords], list[Part]]:
         partition = self._partition
         end_offset = partition.last_stable_offset if committed else partition.high_watermark
-        found = self._locate(offset)
-        if found is None:
+        location = self._locate(offset)
+        if location is None:
             state.skip(offset, end_offset)  # compaction has removed the last batches of the log
             return [], []
-        segment, position = found
+        segment, position = location
         file = segment.file_to_send
         aborted = _Aborted(partition.log.aborted_transactions, end_offset) if committed else None
         batches = _scan(segment.pread, (position, segment.size), end_offset, aborted, segment.path)
@@ -320,15 +348,18 @@ class PartitionReader:
         acquired = state.acquire(cursor, demand)
         if cursor.error is not None and not acquired:
             raise cursor.error
-        if (resume := cursor.resume_point(acquired)) is not None:
+        resume = cursor.resume_point(acquired)
+        if resume is not None:
             segment.remember(*resume)
         return acquired, [FileSlice(file, start, end - start) for start, end in cursor.spans]
 
     def _locate(self, offset: int) -> tuple[Segment, int] | None:
+        """Return the segment and position of the first batch that has `offset` or follows it. Raises CorruptBatch."""
         log = self._partition.log
         for index in range(log.segment_of(offset), len(log.segments)):
             segment = log.segments[index]
-            if (position := segment.position_of(offset)) < segment.size:
+            position = segment.position_of(offset)
+            if position < segment.size:
                 return segment, position
             if segment is not log.active and not log.may_end_early(segment):
                 raise CorruptBatch(segment.path, position, f"the file ends before offset {offset}")
@@ -337,8 +368,9 @@ class PartitionReader:
     def _acquire_remote(
         self, state: SharePartition, offset: int, demand: Demand, room_bytes: int, *, committed: bool
     ) -> tuple[list[AcquiredRecords], list[Part]]:
-        read = self._finished_read(offset)
-        if read is None or read.data is None or (span := self._span) is None:
+        read = self._get_or_start_read(offset)
+        span = self._span
+        if read is None or read.data is None or span is None:
             return [], []
         data = memoryview(read.data)
         position = span.resume_position if offset >= span.resume_offset else 0
@@ -358,15 +390,21 @@ class PartitionReader:
         acquired = state.acquire(cursor, demand)
         if cursor.error is not None and not acquired:
             raise cursor.error
-        if (resume := cursor.resume_point(acquired)) is not None:
-            self._span = span._replace(resume_offset=resume[0], resume_position=resume[1])
-        if acquired and acquired[-1][1] + 1 >= span.end:
-            self._remote_reads.consume(read)
+        resume = cursor.resume_point(acquired)
+        if resume is not None:
+            resume_offset, resume_position = resume
+            self._span = span._replace(resume_offset=resume_offset, resume_position=resume_position)
+        if acquired:
+            _, last_offset, _ = acquired[-1]
+            if last_offset + 1 >= span.end:
+                self._remote_reads.consume(read)
         return acquired, [data[start:end] for start, end in cursor.spans]
 
-    def _finished_read(self, offset: int) -> RemoteRead | None:
+    def _get_or_start_read(self, offset: int) -> RemoteRead | None:
         """Return a finished read that has `offset`, and set `_span`. Otherwise start one and return None."""
-        partition, reads, span = self._partition, self._remote_reads, self._span
+        partition = self._partition
+        reads = self._remote_reads
+        span = self._span
         remote = partition.tier.remote if partition.tier is not None else None
         if remote is None:
             return None  # the manifest is not loaded yet
@@ -380,7 +418,7 @@ class PartitionReader:
             return None
         if read.data is None and read.error is None:
             read.waiters[self._waiter] = None
-            return None
+            return None  # the read is still running
         reads.remove_waiter(read, self._waiter)
         if read.error is not None:
             reads.consume(read)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeAlias
 from uuid import UUID
 
 from strandline_broker.errors import ErrorCode, KafkaError
@@ -21,6 +21,9 @@ MAX_SHARE_PARTITIONS: Final = 20_000
 MAX_RANGES: Final = 500_000
 """Above this number of ranges in all share partitions, those with offsets in flight get no new records."""
 
+_Key: TypeAlias = "tuple[str, TopicIdPartition]"
+"""A group id and a partition."""
+
 
 class SharePartitions:
     """The loaded share partitions, by group id, topic id and partition index."""
@@ -28,12 +31,13 @@ class SharePartitions:
     def __init__(self, replicas: ReplicaManager, env: Environment) -> None:
         self._replicas = replicas
         self._env = env
-        self._leaders: dict[tuple[str, TopicIdPartition], SharePartitionLeader] = {}
+        self._leaders: dict[_Key, SharePartitionLeader] = {}
         self._range_count = 0
-        self._failed: dict[tuple[str, TopicIdPartition], FailedRecords] = {}
+        self._failed: dict[_Key, FailedRecords] = {}
         """Counted since this broker started. A count outlives its share partition, which closes when it is idle."""
         self._has_all_failed = True
-        self._lost: dict[tuple[str, TopicIdPartition], int] = {}
+        """False once `_failed` has been too full for a count. A missing entry then no longer means zero."""
+        self._lost: dict[_Key, int] = {}
         """Like `_failed`, for the offsets that were deleted before the group finished them."""
         self._has_all_lost = True
 
@@ -44,25 +48,28 @@ class SharePartitions:
         """Return a loaded share partition for acknowledgements. Raises KafkaError."""
         leader = self._leaders.get((group_id, name))
         if leader is None or not leader.is_current:
-            self._led_partition(name)
+            self._led_partition(name)  # raises a more specific error if this broker is not the leader
             raise not_acquired()
         return leader
 
     def get_or_load(self, group_id: str, name: TopicIdPartition) -> SharePartitionLeader:
         """Return a share partition, to which the caller must add a session at once. Raises KafkaError."""
         leader = self._leaders.get((group_id, name))
-        if leader is None or not leader.is_current:
-            if leader is not None:
-                leader.close(KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER))
-            partition = self._led_partition(name)
-            if len(self._leaders) >= MAX_SHARE_PARTITIONS:
-                raise LimitReached(
-                    "share_partitions",
-                    ErrorCode.OFFSET_NOT_AVAILABLE,
-                    f"The broker serves {MAX_SHARE_PARTITIONS} share partitions, which is its limit. Add brokers.",
-                )
-            key = SharePartitionKey(group_id, UUID(bytes=name[0]), name[1])
-            leader = self._leaders[group_id, name] = SharePartitionLeader(key, partition, self._env, self)
+        if leader is not None:
+            if leader.is_current:
+                return leader
+            leader.close(KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER))
+        partition = self._led_partition(name)
+        if len(self._leaders) >= MAX_SHARE_PARTITIONS:
+            raise LimitReached(
+                "share_partitions",
+                ErrorCode.OFFSET_NOT_AVAILABLE,
+                f"The broker serves {MAX_SHARE_PARTITIONS} share partitions, which is its limit. Add brokers.",
+            )
+        topic_id, index = name
+        key = SharePartitionKey(group_id, UUID(bytes=topic_id), index)
+        leader = SharePartitionLeader(key, partition, self._env, self)
+        self._leaders[group_id, name] = leader
         return leader
 
     def _led_partition(self, name: TopicIdPartition) -> Partition:
@@ -85,7 +92,7 @@ class SharePartitions:
 
     def count_lost(self, leader: SharePartitionLeader, count: int) -> None:
         """Add to the number of offsets that were deleted before a share partition finished them."""
-        key = leader.key.group_id, (leader.partition.topic_id, leader.partition.index)
+        key = _key_of(leader)
         if key in self._lost or len(self._lost) < MAX_SHARE_PARTITIONS:
             self._lost[key] = self._lost.get(key, 0) + count
         else:
@@ -95,7 +102,8 @@ class SharePartitions:
         """Return the counts of `count_lost` by group, then by topic and partition. None means that some are missing."""
         losses: dict[str, dict[tuple[str, int], int]] = {}
         for (group_id, name), count in self._lost.items():
-            if (partition := self._replicas.find(*name)) is not None:
+            partition = self._replicas.find(*name)
+            if partition is not None:
                 losses.setdefault(group_id, {})[partition.topic, partition.index] = count
         return losses if self._has_all_lost else None
 
@@ -108,8 +116,9 @@ class SharePartitions:
         self._count_failed(leader, FailedRecords(dead_letters=count))
 
     def _count_failed(self, leader: SharePartitionLeader, added: FailedRecords) -> None:
-        key = leader.key.group_id, (leader.partition.topic_id, leader.partition.index)
-        if key in self._failed or (self._has_all_failed and len(self._failed) < MAX_SHARE_PARTITIONS):
+        key = _key_of(leader)
+        may_add_key = self._has_all_failed and len(self._failed) < MAX_SHARE_PARTITIONS
+        if key in self._failed or may_add_key:
             self._failed[key] = self._failed.get(key, FailedRecords()).plus(added)
         else:
             self._has_all_failed = False
@@ -118,20 +127,24 @@ class SharePartitions:
         """Like `losses`, for dropped records and dead letters."""
         failures: dict[str, dict[tuple[str, int], FailedRecords]] = {}
         for (group_id, name), failed in self._failed.items():
-            if (partition := self._replicas.find(*name)) is not None:
+            partition = self._replicas.find(*name)
+            if partition is not None:
                 failures.setdefault(group_id, {})[partition.topic, partition.index] = failed
         return failures if self._has_all_failed else None
 
     def deliveries(self, group_id: str, name: TopicIdPartition) -> tuple[int, int | None]:
         """Return the numbers of offsets that members hold and that were dropped. The second may be unknown."""
         leader = self._leaders.get((group_id, name))
-        failed = self._failed.get((group_id, name), FailedRecords() if self._has_all_failed else None)
-        dropped = None if failed is None else failed.dropped
-        return leader.acquired_count if leader is not None else 0, dropped
+        acquired_count = leader.acquired_count if leader is not None else 0
+        failed = self._failed.get((group_id, name))
+        if failed is not None:
+            return acquired_count, failed.dropped
+        dropped_count = 0 if self._has_all_failed else None
+        return acquired_count, dropped_count
 
     def remove(self, leader: SharePartitionLeader) -> None:
         """Remove a share partition that has closed."""
-        del self._leaders[leader.key.group_id, (leader.partition.topic_id, leader.partition.index)]
+        del self._leaders[_key_of(leader)]
 
     def apply_group_configs(self) -> None:
         """Apply the limits that the groups have now."""
@@ -144,10 +157,15 @@ class SharePartitions:
             if not leader.is_current or self._replicas.find(*name) is not leader.partition:
                 leader.close(None)
         for counts in (self._failed, self._lost):
-            for key in [key for key in counts if self._replicas.find(*key[1]) is None]:
-                del counts[key]
+            for group_id, name in list(counts):
+                if self._replicas.find(*name) is None:
+                    del counts[group_id, name]
 
     def close(self) -> None:
         """Close all share partitions."""
         for leader in list(self._leaders.values()):
             leader.close(KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER))
+
+
+def _key_of(leader: SharePartitionLeader) -> _Key:
+    return leader.key.group_id, (leader.partition.topic_id, leader.partition.index)

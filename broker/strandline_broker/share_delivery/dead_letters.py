@@ -99,6 +99,7 @@ class DeadLetterWriter:
         return self._settings() is not None
 
     def _settings(self) -> dead_letters.DeadLetterSettings | None:
+        """Return the group's settings, or None if it has no target or the records are dead letters themselves."""
         source = self._env.view.topic_by_id(self._leader.key.topic_id)
         if source is not None and dead_letters.accepts_letters(source.config):
             return None
@@ -116,8 +117,10 @@ class DeadLetterWriter:
             self._clear_problem()
 
     async def _run(self, state: SharePartition) -> None:
+        """Write letters until none is due. Retry after a failure, and report a problem if the failures last."""
         env = self._env
-        backoff, progress_at = Backoff(env.rng, cap_s=_MAX_RETRY_DELAY_S), env.loop.time()
+        backoff = Backoff(env.rng, cap_s=_MAX_RETRY_DELAY_S)
+        progress_at = env.loop.time()
         while self._leader.is_current and state.due_letters(1):
             try:
                 if self._target() is None:
@@ -146,7 +149,8 @@ class DeadLetterWriter:
         This broker's view may be older than that of the leader which stored ARCHIVING.
         """
         offsets = list(state.due_letters(state.archiving_count))
-        if not await self._refresh_configs():
+        are_configs_fresh = await self._refresh_configs()
+        if not are_configs_fresh:
             raise _BlockedError("the group's configs cannot be read from the cluster store")
         if self._target() is None:
             self._leader.finish_archiving(offsets, has_letters=False)
@@ -157,17 +161,20 @@ class DeadLetterWriter:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_REFRESH_TIMEOUT_S):
                 for kind in GROUP_CONFIG_KINDS:
-                    if not await self._env.view.refresh(kind):
+                    is_fresh = await self._env.view.refresh(kind)
+                    if not is_fresh:
                         return False
                 return True
         return False
 
     async def _write_letters(self, state: SharePartition) -> None:
         """Archive some of the records that wait for a letter. Raises _BlockedError."""
-        target, delivery_counts = self._target(), state.due_letters(MAX_LETTERS_PER_TURN)
+        target = self._target()
+        delivery_counts = state.due_letters(MAX_LETTERS_PER_TURN)
         if target is None:
             return
-        for batch in await self._build(target, delivery_counts):
+        batches = await self._build(target, delivery_counts)
+        for batch in batches:
             if self._target() != target:
                 return  # the settings or the permissions have changed meanwhile
             try:
@@ -183,18 +190,22 @@ class DeadLetterWriter:
         view, source = self._env.view, self._leader.partition
         if view.state is None or not self._leader.is_current:
             raise _BlockedError(ErrorCode.NOT_LEADER_OR_FOLLOWER.name)
-        if (settings := self._settings()) is None:
+        settings = self._settings()
+        if settings is None:
             return None
         allows = partial(self._env.allows_on_topic, settings.principal, settings.host)
         if not allows(Operation.WRITE, settings.topic):
             raise _BlockedError(
                 f"{quoted(settings.principal)}, who configured the group, lacks Write on the topic"
             )
-        topic, tenants = view.topic_by_name(settings.topic), recorded_tenants(view.state)
+        topic = view.topic_by_name(settings.topic)
+        tenants = recorded_tenants(view.state)
         if topic is None:
             raise _BlockedError("the topic does not exist")
         cause = dead_letters.unsuitability(tenants, self._group_id, settings.topic, topic.config)
-        if cause := cause or dead_letters.unreadiness(topic.config):
+        if not cause:
+            cause = dead_letters.unreadiness(topic.config)
+        if cause:
             raise _BlockedError(cause)
         omission = ""
         if settings.copies_records:
@@ -229,7 +240,8 @@ class DeadLetterWriter:
         return await in_thread(partial(builder.with_payloads, delivery_counts, batches))
 
     def _report_problem(self, cause: str) -> None:
-        destination = f" to {settings.topic}" if (settings := self._settings()) is not None else ""
+        settings = self._settings()
+        destination = f" to {settings.topic}" if settings is not None else ""
         text = f"share group {quoted(self._group_id)} cannot write dead letters{destination}: {cause}"
         self._env.problems.report(Kind.DEAD_LETTERS_BLOCKED, text, self._source, key=self._group_id)
         self._env.log.log(logging.WARNING, "dead-letters", f"{self._leader.partition!r}: {text}")

@@ -56,12 +56,13 @@ class Environment:
     def limits(self, group_id: str) -> tuple[int, int]:
         """Return a group's delivery limit, and the number of records that it may have in flight in a partition."""
         config = self.config
-        return (
-            self._number(group_id, "share.delivery.count.limit", config.group_share_delivery_count_limit),
-            self._number(
-                group_id, "share.partition.max.record.locks", config.group_share_partition_max_record_locks
-            ),
+        delivery_limit = self._number(
+            group_id, "share.delivery.count.limit", config.group_share_delivery_count_limit
         )
+        max_in_flight = self._number(
+            group_id, "share.partition.max.record.locks", config.group_share_partition_max_record_locks
+        )
+        return delivery_limit, max_in_flight
 
     def lock_duration_ms(self, group_id: str) -> int:
         """Return the time that a group's members have to acknowledge a record."""

@@ -39,7 +39,10 @@ class GapSearch:
 
     def examine(self, state: SharePartition, offset: int) -> bool:
         """Return whether the next offset may be delivered now. Otherwise, start a search unless one is running."""
-        if offset in self._examined or not (offsets := state.last_attempts_from(offset)):
+        if offset in self._examined:
+            return True
+        offsets = state.last_attempts_from(offset)
+        if not offsets:
             return True
         if self._task is None:
             self._task = asyncio.create_task(self._search(state, offsets))
@@ -73,10 +76,11 @@ def _find_gaps(batches: Sequence[bytes], offsets: Sequence[int]) -> list[int]:
     for batch in batches:
         header = read_header(batch)
         if header.record_count == header.next_offset - header.base_offset:
-            continue
-        gaps.update(
-            offsets[bisect_left(offsets, header.base_offset) : bisect_left(offsets, header.next_offset)]
-        )
+            continue  # every offset has a record
+        # Assume that all of the offsets in this batch are gaps, and then remove those that have a record.
+        low = bisect_left(offsets, header.base_offset)
+        high = bisect_left(offsets, header.next_offset)
+        gaps.update(offsets[low:high])
         for number, record in enumerate(iter_records(batch)):
             if number % RECORDS_PER_PAUSE == 0:
                 pause()

@@ -97,8 +97,12 @@ class SharePartitionLeader:
         self._letters = DeadLetterWriter(self, self._reader, env)
         self._gaps = GapSearch(self._reader, env.new_turns(key.group_id), self._resume_after_gap_search)
         self._state: SharePartition | None = None
+        """None until the state is loaded, and again after closing."""
         self._epochs: tuple[EpochStart, ...] = ()
-        self._counted_ranges = self._session_count = 0
+        """The last leader epochs of the records that the state describes (`share.lineage`)."""
+        self._counted_ranges = 0
+        """This share partition's part of the owner's number of ranges."""
+        self._session_count = 0
         self._read_failures = 0
         """The number of consecutive attempts that could not read the next records."""
         # Deleted offsets that were skipped but not yet added to this broker's count, and the offset that they are below.
@@ -111,15 +115,23 @@ class SharePartitionLeader:
         # Acknowledgements that wait for the next write, and for the write in flight.
         self._unwritten: list[Confirmation] = []
         self._writing: list[Confirmation] = []
-        self._lease_end = self._writable_from = -math.inf
+        self._lease_end = -math.inf
+        """Only fetches that arrived before this time may get records."""
+        self._writable_from = -math.inf
+        """Acknowledgements are not written before this time, when the lease of a former leader has ended."""
         self._wants_lease = False
+        """Whether a write must renew the lease, even if nothing has changed."""
         self._backoff = Backoff(env.rng, cap_s=_MAX_RETRY_DELAY_S)
         self._lock_timer: asyncio.TimerHandle | None = None
         self._pause: asyncio.TimerHandle | None = None
+        """While this timer is set, no call to the share coordinator starts."""
         self._is_calling = False
+        """Whether a load or a write is in flight."""
         self._loading: asyncio.Task[None] | None = None
-        # How many sessions were ever added, and how many of them a load or a write has covered.
-        self._added_sessions = self._verified_sessions = 0
+        self._added_sessions = 0
+        """The number of sessions that were ever added, which is also the number of the newest one."""
+        self._verified_sessions = 0
+        """The sessions up to this number were added before a successful load or write began."""
 
     @property
     def is_current(self) -> bool:
@@ -174,6 +186,7 @@ class SharePartitionLeader:
             self._env.loop.call_soon(self._wake)
 
     def _wake(self, *, everyone: bool = False) -> None:
+        """Retry the waiting fetches in order. Stop when no records are left, unless `everyone` is set."""
         self._is_wake_scheduled = False
         for waiter in tuple(self._waiters):
             if self.is_current and not everyone and not self._may_have_records():
@@ -205,7 +218,8 @@ class SharePartitionLeader:
         # Records whose objects are missing are above this offset. They may return, so they are not archived.
         log_start = partition.log_start_offset
         if log_start > state.start_offset:
-            if lost := state.skip(state.start_offset, log_start):
+            lost = state.skip(state.start_offset, log_start)
+            if lost:
                 self._uncounted_lost += lost
                 self._lost_below = log_start
             self._clear_read_failures()
@@ -222,7 +236,8 @@ class SharePartitionLeader:
 
         The group's coordinator counts all deleted offsets from the start offset on, which a lock or a letter can hold back.
         """
-        passed = self._uncounted_lost - max(0, self._lost_below - start_offset)
+        possibly_ahead = max(0, self._lost_below - start_offset)
+        passed = self._uncounted_lost - possibly_ahead
         if passed > 0:
             self._uncounted_lost -= passed
             self._owner.count_lost(self, passed)
@@ -254,8 +269,10 @@ class SharePartitionLeader:
         """Acquire records from the result of `next_offset` on, and return them with their batches. Raises KafkaError."""
         assert self._state is not None, "it has a next offset"
         may_be_gap = not self.is_new(offset) and offset < self.partition.log.gaps_below
-        if may_be_gap and self._letters.is_enabled() and not self._gaps.examine(self._state, offset):
-            return [], []
+        if may_be_gap and self._letters.is_enabled():
+            may_deliver = self._gaps.examine(self._state, offset)
+            if not may_deliver:
+                return [], []  # the search for gaps wakes the fetch when it is done
         try:
             acquired, parts = self._reader.acquire(
                 self._state, offset, demand, room_bytes, committed=committed
@@ -332,8 +349,9 @@ class SharePartitionLeader:
         assert self._state is not None, "closing cancels the timer"
         self._lock_timer = None
         self._state.expire_locks(max(self._env.loop.time(), deadline))
-        if (following := self._state.next_lock_deadline()) is not None:
-            self._expire_locks_by(following)
+        next_deadline = self._state.next_lock_deadline()
+        if next_deadline is not None:
+            self._expire_locks_by(next_deadline)
         self._proceed()
 
     def _report_dropped(self, first: int, last: int) -> None:
@@ -369,29 +387,45 @@ class SharePartitionLeader:
         self._count_ranges()
         if self.is_closed or self._is_calling or self._pause is not None:
             return
-        is_unused = self._session_count == 0 and (state is None or not state.archiving_count)
-        if is_unused and (state is None or (self.error is not None and not self._unwritten)):
-            self.close(None)
-        elif state is None:
-            self._is_calling = True
-            self._loading = self._env.loop.create_task(self._load())
-            self._loading.add_done_callback(self._loaded)
+        if state is None:
+            if self._session_count == 0:
+                self.close(None)
+            else:
+                self._start_loading()
+            return
+        is_unused = self._session_count == 0 and not state.archiving_count
+        if is_unused and self.error is not None and not self._unwritten:
+            self.close(None)  # no client waits for a retry of the failed write
         elif self._unwritten or state.has_pending_changes:
             self._write(state)
         elif is_unused:
+            # A remaining lock keeps the share partition loaded until the lock timer fires.
             if state.next_lock_deadline() is None:
                 self.close(None)
         elif self._wants_lease or not self.serves(self._added_sessions):
-            self._write(state)
+            self._write(state)  # an empty write renews the lease and verifies the state
+
+    def _start_loading(self) -> None:
+        self._is_calling = True
+        self._loading = self._env.loop.create_task(self._load())
+        self._loading.add_done_callback(self._loaded)
 
     def _count_ranges(self) -> None:
-        if change := (self._state.range_count if self._state is not None else 0) - self._counted_ranges:
+        """Report a change in the number of ranges to the owner."""
+        range_count = self._state.range_count if self._state is not None else 0
+        change = range_count - self._counted_ranges
+        if change:
             self._counted_ranges += change
             self._owner.count_ranges(change)
 
     async def _load(self) -> None:
-        env, key, partition, epoch = self._env, self.key, self.partition, self._leader_epoch
-        started_at, added_sessions = env.loop.time(), self._added_sessions
+        """Read the stored state, make it agree with the log, and begin the first lease. Raises KafkaError."""
+        env = self._env
+        key = self.key
+        partition = self.partition
+        epoch = self._leader_epoch
+        started_at = env.loop.time()
+        added_sessions = self._added_sessions
         if not env.view.knows(ACCESS_RULES):
             # Without the declared configs, the group could start at the wrong offset or drop failed records.
             raise KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE, "The group's configs are not loaded yet.")
@@ -416,16 +450,19 @@ class SharePartitionLeader:
             needs_letters=self._letters.is_enabled,
         )
         self._letters.start(self._state)
-        self._lease_end, self._verified_sessions = started_at + LEASE_S, added_sessions
+        self._lease_end = started_at + LEASE_S
+        self._verified_sessions = added_sessions
 
     def _loaded(self, call: asyncio.Future[None]) -> None:
-        if self._finish_call(call):
+        has_succeeded = self._finish_call(call)
+        if has_succeeded:
             self._wake(everyone=True)
             self._proceed()
 
     def _write(self, state: SharePartition) -> None:
         now = self._env.loop.time()
         if now < self._writable_from and self._unwritten:
+            # A former leader may still deliver the acknowledged records, so wait for the end of its lease.
             self._pause = self._env.loop.call_at(self._writable_from, self._resume)
             self._writable_from = -math.inf
             return
@@ -439,6 +476,7 @@ class SharePartitionLeader:
         call.add_done_callback(partial(self._written, state, update, now, self._added_sessions))
 
     def _epochs_below(self, end: int) -> tuple[EpochStart, ...]:
+        """Return the epochs for an update. They are recomputed only if the record before `end` has another epoch."""
         known, log = self._epochs, self.partition.log.epochs
         if not known or known[-1] != log.entry_of(end - 1):
             self._epochs = epochs_below(end, known, log.entries)
@@ -452,16 +490,19 @@ class SharePartitionLeader:
         added_sessions: int,
         call: asyncio.Future[None],
     ) -> None:
+        """Handle the end of a write. `started_at` and `added_sessions` are from the moment when it began."""
         # Fetches may be waiting for this write itself, even if no record is left for them.
         is_awaited = self._wants_lease or not self.serves(added_sessions)
-        if not self._finish_call(call):
+        has_succeeded = self._finish_call(call)
+        if not has_succeeded:
             return
         state.commit_update(update)
         if self._uncounted_lost:
             self._count_lost(state.start_offset)
         self._letters.start(state)
         self._count_ranges()
-        self._lease_end, self._verified_sessions = started_at + LEASE_S, added_sessions
+        self._lease_end = started_at + LEASE_S
+        self._verified_sessions = added_sessions
         self._wants_lease = False  # the fetches that the new lease does not cover request another
         confirmations, self._writing = self._writing, []
         # Fetches that were already waiting get records before the fetches that carried these acknowledgements.
@@ -486,7 +527,7 @@ class SharePartitionLeader:
             )
             error = KafkaError(ErrorCode.UNKNOWN_SERVER_ERROR)
         if error.code is ErrorCode.FENCED_STATE_EPOCH and self._state is not None:
-            self.close(None)
+            self.close(None)  # the stored state was reset, so the waiting fetches load it again
         elif error.code in (ErrorCode.FENCED_LEADER_EPOCH, ErrorCode.NOT_LEADER_OR_FOLLOWER):
             self.close(KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER))
         elif error.code is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
@@ -509,7 +550,9 @@ class SharePartitionLeader:
         self._proceed()
 
     def _fail_acknowledgements(self, error: KafkaError) -> None:
-        confirmations, self._writing, self._unwritten = [*self._writing, *self._unwritten], [], []
+        confirmations = [*self._writing, *self._unwritten]
+        self._writing = []
+        self._unwritten = []
         for confirm in confirmations:
             confirm(error)
 
@@ -517,7 +560,9 @@ class SharePartitionLeader:
         """Drop the state with all locks. Waiting fetches get `error`, or load the share partition again if it is None."""
         if self.is_closed:
             return
-        self.is_closed, self.error, self._state = True, error, None
+        self.is_closed = True
+        self.error = error
+        self._state = None
         for pending in (self._lock_timer, self._pause, self._loading):
             if pending is not None:
                 pending.cancel()

@@ -42,20 +42,22 @@ async def begin_state(
 async def _reset_offset(partition: Partition, strategy: str, now_ms: int) -> int:
     """Return the offset at which a group starts. It is not after records whose objects are missing from the bucket."""
     if strategy == "earliest":
-        return min(
-            partition.earliest_offset, partition.log_start_offset
-        )  # the first raises while both are unknown
+        earliest_offset = partition.earliest_offset  # raises while both offsets are unknown
+        return min(earliest_offset, partition.log_start_offset)
     high_watermark = partition.high_watermark
     if strategy != "latest":
-        age_ms = sum(float(number) * _UNIT_MS[unit] for number, unit in _DURATION_PART.findall(strategy))
-        found = await partition.offset_for_timestamp(max(now_ms - int(age_ms), 0), high_watermark)
-        if found is not None:
-            if partition.log_start_offset < found.offset <= partition.earliest_offset:
+        timestamp_ms = max(now_ms - _duration_ms(strategy), 0)
+        match = await partition.offset_for_timestamp(timestamp_ms, high_watermark)
+        if match is not None:
+            may_follow_missing_records = (
+                partition.log_start_offset < match.offset <= partition.earliest_offset
+            )
+            if may_follow_missing_records:
                 raise KafkaError(
                     ErrorCode.KAFKA_STORAGE_ERROR,
-                    f"the records before offset {found.offset} are missing from the bucket",
+                    f"the records before offset {match.offset} are missing from the bucket",
                 )
-            return found.offset
+            return match.offset
     if high_watermark < partition.leader_epoch_start_offset:
         raise KafkaError(
             ErrorCode.OFFSET_NOT_AVAILABLE, "the high watermark lags the start of the leader's epoch"
@@ -63,12 +65,19 @@ async def _reset_offset(partition: Partition, strategy: str, now_ms: int) -> int
     return high_watermark
 
 
+def _duration_ms(strategy: str) -> int:
+    """Return the duration in a strategy such as `by_duration:PT1H30M`."""
+    parts = _DURATION_PART.findall(strategy)
+    return int(sum(float(number) * _UNIT_MS[unit] for number, unit in parts))
+
+
 async def undo_truncated(
     store: ShareStateStore, key: SharePartitionKey, partition: Partition, leader_epoch: int, state: ShareState
 ) -> ShareState:
     """Remove from the state the offsets whose records the log has lost, and store the result. Raises KafkaError."""
     partition.check_leader(leader_epoch)
-    log_epochs, known = partition.log.epochs.entries, state.epochs
+    log_epochs = partition.log.epochs.entries
+    stored_epochs = state.epochs
     end = surviving_end(state, described_end(state), log_epochs, partition.log_end_offset)
     end = max(end, partition.log_start_offset)
     if end >= described_end(state):
@@ -78,6 +87,6 @@ async def undo_truncated(
         "the group continues there",
         partition, quoted(key.group_id), described_end(state), end,
     )  # fmt: skip
-    state = truncated(state, end, lambda offset: epochs_below(offset, known, log_epochs))
+    state = truncated(state, end, lambda offset: epochs_below(offset, stored_epochs, log_epochs))
     await store.write(key, leader_epoch, state, replace=True)
     return state

@@ -79,13 +79,16 @@ class BrokerProducer:
     async def _append(self, partition: Partition, batch: memoryview) -> int:
         if self._pressure.is_rejecting:
             raise self._pressure.reject_batch()
-        commit, result, now_ms = _Commit(), new_result(partition.index), self._clock.now_ms()
+        commit = _Commit()
+        result = new_result(partition.index)
+        now_ms = self._clock.now_ms()
         validated_for = None
         while True:
             try:
                 partition.stage(commit, result, batch, now_ms, validated_for)
                 break
             except DeepValidationRequiredError as required:
+                # Validate the records for the current config in a thread, and stage the batch again.
                 validated_for = required.config
                 batch = await in_thread(partial(validate_records, batch, validated_for, now_ms))
         if partition.commit():
@@ -98,7 +101,11 @@ class BrokerProducer:
         return result.error_code
 
     async def _send(self, topic_id: UUID, index: int, batch: bytes) -> int:
-        leader_id, _ = self._replicas.current_leader(topic_id.bytes, index) or (-1, -1)
+        """Send the batch to the partition's leader, and return the error code. Raises PeerError."""
+        leader = self._replicas.current_leader(topic_id.bytes, index)
+        if leader is None:
+            return ErrorCode.LEADER_NOT_AVAILABLE
+        leader_id, _ = leader
         if leader_id < 0:
             return ErrorCode.LEADER_NOT_AVAILABLE
         topic = {"topic_id": topic_id, "partition_data": [{"index": index, "records": batch}]}

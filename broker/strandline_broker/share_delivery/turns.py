@@ -27,7 +27,8 @@ class TurnQueue:
     @contextlib.asynccontextmanager
     async def turn(self, group_id: str) -> AsyncIterator[None]:
         """Wait for a turn, and hold it."""
-        async with self._group_locks.setdefault(group_id, asyncio.Lock()), self._turns:
+        group_lock = self._group_locks.setdefault(group_id, asyncio.Lock())
+        async with group_lock, self._turns:
             yield
 
 
@@ -43,7 +44,8 @@ class Turns:
     async def take(self) -> AsyncIterator[None]:
         """Hold a turn of the queue that suits the duration of the last turn."""
         loop = asyncio.get_running_loop()
-        async with (self._slow_queue if self._was_slow else self._queue).turn(self._group_id):
+        queue = self._slow_queue if self._was_slow else self._queue
+        async with queue.turn(self._group_id):
             started_at = loop.time()
             try:
                 yield

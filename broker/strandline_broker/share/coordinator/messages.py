@@ -41,6 +41,8 @@ from strandline_broker.wire.apis import ApiKey
 
 Result: TypeAlias = Stored | KafkaError | None
 """The outcome of an operation. Only the responses to reads and summaries carry the state."""
+_ResponseRow: TypeAlias = tuple[UUID, int, Result]
+"""The topic id, index and result of one partition in a response."""
 T = TypeVar("T")
 
 VERSIONS: Final = {INITIALIZE: 0, READ: 0, WRITE: 1, DELETE: 0, SUMMARIZE: 1}
@@ -60,6 +62,7 @@ _RESET = struct.Struct(">iqqi")  # order, record epoch
 _UPDATE = struct.Struct(">iqq?")  # record epoch, its start offset, generation, replace
 _DETAILS = struct.Struct(">iqqi")  # record epoch, its start offset, generation, delivery complete count
 
+_UUID_BYTES: Final = 16
 _NO_TAGS: Final = b"\x00"
 _ONE_TAG: Final = b"\x01" + p.encode_uvarint(EXTENSION_TAG)
 _UNINITIALIZED: Final = Stored(NO_STATE._replace(state_epoch=0), leader_epoch=0)
@@ -90,6 +93,7 @@ def encode_response(version: int, correlation_id: int, results: Iterable[tuple[O
             for operation, result in results
         ]
     )
+    # The frame's length covers the five bytes of the header: the correlation id and an empty list of tagged fields.
     return struct.pack(">iix", len(body) + 5, correlation_id) + body
 
 
@@ -100,9 +104,10 @@ def decode_response(operations: Sequence[Operation], body: p.Buffer) -> list[Res
         rows = _read_topics(body, 0, functools.partial(_read_result, api))
     except p.MALFORMED as error:
         raise DecodeError(f"malformed {api.display_name} response: {error}") from error
-    if [row[:2] for row in rows] != [operation.key[1:] for operation in operations]:
+    requested = [(operation.key.topic_id, operation.key.partition) for operation in operations]
+    if [(topic_id, partition) for topic_id, partition, _ in rows] != requested:
         raise DecodeError(f"the {api.display_name} response does not list the partitions of its request")
-    return [row[2] for row in rows]
+    return [result for _, _, result in rows]
 
 
 # -- the envelope ------------------------------------------------------------------------------------------------------
@@ -112,9 +117,10 @@ def _encode_topics(rows: Iterable[tuple[UUID, bytes]]) -> bytes:
     """Encode the rest of a message from its encoded partitions. Only adjacent partitions share a topic entry."""
     topics: list[tuple[UUID, list[bytes]]] = []
     for topic_id, row in rows:
-        if not topics or topics[-1][0].int != topic_id.int:
-            topics.append((topic_id, []))
-        topics[-1][1].append(row)
+        if topics and topics[-1][0].int == topic_id.int:
+            topics[-1][1].append(row)
+        else:
+            topics.append((topic_id, [row]))
     parts = [p.encode_uvarint(len(topics) + 1)]
     for topic_id, partitions in topics:
         parts += (topic_id.bytes, p.encode_uvarint(len(partitions) + 1), *partitions, _NO_TAGS)
@@ -128,10 +134,11 @@ def _read_topics(
     rows: list[T] = []
     topic_count, position = p.read_compact_length(data, position)
     for _ in range(topic_count):
-        count, next_position = p.read_compact_length(data, position + 16)
+        count, partitions_position = p.read_compact_length(data, position + _UUID_BYTES)
         if max(topic_count, len(rows) + count) > MAX_PARTITIONS:
             raise DecodeError(f"more than {MAX_PARTITIONS} share partitions in one message")
-        topic_id, position = _uuid(bytes(data[position : position + 16])), next_position
+        topic_id = _uuid(bytes(data[position : position + _UUID_BYTES]))
+        position = partitions_position
         for _ in range(count):
             row, position = read_partition(topic_id, data, position)
             rows.append(row)
@@ -165,7 +172,8 @@ def _read_extension(
 
 
 def _encode_operation(operation: Operation) -> bytes:
-    api, (_, _, partition), leader_epoch, state, replace, order = operation
+    api, key, leader_epoch, state, replace, order = operation
+    partition = key.partition
     if api is WRITE:
         return (
             _WRITE.pack(partition, state.state_epoch, leader_epoch, state.start_offset)
@@ -194,7 +202,10 @@ def _read_operation(
     key = SharePartitionKey(group_id, topic_id, p.INT32.unpack_from(data, position)[0])
     if api is WRITE:
         _, state_epoch, leader_epoch, start_offset = _WRITE.unpack_from(data, position)
-        batches, position = read_batches(data, position + _WRITE.size + (4 if version else 0))
+        position += _WRITE.size
+        if version:
+            position += p.INT32.size  # the delivery complete count, which the coordinator computes itself
+        batches, position = read_batches(data, position)
         values, epochs, position = _read_extension(_UPDATE, data, position)
         record_epoch, epoch_start, generation, replace = values or (UNSET, UNSET, UNSET, False)
         update = ShareState(
@@ -211,14 +222,19 @@ def _read_operation(
         state = ShareState(state_epoch, start_offset, record_epoch, UNSET, ())
         return Operation(api, key, state=state, order=Order(*order)), position
     values, _, position = _read_extension(_ORDER, data, position + p.INT32.size)
-    return Operation(api, key, order=Order(*values or NO_ORDER)), position
+    deletion_order = NO_ORDER if values is None else Order(*values)
+    return Operation(api, key, order=deletion_order), position
 
 
 # -- partitions of responses -------------------------------------------------------------------------------------------
 
 
 def _encode_result(operation: Operation, version: int, result: Result) -> bytes:
-    code, message = (result.code, result.message or None) if isinstance(result, KafkaError) else (0, None)
+    code = ErrorCode.NONE
+    message = None
+    if isinstance(result, KafkaError):
+        code = result.code
+        message = result.message or None
     row = _RESULT.pack(operation.key.partition, code) + p.encode_compact_nullable_string(message)
     if operation.api is not READ and operation.api is not SUMMARIZE:
         return row + _NO_TAGS
@@ -228,7 +244,8 @@ def _encode_result(operation: Operation, version: int, result: Result) -> bytes:
         row += _STATE.pack(state.state_epoch, state.start_offset) + encode_batches(state.batches)
     else:
         row += _SUMMARY.pack(state.state_epoch, stored.leader_epoch, state.start_offset)
-        row += p.INT32.pack(state.delivery_complete_count) if version else b""
+        if version:
+            row += p.INT32.pack(state.delivery_complete_count)
     if stored is _UNINITIALIZED:
         return row + _NO_TAGS
     return row + _encode_extension(
@@ -241,9 +258,7 @@ def _encode_result(operation: Operation, version: int, result: Result) -> bytes:
     )
 
 
-def _read_result(
-    api: ApiKey, topic_id: UUID, data: p.Buffer, position: int
-) -> tuple[tuple[UUID, int, Result], int]:
+def _read_result(api: ApiKey, topic_id: UUID, data: p.Buffer, position: int) -> tuple[_ResponseRow, int]:
     partition, code = _RESULT.unpack_from(data, position)
     message, position = p.read_compact_nullable_string(data, position + _RESULT.size)
     state_epoch = leader_epoch = start_offset = UNSET
@@ -253,7 +268,7 @@ def _read_result(
         batches, position = read_batches(data, position + _STATE.size)
     elif api is SUMMARIZE:
         state_epoch, leader_epoch, start_offset = _SUMMARY.unpack_from(data, position)
-        position += _SUMMARY.size + p.INT32.size
+        position += _SUMMARY.size + p.INT32.size  # our tagged field repeats the delivery complete count
     values, epochs, position = _read_extension(_DETAILS, data, position)
     result: Result = None
     if code:

@@ -1,5 +1,8 @@
 """The operations on a share partition's stored state, as pure functions from one state to the next.
 
+A write is either a *merge* into the state or a *replace* of it. A *generation* is the life of a state from one
+initialization that discards its progress to the next (`ShareState.generation`).
+
 A request may arrive twice, or long after its sender has given up. Each kind of request has a rule that makes this harmless:
 
     merge                 takes the maximum of every value, so the order of merges does not matter
@@ -120,7 +123,8 @@ def recover(saved: ShareState, rng: random.Random) -> Stored:
 
 def check_key(key: SharePartitionKey) -> None:
     """Raise KafkaError(INVALID_REQUEST) unless a record can have this key."""
-    if not 0 < len(key.group_id.encode()) <= _MAX_GROUP_ID_BYTES or not key.topic_id.int or key.partition < 0:
+    is_group_id_valid = 0 < len(key.group_id.encode()) <= _MAX_GROUP_ID_BYTES
+    if not is_group_id_valid or key.topic_id.int == 0 or key.partition < 0:
         raise KafkaError(ErrorCode.INVALID_REQUEST, "the group id, the topic id or the partition is invalid")
 
 
@@ -133,20 +137,24 @@ def initialize(stored: Stored | None, operation: Operation, rng: random.Random) 
     if stored is None:
         return Stored(_empty_state(operation.state, rng), order=order)
     if order == NO_ORDER:
+        # Without an order, only the state epoch can reveal a late request.
         _check_state_epoch(stored, state_epoch)
         order = stored.order
-    elif order == stored.order or (order < stored.order and start_offset == UNSET):
-        return stored
+    elif order == stored.order:
+        return stored  # the request has arrived twice
+    elif order < stored.order and start_offset == UNSET:
+        return stored  # the request is late, but it would have kept the progress anyway
     else:
         check_order(order, stored.order)
     if start_offset == UNSET:
         return stored._replace(state=stored.state._replace(state_epoch=state_epoch), order=order)
-    return Stored(_empty_state(operation.state, rng), stored.leader_epoch, UNSET, order)
+    return Stored(_empty_state(operation.state, rng), stored.leader_epoch, writer_epoch=UNSET, order=order)
 
 
 def check_order(order: Order, latest: Order) -> None:
     """Raise KafkaError(FENCED_STATE_EPOCH) if the group coordinator issued a request before the one at `latest`."""
-    if NO_ORDER < order < latest:
+    has_order = order > NO_ORDER
+    if has_order and order < latest:
         raise KafkaError(ErrorCode.FENCED_STATE_EPOCH, "a later request has changed the share partition")
 
 
@@ -158,20 +166,25 @@ def read(stored: Stored | None, leader_epoch: int) -> Stored:
 
 def write(stored: Stored | None, operation: Operation) -> Stored:
     """Return the state after a write. Raises KafkaError."""
-    leader_epoch, update = operation.leader_epoch, operation.state
-    old, highest_epoch, writer_epoch, order = stored = _check_leader(stored, leader_epoch)
+    leader_epoch = operation.leader_epoch
+    update = operation.state
+    stored = _check_leader(stored, leader_epoch)
+    old = stored.state
     if update.generation == UNSET:
         _check_state_epoch(stored, update.state_epoch)
     elif update.generation != old.generation:
         raise KafkaError(ErrorCode.FENCED_STATE_EPOCH, "the share partition was initialized again")
     _check_update(update)
+    is_first_write = leader_epoch > stored.writer_epoch
     if not operation.replace:
         start_offset = max(old.start_offset, update.start_offset)
         # A leader's first write cannot be late. It replaces the upper limit that an initialization has stored.
-        latest = old if leader_epoch <= writer_epoch and old.record_epoch > update.record_epoch else update
+        has_outdated_epochs = not is_first_write and old.record_epoch > update.record_epoch
+        epoch_source = old if has_outdated_epochs else update
         batches = merge(old.batches, update.batches, start_offset)
-    elif leader_epoch > writer_epoch:
-        start_offset, latest = update.start_offset, update
+    elif is_first_write:
+        start_offset = update.start_offset
+        epoch_source = update
         batches = merge((), update.batches, start_offset)
     else:
         raise KafkaError(ErrorCode.FENCED_STATE_EPOCH, "this leader epoch has already written the state")
@@ -183,22 +196,33 @@ def write(stored: Stored | None, operation: Operation) -> Stored:
         )
     complete_count = UNSET if start_offset == UNSET else _count_complete(batches)
     state = ShareState(
-        old.state_epoch, start_offset, latest.record_epoch, complete_count, batches, old.generation,
-        latest.record_epoch_start, latest.earlier_epochs,
-    )  # fmt: skip
-    return Stored(state, max(highest_epoch, leader_epoch), max(writer_epoch, leader_epoch), order)
+        state_epoch=old.state_epoch,
+        start_offset=start_offset,
+        record_epoch=epoch_source.record_epoch,
+        delivery_complete_count=complete_count,
+        batches=batches,
+        generation=old.generation,
+        record_epoch_start=epoch_source.record_epoch_start,
+        earlier_epochs=epoch_source.earlier_epochs,
+    )
+    return Stored(
+        state,
+        leader_epoch=max(stored.leader_epoch, leader_epoch),
+        writer_epoch=max(stored.writer_epoch, leader_epoch),
+        order=stored.order,
+    )
 
 
 def _check_leader(stored: Stored | None, leader_epoch: int) -> Stored:
     if stored is None:
         raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, "the share partition is not initialized")
-    if UNSET != leader_epoch < stored.leader_epoch:
+    if leader_epoch != UNSET and leader_epoch < stored.leader_epoch:
         raise KafkaError(ErrorCode.FENCED_LEADER_EPOCH, f"leader epoch {stored.leader_epoch} has begun")
     return stored
 
 
 def _check_state_epoch(stored: Stored, state_epoch: int) -> None:
-    if UNSET != state_epoch < stored.state.state_epoch:
+    if state_epoch != UNSET and state_epoch < stored.state.state_epoch:
         raise KafkaError(ErrorCode.FENCED_STATE_EPOCH, f"the state epoch is {stored.state.state_epoch}")
 
 
@@ -207,13 +231,15 @@ def _check_update(update: ShareState) -> None:
         raise KafkaError(ErrorCode.INVALID_REQUEST, "the start offset or the record epoch is negative")
     if len(update.earlier_epochs) >= MAX_EPOCHS:
         raise KafkaError(ErrorCode.INVALID_REQUEST, f"the state has more than {MAX_EPOCHS} leader epochs")
-    previous = -1
+    previous_last = -1
     for first, last, state, count in sorted(update.batches):
-        if not (previous < first <= last and state in _STORED_STATES and 0 <= count <= _MAX_DELIVERY_COUNT):
+        is_ascending = previous_last < first <= last
+        has_valid_count = 0 <= count <= _MAX_DELIVERY_COUNT
+        if not (is_ascending and has_valid_count and state in _STORED_STATES):
             raise KafkaError(
                 ErrorCode.INVALID_REQUEST, f"the state batch {first}-{last} is invalid or overlaps another"
             )
-        previous = last
+        previous_last = last
 
 
 def _count_complete(batches: Sequence[StateBatch]) -> int:
@@ -235,13 +261,16 @@ def merge(
         low = bisect.bisect_left(merged, min(update).first_offset - 1, key=_LAST_OFFSET)
         high = bisect.bisect_right(merged, max(map(_LAST_OFFSET, update)) + 1, key=_FIRST_OFFSET)
         merged[low:high] = _combine([*merged[low:high], *update])
-    del merged[: bisect.bisect_left(merged, start_offset, key=_LAST_OFFSET)]
+    # Drop the offsets below the start offset.
+    first_kept = bisect.bisect_left(merged, start_offset, key=_LAST_OFFSET)
+    del merged[:first_kept]
     if merged and merged[0].first_offset < start_offset:
         merged[0] = merged[0]._replace(first_offset=start_offset)
     return tuple(merged)
 
 
 def _combine(batches: Iterable[StateBatch]) -> list[StateBatch]:
+    """Return sorted, disjoint batches for batches that may overlap. The heap holds what remains to be placed."""
     heap = sorted(batches)
     combined: list[StateBatch] = []
     while heap:
@@ -260,6 +289,7 @@ def _combine(batches: Iterable[StateBatch]) -> list[StateBatch]:
                 last = other.last_offset
             state, count = max(state, other.state), max(count, other.delivery_count)
         if combined and combined[-1][1:] == (first - 1, state, count):
+            # The previous batch adjoins this one and has the same state and count, so they become one.
             first = combined.pop().first_offset
         combined.append(StateBatch(first, last, state, count))
     return combined

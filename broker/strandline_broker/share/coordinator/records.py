@@ -36,7 +36,11 @@ _HEAD = struct.Struct(">hiiiqqq")
 _BATCH = struct.Struct(">qqbhx")
 # record epoch, its start offset, generation, writer epoch, order; followed by the earlier epochs
 _EXTENSION = struct.Struct(">iqqiiqq")
+_NO_EXTENSION: Final = _EXTENSION.pack(UNSET, UNSET, UNSET, UNSET, *NO_ORDER)
+"""The values of a record that lacks our tagged field."""
+# leader epoch, its start offset
 _EPOCH = struct.Struct(">iq")
+_COMPLETE_COUNT_TAG: Final = 0
 _COUNT_HEAD: Final = b"\x02\x00\x04"  # two tagged fields, of which field 0 has four bytes
 _EXTENSION_HEAD: Final = p.encode_uvarint(EXTENSION_TAG)
 _STATES: Final = {int(state): state for state in DeliveryState}
@@ -95,13 +99,12 @@ def decode_value(data: bytes) -> Stored:
             raise DecodeError(f"ShareSnapshotValue has the unknown version {version}")
         batches, position = read_batches(data, _HEAD.size)
         tags, _ = p.read_tagged_fields(data, position)
-        complete_count = p.INT32.unpack(tags[0])[0] if 0 in tags else UNSET
-        record_epoch, epoch_start, generation, writer_epoch, *order = (
-            _EXTENSION.unpack_from(tags[EXTENSION_TAG])
-            if EXTENSION_TAG in tags
-            else (UNSET, UNSET, UNSET, UNSET, *NO_ORDER)
-        )
-        earlier_epochs = decode_epochs(tags.get(EXTENSION_TAG, b"")[_EXTENSION.size :])
+        complete_count: int = UNSET
+        if _COMPLETE_COUNT_TAG in tags:
+            (complete_count,) = p.INT32.unpack(tags[_COMPLETE_COUNT_TAG])
+        extension = tags.get(EXTENSION_TAG, _NO_EXTENSION)
+        record_epoch, epoch_start, generation, writer_epoch, *order = _EXTENSION.unpack_from(extension)
+        earlier_epochs = decode_epochs(extension[_EXTENSION.size :])
     except p.MALFORMED as error:
         raise DecodeError(f"malformed ShareSnapshotValue: {error}") from error
     state = ShareState(
@@ -129,9 +132,11 @@ def decode_epochs(data: p.Buffer) -> tuple[EpochStart, ...]:
 
 def encode_batches(batches: Sequence[StateBatch]) -> bytes:
     """Encode an array of state batches, as in records, requests and responses."""
-    parts, archiving = [p.encode_uvarint(len(batches) + 1)], DeliveryState.ARCHIVING
+    parts = [p.encode_uvarint(len(batches) + 1)]
+    archiving = DeliveryState.ARCHIVING
     for first, last, state, count in batches:
         if state == archiving:
+            # The last byte is the empty list of tagged fields, which `_ARCHIVING_TAGS` replaces.
             parts.append(_BATCH.pack(first, last, DeliveryState.AVAILABLE, count)[:-1] + _ARCHIVING_TAGS)
         else:
             parts.append(_BATCH.pack(first, last, state, count))
@@ -147,7 +152,8 @@ def read_batches(data: p.Buffer, position: int) -> tuple[tuple[StateBatch, ...],
         if state not in _STATES:
             raise DecodeError(f"unknown delivery state {state}")
         position += _BATCH.size
-        if data[position - 1]:
+        tag_count = data[position - 1]
+        if tag_count:
             tags, position = p.read_tagged_fields(data, position - 1)
             if EXTENSION_TAG in tags:
                 state = DeliveryState.ARCHIVING

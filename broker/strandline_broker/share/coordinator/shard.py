@@ -105,16 +105,20 @@ class ShareShard:
                 append.responses.append((ticket, {"error": error.with_traceback(None)}))
             # An uncommitted state is written again, because this response must hold even if the earlier append fails.
             if new is not old or key in self._pending:
-                append.changes[key], self._pending[key] = new, append
-                size += _size_of(key, new) or _PARTITION_BYTES + 4 * len(key.group_id)
+                append.changes[key] = new
+                self._pending[key] = append
+                size += _size_of_key(key) if new is None else _size_of(key, new)
         self._appends.append(append)
         encoded = [
             (records.encode_key(key), None if stored is None else records.encode_value(stored, now_ms))
             for key, stored in append.changes.items()
         ]
-        return Effects(records=encoded or [records.BARRIER], committed=append.responses, token=append)
+        if not encoded:
+            encoded = [records.BARRIER]  # the responses must still wait for a commit
+        return Effects(records=encoded, committed=append.responses, token=append)
 
     def _latest(self, key: SharePartitionKey) -> Stored | None:
+        """Return a key's state with the uncommitted changes."""
         append = self._pending.get(key)
         return self._committed.get(key) if append is None else append.changes[key]
 
@@ -148,7 +152,8 @@ class ShareShard:
         if operation.order > self._deletions.get(operation.key, NO_ORDER):
             self._deletions[operation.key] = operation.order
             if len(self._deletions) > _REMEMBERED_DELETIONS:
-                del self._deletions[next(iter(self._deletions))]
+                oldest_key = next(iter(self._deletions))
+                del self._deletions[oldest_key]
 
     def _check_memory(self, limit: int) -> None:
         if self._environment.used_bytes >= limit:
@@ -161,7 +166,9 @@ class ShareShard:
     def purged_keys(self) -> list[SharePartitionKey]:
         """Return the share partitions of purged topics that still have a state."""
         purged = self._environment.purged_ids
-        keys = (*self._committed, *self._pending) if purged else ()
+        if not purged:
+            return []
+        keys = (*self._committed, *self._pending)
         return [key for key in keys if key.topic_id in purged and self._latest(key) is not None]
 
     # -- appends -------------------------------------------------------------------------------------------------------
@@ -235,11 +242,19 @@ class ShareShard:
 
 
 def _progress_of(stored: Stored | None) -> object:
-    return stored and (stored.state.start_offset, stored.state.record_epoch, stored.state.batches)
+    """Return the parts of a state whose changes `ShareShard.offset_changes` counts."""
+    if stored is None:
+        return None
+    return stored.state.start_offset, stored.state.record_epoch, stored.state.batches
+
+
+def _size_of_key(key: SharePartitionKey) -> int:
+    """Return the estimated memory of a share partition without batches and epochs."""
+    return _PARTITION_BYTES + 4 * len(key.group_id)
 
 
 def _size_of(key: SharePartitionKey, stored: Stored | None) -> int:
     if stored is None:
         return 0
     entry_count = len(stored.state.batches) + len(stored.state.earlier_epochs)
-    return _PARTITION_BYTES + 4 * len(key.group_id) + _BATCH_BYTES * entry_count
+    return _size_of_key(key) + _BATCH_BYTES * entry_count
