@@ -15,9 +15,7 @@ rejects all input.
 
 Transaction markers for the topic go through `write_marker`, so that a shard sees the end of a transaction in log order.
 
-All timers share one `loop.call_at`. Every heartbeat extends a session, so postponing a timer must be cheap: it only
-overwrites the deadline, and the heap entry is moved when it reaches the top. Timers are cancelled with their shard, and run
-for at most a few milliseconds per loop iteration.
+The timers of all shards are in one `timers.Timers`, and are cancelled with their shard.
 
 Source: Apache Kafka 4.2, `CoordinatorRuntime`.
 """
@@ -25,14 +23,13 @@ Source: Apache Kafka 4.2, `CoordinatorRuntime`.
 from __future__ import annotations
 
 import asyncio
-import heapq
-import itertools
 import logging
 from collections import deque
-from typing import TYPE_CHECKING, Generic, NamedTuple, cast
+from typing import TYPE_CHECKING, Generic, cast
 
 from strandline_broker.coordinator.loading import replay_log
 from strandline_broker.coordinator.slot import M, PendingBatch, Phase, Slot
+from strandline_broker.coordinator.timers import Timers
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.limits import RateLimitedLog
 from strandline_broker.problems import Kind
@@ -54,8 +51,6 @@ if TYPE_CHECKING:
     from strandline_broker.seams.clock import Clock
 
 logger = logging.getLogger(__name__)
-_MAX_FIRING_S = 0.004
-_MIN_HEAP = 64
 # Four varints for the lengths and the offset, and one byte each for the attributes, the timestamp and the header count.
 _MAX_RECORD_OVERHEAD_BYTES = 4 * 5 + 3
 
@@ -493,128 +488,3 @@ class _HighWatermarkWaiter:
         if self._partition.high_watermark >= self._offset or not self._partition.is_leader:
             self._partition.fetch_waiters.pop(self, None)
             self._reached()
-
-
-class _Timer:
-    """A timer's deadline and payload, and the number of its current heap entry."""
-
-    __slots__ = ("at", "entry", "payload")
-
-    def __init__(self, at: float, payload: int, entry: int) -> None:
-        self.at = at
-        self.payload = payload
-        self.entry = entry
-
-
-class _Entry(NamedTuple):
-    """An entry of the heap. It is obsolete unless the timer of `owner` and `key` still has its `number`."""
-
-    at: float
-    number: int
-    owner: Hashable
-    key: Hashable
-
-
-class Timers:
-    """Calls `fire(owner, key, payload)` when the loop's time passes a deadline; a timer fires once."""
-
-    def __init__(
-        self, loop: asyncio.AbstractEventLoop, fire: Callable[[Hashable, Hashable, int], None]
-    ) -> None:
-        self._loop = loop
-        self._fire = fire
-        self._owners: dict[Hashable, dict[Hashable, _Timer]] = {}
-        self._heap: list[_Entry] = []
-        self._count = 0
-        self._numbers = itertools.count()
-        self._handle: asyncio.TimerHandle | None = None
-
-    def __len__(self) -> int:
-        """Return the number of timers that are set."""
-        return self._count
-
-    def set(self, owner: Hashable, key: Hashable, at: float, payload: int) -> None:
-        """Set or move a timer: `at` is the loop's time in seconds."""
-        timers = self._owners.setdefault(owner, {})
-        timer = timers.get(key)
-        if timer is None:
-            timers[key] = self._push(owner, key, at, payload)
-            self._count += 1
-        elif at >= timer.at:
-            # The heap entry keeps its earlier time, and `_fire_due` moves it.
-            timer.at = at
-            timer.payload = payload
-        else:
-            timers[key] = self._push(owner, key, at, payload)
-
-    def cancel(self, owner: Hashable, key: Hashable) -> None:
-        """Cancel a timer if it is set."""
-        timers = self._owners.get(owner)
-        if timers is not None and timers.pop(key, None) is not None:
-            self._count -= 1
-            if not timers:
-                del self._owners[owner]
-
-    def drop(self, owner: Hashable) -> None:
-        """Cancel all timers of an owner."""
-        self._count -= len(self._owners.pop(owner, ()))
-
-    def close(self) -> None:
-        """Cancel everything."""
-        self._owners.clear()
-        self._heap.clear()
-        self._count = 0
-        if self._handle is not None:
-            self._handle.cancel()
-            self._handle = None
-
-    def _push(self, owner: Hashable, key: Hashable, at: float, payload: int) -> _Timer:
-        if len(self._heap) > _MIN_HEAP + 2 * self._count:
-            self._compact()
-        timer = _Timer(at, payload, next(self._numbers))
-        heapq.heappush(self._heap, _Entry(at, timer.entry, owner, key))
-        if self._heap[0].number == timer.entry:
-            self._arm(at)
-        return timer
-
-    def _compact(self) -> None:
-        """Drop the heap entries of timers that were cancelled or moved to an earlier time."""
-        self._heap = [entry for entry in self._heap if self._current(entry) is not None]
-        heapq.heapify(self._heap)
-
-    def _current(self, entry: _Entry) -> _Timer | None:
-        timer = self._owners.get(entry.owner, {}).get(entry.key)
-        return timer if timer is not None and timer.entry == entry.number else None
-
-    def _arm(self, at: float) -> None:
-        if self._handle is not None:
-            self._handle.cancel()
-        self._handle = self._loop.call_at(at, self._fire_due)
-
-    def _fire_due(self) -> None:
-        """Fire the timers that are due, for at most `_MAX_FIRING_S`, and schedule the next call."""
-        self._handle = None
-        end = self._loop.time() + _MAX_FIRING_S
-        heap = self._heap
-        while heap:
-            now = self._loop.time()
-            if heap[0].at > now or now >= end:
-                break
-            entry = heapq.heappop(heap)
-            timer = self._current(entry)
-            if timer is None:
-                continue  # cancelled, or replaced by an earlier entry
-            if timer.at > now:
-                # The timer was postponed after this entry was pushed.
-                timer.entry = next(self._numbers)
-                heapq.heappush(heap, _Entry(timer.at, timer.entry, entry.owner, entry.key))
-                continue
-            self.cancel(entry.owner, entry.key)
-            try:
-                self._fire(entry.owner, entry.key, timer.payload)
-            except Exception:
-                # A bug in one timer's callback must not stop the others.
-                logger.exception("timer %r failed", entry.key)
-            heap = self._heap  # the callback may have set a timer, and `_compact` replaces the list
-        if heap and self._handle is None:
-            self._arm(heap[0].at)

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from tests.harness.coordinator.support import FakeLoop
 
-from strandline_broker.coordinator.runtime import Timers
+from strandline_broker.coordinator.timers import Timers
 
 
 class Bench:
