@@ -17,13 +17,17 @@ A consumer with `auto.offset.reset=latest` follows a skip with a *jump* to the e
 adds the records of the jumps that it passes to the skipped records. A reset adds none, because it is deliberate. A reset
 backwards removes the skipped records that are ahead of the group again.
 
+For example, a stopped group has committed offset 100, and retention moves the log start to 150. The group has lost 50
+offsets. A consumer with `auto.offset.reset=latest` then starts, jumps to the end of the partition at 400, and commits. The
+50 lost offsets are now final, and the 250 records from 150 on are skipped.
+
 A commit only notes that the offset has moved. `coordinator.losses` later opens a `Check`, completes it with the responses
 of the partition's leader, and passes it to `LossLedger.settle`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import Final, NamedTuple, Protocol
@@ -58,10 +62,12 @@ class Offsets(Protocol):
 
 
 class Move(NamedTuple):
-    """The commits since the last check. They began at `from_offset`, and the first reset among them left `reset_from`."""
+    """The commits for one offset since its last check."""
 
     from_offset: int
+    """The committed offset before the first of these commits."""
     reset_from: int | None = None
+    """The committed offset before the first reset among them, or None if there was no reset."""
 
 
 class _Overtaken(NamedTuple):
@@ -70,6 +76,7 @@ class _Overtaken(NamedTuple):
     log_start: int
     leader_epoch: int
     had_members: bool
+    """Whether the group had members or a pending commit, so that a consumer may have fetched the deleted records."""
 
 
 @dataclass(slots=True)
@@ -78,7 +85,9 @@ class Check:
 
     key: OffsetKey
     offset: int
+    """The committed offset when the check began."""
     move: Move | None
+    """None if the offset has not moved since the last check."""
     loss: LossValue
     """The count when the check began."""
     log_start: int = -1
@@ -90,6 +99,7 @@ class Check:
     empty_until: int = 0
     """There is no record from `unread_from` up to this offset."""
     has_unread_records: bool = False
+    """Whether the leader has counted records at or after `unread_from`."""
 
     @property
     def unread_from(self) -> int:
@@ -101,27 +111,108 @@ class Check:
         """The offsets that consumers have committed past since the last check."""
         if self.move is None:
             return range(self.offset, self.offset)
-        return range(
-            self.move.from_offset, self.offset if self.move.reset_from is None else self.move.reset_from
-        )
+        if self.move.reset_from is not None:
+            return range(self.move.from_offset, self.move.reset_from)
+        return range(self.move.from_offset, self.offset)
 
 
-class LossLedger:
-    """The losses of one shard's groups. Each table has at most one entry per committed offset."""
+class _Counts:
+    """The settled count of each offset, and whether the log has that count."""
 
     def __init__(self, offsets: Offsets) -> None:
         self._offsets = offsets
-        self._on_urgent: Callable[[], None] | None = None
         self._losses: dict[OffsetKey, LossValue] = {}
-        self._overtaken: dict[OffsetKey, _Overtaken] = {}
+        # The keys whose latest change is not in the log yet. The set is ordered, which keeps the simulator deterministic.
+        self._unstored: dict[OffsetKey, None] = {}
+        # The keys that have a record in the log, and therefore need a tombstone when their offset is deleted.
+        self._in_log: set[OffsetKey] = set()
+
+    @property
+    def unstored_count(self) -> int:
+        """The number of changes that the log lacks."""
+        return len(self._unstored)
+
+    def __contains__(self, key: OffsetKey) -> bool:
+        return key in self._losses
+
+    def get(self, key: OffsetKey, topic_id: UUID) -> LossValue:
+        """Return the count for the topic with this id. A count for an earlier topic of the same name does not apply."""
+        loss = self._losses.get(key)
+        if loss is None or loss.topic_id != topic_id:
+            return LossValue(topic_id, lost=0, settled_until=0)
+        return loss
+
+    def items(self) -> Iterable[tuple[OffsetKey, LossValue]]:
+        """Return all counts."""
+        return self._losses.items()
+
+    def put(self, key: OffsetKey, loss: LossValue) -> None:
+        """Change a count. A later `write` stores it."""
+        self._losses[key] = loss
+        self._unstored[key] = None
+
+    def forget(self, key: OffsetKey) -> None:
+        """Drop the count of a deleted offset."""
+        self._losses.pop(key, None)
+        self._unstored.pop(key, None)
+
+    def delete_orphans(self) -> None:
+        """Delete the counts that have no offset. An older broker deletes offsets without their counts."""
+        orphans = [key for key in self._losses if self._offsets.current(key) is None]
+        for key in orphans:
+            del self._losses[key]
+            self._unstored[key] = None
+
+    def replay(self, key: OffsetKey, loss: LossValue | None) -> None:
+        """Apply a record from the log. None is a tombstone."""
+        if loss is None:
+            self._losses.pop(key, None)
+            self._in_log.discard(key)
+        else:
+            self._losses[key] = loss
+            self._in_log.add(key)
+
+    def write(self, limit: int, out: Outbox) -> None:
+        """Append the oldest `limit` changes. If the append fails, they become unstored again."""
+        keys = dict.fromkeys(islice(self._unstored, limit))
+        for key in keys:
+            del self._unstored[key]
+            if key in self._losses and self._offsets.newest(key) is not None:
+                self._in_log.add(key)
+                out.record(encode_loss_key(key), encode_loss_value(self._losses[key]))
+            else:
+                self.write_tombstone(key, out)
+        if out.effects.records:
+            out.when_failed(lambda _error, _out: self._unstored.update(keys))
+
+    def write_tombstone(self, key: OffsetKey, out: Outbox) -> None:
+        """Append a tombstone if the log has a count for the offset."""
+        if key in self._in_log:
+            self._in_log.remove(key)
+            out.record(encode_loss_key(key), None)
+            out.when_failed(lambda _error, _out: self._in_log.add(key))
+
+
+class LossLedger:
+    """Tracks which offsets of one shard need a check, and applies the results of the checks to their counts."""
+
+    def __init__(self, offsets: Offsets) -> None:
+        self._offsets = offsets
+        self._counts = _Counts(offsets)
+        # None until `start`, so that the commits that are replayed from the log are ignored.
+        self._on_urgent: Callable[[], None] | None = None
+
+        # Queues of offsets that wait for a check. They are ordered, which keeps the simulator deterministic.
+        # Offsets that have moved since their last check.
         self._moves: dict[OffsetKey, Move] = {}
-        # The following dictionaries are ordered sets, which keep the simulator deterministic.
         # Offsets with a reset. Their check needs the log start as it was at the commit.
         self._urgent: dict[OffsetKey, None] = {}
         # Offsets that had moved at their last check. If they stay, the next check looks for markers after them.
         self._recently_moved: dict[OffsetKey, None] = {}
-        self._unstored: dict[OffsetKey, None] = {}
-        self._in_log: set[OffsetKey] = set()
+
+        # Results of the last check.
+        # Offsets below the log start, whose count is provisional.
+        self._overtaken: dict[OffsetKey, _Overtaken] = {}
         # Offsets that a record is known to follow, so that the leader need not count again.
         self._before_records: set[OffsetKey] = set()
 
@@ -130,10 +221,7 @@ class LossLedger:
     def start(self, on_urgent: Callable[[], None]) -> None:
         """Track commits from now on. Call this after loading. `on_urgent` is called when a check should not wait."""
         self._on_urgent = on_urgent
-        # An older broker deletes offsets without their counts.
-        for key in [key for key in self._losses if self._offsets.current(key) is None]:
-            del self._losses[key]
-            self._unstored[key] = None
+        self._counts.delete_orphans()
 
     def note_commit(
         self, key: OffsetKey, old: OffsetValue | None, new: OffsetValue, committer: Committer
@@ -142,6 +230,7 @@ class LossLedger:
         if self._on_urgent is None:
             return
         if old is None or old.offset < 0 or not is_same_topic(old.topic_id, new.topic_id):
+            # This is the group's first commit in the partition.
             self._overtaken.pop(key, None)
             if committer is Committer.MEMBER:
                 self._moves[key] = Move(new.offset)
@@ -151,19 +240,22 @@ class LossLedger:
         elif new.offset == old.offset:
             return
         elif new.offset > old.offset and committer is not Committer.TOOL:
+            # A consumer has advanced. The next regular check covers all such commits at once.
             if key not in self._moves:
                 self._moves[key] = Move(old.offset)
             return
-        elif (move := self._moves.get(key, Move(old.offset))).reset_from is None:
-            self._moves[key] = Move(move.from_offset, old.offset)
+        else:
+            # This is a reset. A `Move` records only the first one.
+            move = self._moves.get(key, Move(old.offset))
+            if move.reset_from is None:
+                self._moves[key] = Move(move.from_offset, reset_from=old.offset)
         self._urgent[key] = None
         self._on_urgent()
 
     def forget(self, key: OffsetKey) -> None:
         """Drop everything about a deleted offset."""
         self.dismiss(key)
-        self._losses.pop(key, None)
-        self._unstored.pop(key, None)
+        self._counts.forget(key)
 
     def dismiss(self, key: OffsetKey) -> None:
         """Drop the pending checks of an offset."""
@@ -188,8 +280,10 @@ class LossLedger:
             return True
         if offset >= log.stop:
             return False
-        unread_from = max(offset, self._loss(key, topic_id).settled_until)
-        return unread_from < log.start or (unread_from < log.stop and self.needs_count(key))
+        unread_from = max(offset, self._counts.get(key, topic_id).settled_until)
+        if unread_from < log.start:
+            return True
+        return unread_from < log.stop and self.needs_count(key)
 
     def needs_count(self, key: OffsetKey) -> bool:
         """Return whether an offset has stopped, and may be followed only by markers and aborted records."""
@@ -200,91 +294,75 @@ class LossLedger:
         value = self._offsets.current(key)
         if value is None or value.offset < 0 or not is_same_topic(value.topic_id, topic_id):
             return None
-        return Check(key, value.offset, self._moves.get(key), self._loss(key, topic_id))
+        return Check(key, value.offset, self._moves.get(key), self._counts.get(key, topic_id))
 
     def settle(self, check: Check, *, has_members: bool, is_exempt: bool) -> None:
         """Apply a completed check, unless a reset or another check has outdated it. An exempt offset loses nothing."""
         key = check.key
         current = self.open_check(key, check.loss.topic_id)
-        if current is None or current.move is not check.move or current.loss != check.loss:
+        if current is None or _is_outdated(check, current):
             return
-        if current.offset != check.offset and (check.move is None or current.offset < check.offset):
-            return
+        has_advanced_during_check = current.offset != check.offset
+
         overtaken = self._overtaken.get(key)
-        loss = _rebased(check, 0) if is_exempt else _loss_after(check, overtaken)
+        loss = _rebased(check, added=0) if is_exempt else _loss_after(check, overtaken)
         loss = loss._replace(skipped=_skipped_after(check, overtaken))
         if loss != check.loss:
-            self._losses[key] = loss
-            self._unstored[key] = None
+            self._counts.put(key, loss)
 
+        # Decide what the next check starts from.
         self.dismiss(key)
         if check.move is not None:
             self._recently_moved[key] = None
         elif check.has_unread_records:
             self._before_records.add(key)
-        if current.offset != check.offset:
+        if has_advanced_during_check:
             self._moves[key] = Move(check.offset)
 
-        if max(current.offset, loss.settled_until) < check.log_start:
-            # The former leader may have had the skip, so its epoch stays until the offset moves.
-            epoch = overtaken.leader_epoch if overtaken and check.move is None else check.leader_epoch
+        is_overtaken_now = max(current.offset, loss.settled_until) < check.log_start
+        if is_overtaken_now:
+            epoch = check.leader_epoch
+            if overtaken is not None and check.move is None:
+                # The former leader may have had the skip, so its epoch stays until the offset moves.
+                epoch = overtaken.leader_epoch
             had_members = has_members or self._offsets.is_unstable(key)
             self._overtaken[key] = _Overtaken(check.log_start, epoch, had_members)
-        elif overtaken and current.offset != check.offset and check.offset < overtaken.log_start:
-            self._overtaken[key] = overtaken  # The deciding commit arrived during this check.
+        elif overtaken is not None and has_advanced_during_check and check.offset < overtaken.log_start:
+            # The commit that passes the deleted offsets arrived during this check, so the next check must count them.
+            self._overtaken[key] = overtaken
 
     def count(self, key: OffsetKey, topic_id: UUID) -> int:
         """Return the stored count plus the provisional count, as of the last check."""
         overtaken = self._overtaken.get(key)
-        if overtaken is None or (check := self.open_check(key, topic_id)) is None:
-            return self._loss(key, topic_id).lost if key in self._losses else 0
-        return check.loss.lost + max(
-            0, overtaken.log_start - max(check.passed.start, check.loss.settled_until)
-        )
+        check = None if overtaken is None else self.open_check(key, topic_id)
+        if overtaken is None or check is None:
+            return self._counts.get(key, topic_id).lost if key in self._counts else 0
+        uncounted_from = max(check.passed.start, check.loss.settled_until)
+        provisional = max(0, overtaken.log_start - uncounted_from)
+        return check.loss.lost + provisional
 
     def skipped(self) -> Iterator[tuple[OffsetKey, LossValue]]:
         """Yield the offsets with skipped records, as of their last check. The caller must compare the topic id."""
-        return ((key, loss) for key, loss in self._losses.items() if loss.skipped.records)
-
-    def _loss(self, key: OffsetKey, topic_id: UUID) -> LossValue:
-        loss = self._losses.get(key)
-        return loss if loss is not None and loss.topic_id == topic_id else LossValue(topic_id, 0, 0)
+        return ((key, loss) for key, loss in self._counts.items() if loss.skipped.records)
 
     # -- records -------------------------------------------------------------------------------------------------------
 
     @property
     def unstored_count(self) -> int:
         """The number of counts that the log lacks."""
-        return len(self._unstored)
+        return self._counts.unstored_count
 
     def replay(self, key: OffsetKey, loss: LossValue | None) -> None:
         """Apply a record from the log."""
-        if loss is None:
-            self._losses.pop(key, None)
-            self._in_log.discard(key)
-        else:
-            self._losses[key] = loss
-            self._in_log.add(key)
+        self._counts.replay(key, loss)
 
     def write(self, limit: int, out: Outbox) -> None:
         """Append at most `limit` of the unstored counts. The caller has checked that all brokers support format 7."""
-        keys = dict.fromkeys(islice(self._unstored, limit))
-        for key in keys:
-            del self._unstored[key]
-            if key in self._losses and self._offsets.newest(key) is not None:
-                self._in_log.add(key)
-                out.record(encode_loss_key(key), encode_loss_value(self._losses[key]))
-            else:
-                self.write_tombstone(key, out)
-        if out.effects.records:
-            out.when_failed(lambda _error, _out: self._unstored.update(keys))
+        self._counts.write(limit, out)
 
     def write_tombstone(self, key: OffsetKey, out: Outbox) -> None:
         """Delete the stored count of an offset, if it has one."""
-        if key in self._in_log:
-            self._in_log.remove(key)
-            out.record(encode_loss_key(key), None)
-            out.when_failed(lambda _error, _out: self._in_log.add(key))
+        self._counts.write_tombstone(key, out)
 
 
 def is_same_topic(stored_id: UUID, topic_id: UUID) -> bool:
@@ -292,16 +370,32 @@ def is_same_topic(stored_id: UUID, topic_id: UUID) -> bool:
     return stored_id.int == topic_id.int or ZERO_UUID in (stored_id, topic_id)
 
 
+def _is_outdated(check: Check, current: Check) -> bool:
+    """Return whether a completed check no longer applies. `current` is a check of the same offset that was opened now."""
+    if current.move is not check.move or current.loss != check.loss:
+        return True
+    if current.offset == check.offset:
+        return False
+    # The check stays valid only if a consumer that was already advancing has advanced further.
+    return check.move is None or current.offset < check.offset
+
+
 def _loss_after(check: Check, overtaken: _Overtaken | None) -> LossValue:
     """Apply the table in the module's docstring."""
     loss, passed = check.loss, check.passed
-    in_skips = sum(
-        len(range(max(skip.start, loss.settled_until), min(skip.stop, passed.stop))) for skip in check.skips
-    )
-    added = max(in_skips, _presumed_lost_until(check, overtaken) - max(passed.start, loss.settled_until))
+    lost_in_skips = 0
+    for skip in check.skips:
+        uncounted = range(max(skip.start, loss.settled_until), min(skip.stop, passed.stop))
+        lost_in_skips += len(uncounted)
+    presumed_lost = _presumed_lost_until(check, overtaken) - max(passed.start, loss.settled_until)
+    added = max(lost_in_skips, presumed_lost)
+
     if check.move is not None and check.move.reset_from is not None:
-        return _rebased(check, added + max(0, check.log_start - max(passed.stop, loss.settled_until)))
-    # The leader also finds no records in offsets that it has already deleted.
+        lost_before_reset = max(0, check.log_start - max(passed.stop, loss.settled_until))
+        return _rebased(check, added + lost_before_reset)
+
+    # Offsets without records cannot be lost, so they are settled. That applies only from the log start on, because the
+    # leader also finds no records in offsets that it has already deleted.
     if check.log_start <= check.unread_from < check.empty_until:
         loss = loss._replace(settled_until=check.empty_until)
     return loss._replace(lost=loss.lost + added) if added else loss
@@ -322,12 +416,15 @@ def _skipped_after(check: Check, overtaken: _Overtaken | None) -> Skipped:
         # Records that were deleted between the jump and the commit may count as lost already.
         start = max(jump.start, _presumed_lost_until(check, overtaken))
         records = min(jump.records, jump.end - start)
-        if records > 0 and skipped.records:
-            skipped = Skipped(skipped.records + records, min(skipped.start, start), jump.end)
-        elif records > 0:
-            skipped = Skipped(records, start, jump.end)
+        if records <= 0:
+            continue
+        if skipped.records:
+            start = min(skipped.start, start)
+        skipped = Skipped(skipped.records + records, start, jump.end)
     if check.offset >= skipped.end:
         return skipped
+
+    # The group was reset to an offset before the end of its jumps, so it reads the records that still exist from there.
     readable_from = min(max(check.offset, check.log_start), skipped.end)
     records = min(skipped.records, readable_from - skipped.start)
     return Skipped(records, skipped.start, readable_from) if records > 0 else Skipped()
