@@ -33,10 +33,12 @@ from strandline_broker.wire import primitives as p
 MAX_STRING_BYTES = 0x7FFF
 _TRANSACTION_KEY = 0
 _WRITTEN_VERSION = 1
+#: Producer id, epoch, timeout and state.
 _HEAD = struct.Struct(">qhib")
 _TWO_INT64 = struct.Struct(">qq")
 _PREVIOUS_ID_TAG, _NEXT_ID_TAG, _CLIENT_VERSION_TAG = 0, 1, 2
 _TOPIC_ID_TAG = _LAST_EPOCH_TAG = 10_000
+#: One tagged field follows. It has `_TOPIC_ID_TAG` and 16 bytes.
 _TOPIC_ID_PREFIX = p.encode_uvarint(1) + p.encode_uvarint(_TOPIC_ID_TAG) + p.encode_uvarint(16)
 
 
@@ -72,16 +74,16 @@ def encode_value(value: Transaction) -> bytes:
             parts += (p.INT32.pack(index) for index in indexes)
             parts.append(b"\x00" if topic_id == NO_TOPIC_ID else _TOPIC_ID_PREFIX + topic_id.bytes)
     parts.append(_TWO_INT64.pack(value.updated_ms, value.started_ms))
-    tags = [
-        (tag, data)
-        for tag, data, is_default in (
-            (_PREVIOUS_ID_TAG, p.INT64.pack(value.previous_id), value.previous_id == NO_ID),
-            (_NEXT_ID_TAG, p.INT64.pack(value.next_id), value.next_id == NO_ID),
-            (_CLIENT_VERSION_TAG, p.INT16.pack(value.client_version), value.client_version == 0),
-            (_LAST_EPOCH_TAG, p.INT16.pack(value.last_epoch), value.last_epoch == NO_EPOCH),
-        )
-        if not is_default
-    ]
+    # Tagged fields are omitted if they have their default value.
+    tags = []
+    if value.previous_id != NO_ID:
+        tags.append((_PREVIOUS_ID_TAG, p.INT64.pack(value.previous_id)))
+    if value.next_id != NO_ID:
+        tags.append((_NEXT_ID_TAG, p.INT64.pack(value.next_id)))
+    if value.client_version != 0:
+        tags.append((_CLIENT_VERSION_TAG, p.INT16.pack(value.client_version)))
+    if value.last_epoch != NO_EPOCH:
+        tags.append((_LAST_EPOCH_TAG, p.INT16.pack(value.last_epoch)))
     parts.append(p.encode_uvarint(len(tags)))
     parts += (p.encode_uvarint(tag) + p.encode_uvarint(len(data)) + data for tag, data in tags)
     return b"".join(parts)
@@ -122,10 +124,11 @@ def _by_topic(partitions: Iterable[TxnPartition]) -> dict[tuple[str, UUID], list
 
 
 def _read_partitions(data: bytes, pos: int, *, flexible: bool) -> tuple[list[TxnPartition], int]:
+    read_string = p.read_compact_string if flexible else p.read_string
     partitions: list[TxnPartition] = []
     topic_count, pos = p.read_compact_length(data, pos) if flexible else p.read_array_length(data, pos, 6)
     for _ in range(topic_count):
-        topic, pos = (p.read_compact_string if flexible else p.read_string)(data, pos)
+        topic, pos = read_string(data, pos)
         count, pos = p.read_compact_length(data, pos) if flexible else p.read_array_length(data, pos, 4)
         indexes = []
         for _ in range(count):

@@ -84,7 +84,7 @@ class _Entry:
     current: Transaction
     pending: _Step | None = None
     unmarked: set[TxnPartition] | None = None
-    """In a Prepare state, the partitions whose markers are not confirmed yet."""
+    """In a Prepare state, the partitions whose markers are not confirmed yet. None in the other states."""
     next_begun_by: ProducerEpoch | None = None
     """The producer that tried to add partitions to its next transaction while the previous one was still ending."""
 
@@ -96,12 +96,15 @@ class _Entry:
 
 @dataclass(slots=True, eq=False)
 class _Step:
-    """A transition whose record is not committed yet. `next_state` is the next state, or None for a tombstone."""
+    """A transition whose record is not committed yet."""
 
     entry: _Entry
     next_state: Transaction | None
+    """None for a tombstone."""
     ticket: Ticket | None = None
+    """The request that waits for the record, or None if the coordinator started the transition itself."""
     error_response: Callable[[ErrorCode], Body] | None = None
+    """Builds the response for `ticket` if the append fails."""
 
 
 def producer_error(code: ErrorCode) -> Body:
@@ -123,8 +126,11 @@ class TransactionShard:
         self.name_characters = 0
         """Total length of all transactional ids."""
         self._timers = TimerTable()
+        # The uncommitted transitions of all ids, oldest first.
         self._steps: dict[_Step, None] = {}
+        # The ids that the running expiry sweep has not examined yet.
         self._to_sweep: deque[str] = deque()
+        # The entries in a Prepare state, so that finding them needs no scan of all ids.
         self._prepared: dict[_Entry, None] = {}
 
     def __len__(self) -> int:
@@ -140,10 +146,10 @@ class TransactionShard:
         transactional_id = decode_key(key)
         if transactional_id is None:
             return
-        known = None if value is None else decode_value(value)
+        transaction = None if value is None else decode_value(value)
         self._remove_entry(transactional_id)
-        if known is not None:
-            self._add_entry(_Entry(transactional_id, known))
+        if transaction is not None:
+            self._add_entry(_Entry(transactional_id, transaction))
 
     def replay_end_transaction(self, producer_id: int, *, committed: bool) -> None:
         """Do nothing, because this topic is never written transactionally."""
@@ -201,9 +207,8 @@ class TransactionShard:
                 entry.current.check_not_superseded(request.expected)
                 is_new = request.expected is None
                 reason = "a new producer instance is starting" if is_new else "its producer is recovering"
-                self._abort(
-                    entry, entry.current.fenced(now_ms, has_successor=is_new), reason, effects, ticket
-                )
+                aborted = entry.current.fenced(now_ms, has_successor=is_new)
+                self._abort(entry, aborted, reason, effects, ticket)
                 return effects
             next_state = entry.current.initialized(request.timeout_ms, request.expected, new_id, now_ms)
         except KafkaError as error:
@@ -258,13 +263,12 @@ class TransactionShard:
                 raise KafkaError(ErrorCode.CONCURRENT_TRANSACTIONS)
         except KafkaError as error:
             return dict.fromkeys(partitions, error.code)
-        return {
-            partition: ErrorCode.NONE
-            if partition in current.partitions
-            or any(added[:2] == partition[:2] for added in current.partitions)
-            else ErrorCode.TRANSACTION_ABORTABLE
-            for partition in partitions
-        }
+        errors = {}
+        for partition in partitions:
+            # The lookup also compares the topic id. The slower search by name runs only if the lookup fails.
+            is_included = partition in current.partitions or _includes_by_name(current, partition)
+            errors[partition] = ErrorCode.NONE if is_included else ErrorCode.TRANSACTION_ABORTABLE
+        return errors
 
     def missing_ids(self, transactional_id: str, partitions: Iterable[TxnPartition]) -> list[TxnPartition]:
         """Return the verified partitions whose topic ids the transaction lacks, because their topics were recreated."""
@@ -286,9 +290,8 @@ class TransactionShard:
         if next_state is None:
             effects.replies.append((ticket, _end_response(current)))
             return effects
-        self._write(
-            entry, next_state, effects, ticket, _end_response(next_state.completed(now_ms)), producer_error
-        )
+        body = _end_response(next_state.completed(now_ms))
+        self._write(entry, next_state, effects, ticket, body, producer_error)
         return effects
 
     def _reject_end(self, ticket: Ticket, transactional_id: str, code: ErrorCode, effects: Effects) -> None:
@@ -335,6 +338,7 @@ class TransactionShard:
         self._complete(entry, now_ms, effects)
 
     def _complete(self, entry: _Entry, now_ms: int, effects: Effects) -> None:
+        """Write the Complete state if all markers are confirmed and no transition is pending."""
         if not entry.unmarked and entry.pending is None:
             self._write(entry, entry.current.completed(now_ms), effects)
 
@@ -377,11 +381,12 @@ class TransactionShard:
         return effects
 
     def _pop_steps(self, token: object) -> list[_Step]:
+        """Remove and return the steps of an append's token, except those that `unload` has dropped."""
         steps = token if isinstance(token, list) else []
-        known = [step for step in steps if step in self._steps]
-        for step in known:
+        pending = [step for step in steps if step in self._steps]
+        for step in pending:
             del self._steps[step]
-        return known
+        return pending
 
     # -- time ----------------------------------------------------------------------------------------------------------
 
@@ -424,15 +429,12 @@ class TransactionShard:
         """Delete one batch of the ids that have been idle for `id_expiration_ms`."""
         if not self._to_sweep:
             self._to_sweep.extend(self._entries)
-        limit = now_ms - self.config.id_expiration_ms
+        idle_cutoff_ms = now_ms - self.config.id_expiration_ms
         for _ in range(min(_SLICE, len(self._to_sweep))):
             entry = self._entries.get(self._to_sweep.popleft())
-            if (
-                entry is not None
-                and entry.pending is None
-                and entry.current.is_idle
-                and entry.current.updated_ms <= limit
-            ):
+            if entry is None or entry.pending is not None:
+                continue
+            if entry.current.is_idle and entry.current.updated_ms <= idle_cutoff_ms:
                 self._write(entry, None, effects)
         delay_ms = 0 if self._to_sweep else self.config.expiry_check_interval_ms
         self._arm(EXPIRY, now_ms + delay_ms, effects)
@@ -450,9 +452,13 @@ class TransactionShard:
         if entry is None or entry.current.epoch < 0:
             raise KafkaError(ErrorCode.TRANSACTIONAL_ID_NOT_FOUND)
         current = entry.current
+        visible_partitions: set[tuple[str, int]] = set()
+        for partition in entry.unfinished_partitions:
+            name = name_of(partition)
+            if name is not None:
+                visible_partitions.add((name, partition.partition))
         topics: dict[str, list[int]] = {}
-        named = ((name_of(partition), partition.partition) for partition in entry.unfinished_partitions)
-        for topic, index in sorted({(topic, index) for topic, index in named if topic is not None}):
+        for topic, index in sorted(visible_partitions):
             topics.setdefault(topic, []).append(index)
         return {
             "error_code": ErrorCode.NONE,
@@ -469,25 +475,30 @@ class TransactionShard:
         self, states: Collection[str], producer_ids: Collection[int], *, open_for_ms: int, now_ms: int
     ) -> list[dict[str, Any]]:
         """Return the entries of ListTransactions. An empty filter or a negative `open_for_ms` matches everything."""
-        return [
-            {
-                "transactional_id": entry.transactional_id,
-                "producer_id": entry.current.producer_id,
-                "transaction_state": entry.current.state.text,
-            }
-            for entry in self._entries.values()
-            if entry.current.epoch >= 0
-            and (not states or entry.current.state.text in states)
-            and (not producer_ids or entry.current.producer_id in producer_ids)
-            and (
-                open_for_ms < 0
-                or (entry.current.started_ms >= 0 and now_ms - entry.current.started_ms > open_for_ms)
+        listed: list[dict[str, Any]] = []
+        for entry in self._entries.values():
+            current = entry.current
+            if current.epoch < 0:
+                continue  # the id's first record is not committed yet
+            if states and current.state.text not in states:
+                continue
+            if producer_ids and current.producer_id not in producer_ids:
+                continue
+            if open_for_ms >= 0 and not _is_older_than(current, open_for_ms, now_ms):
+                continue
+            listed.append(
+                {
+                    "transactional_id": entry.transactional_id,
+                    "producer_id": current.producer_id,
+                    "transaction_state": current.state.text,
+                }
             )
-        ]
+        return listed
 
     def unfinished(self, *, prepared_only: bool = False) -> Iterator[Unfinished]:
         """Yield the open and the prepared transactions."""
-        for entry in self._prepared if prepared_only else self._entries.values():
+        entries: Iterable[_Entry] = self._prepared if prepared_only else self._entries.values()
+        for entry in entries:
             if not entry.current.is_idle:
                 yield Unfinished(entry.transactional_id, entry.current, entry.unfinished_partitions)
 
@@ -539,6 +550,7 @@ class TransactionShard:
         step = _Step(entry, next_state, ticket, error_response)
         entry.pending = step
         self._steps[step] = None
+        # The token is the list of this input's steps. The runtime passes it to `append_committed` or `append_failed`.
         steps = effects.token
         if not isinstance(steps, list):
             steps = effects.token = []
@@ -555,6 +567,19 @@ class TransactionShard:
     def _announce(announcement: tuple[TimerKey, int | None] | None, effects: Effects) -> None:
         if announcement is not None:
             effects.timers.append(announcement)
+
+
+def _includes_by_name(transaction: Transaction, partition: TxnPartition) -> bool:
+    """Whether the transaction has a partition with this topic name and index, whatever its topic id is."""
+    return any(
+        added.topic == partition.topic and added.partition == partition.partition
+        for added in transaction.partitions
+    )
+
+
+def _is_older_than(transaction: Transaction, age_ms: int, now_ms: int) -> bool:
+    """Whether the id's latest transaction started more than `age_ms` ago. False if it has had none."""
+    return transaction.started_ms >= 0 and now_ms - transaction.started_ms > age_ms
 
 
 def _after_end(entry: _Entry, request: EndRequest, new_id: int, now_ms: int) -> Transaction | None:

@@ -76,25 +76,25 @@ _PREPARED = (TransactionState.PREPARE_COMMIT, TransactionState.PREPARE_ABORT)
 
 
 class Transaction(NamedTuple):
-    """The state of one transactional id. Times are Unix milliseconds, and `started_ms` is -1 before the first transaction.
-
-    `last_epoch` is the epoch before the last increase if the client may still retry with it, and -1 otherwise.
-    `previous_id` is the producer id before the last transition. `next_id` is the producer id that the client continues with
-    if this transaction exhausted the epochs of `producer_id`. `client_version` is the transaction version that the client
-    uses.
-    """
+    """The state of one transactional id. Times are Unix milliseconds."""
 
     producer_id: int
     epoch: int = NO_EPOCH
+    """NO_EPOCH until the id's first InitProducerId has taken effect."""
     last_epoch: int = NO_EPOCH
+    """The epoch before the last increase if the client may still retry with it, and NO_EPOCH otherwise."""
     timeout_ms: int = 0
     state: TransactionState = TransactionState.EMPTY
     partitions: frozenset[TxnPartition] = frozenset()
     started_ms: int = NO_TIME
+    """NO_TIME before the producer's first transaction."""
     updated_ms: int = NO_TIME
     previous_id: int = NO_ID
+    """The producer id before the last transition."""
     next_id: int = NO_ID
+    """The producer id that the client continues with if this transaction exhausted the epochs of `producer_id`."""
     client_version: int = 0
+    """The transaction version that the client uses."""
 
     @property
     def is_prepared(self) -> bool:
@@ -145,12 +145,12 @@ class Transaction(NamedTuple):
             previous_id=self.producer_id if self.epoch != NO_EPOCH else NO_ID,
             next_id=NO_ID,
         )
-        known = (self.epoch, self.last_epoch) if self.epoch == MAX_EPOCH else (self.epoch,)
-        if self.is_exhausted and (expected is None or expected.epoch in known):
+        # No client is given MAX_EPOCH, so in that state the latest producer has `last_epoch`.
+        latest_epochs = (self.epoch, self.last_epoch) if self.epoch == MAX_EPOCH else (self.epoch,)
+        if self.is_exhausted and (expected is None or expected.epoch in latest_epochs):
             if new_id == NO_ID:
-                raise KafkaError(
-                    ErrorCode.CONCURRENT_TRANSACTIONS
-                )  # the epochs ran out after the caller checked
+                # The epochs ran out after the caller checked.
+                raise KafkaError(ErrorCode.CONCURRENT_TRANSACTIONS)
             last_epoch = NO_EPOCH if expected is None else expected.epoch
             return fresh._replace(producer_id=new_id, epoch=0, last_epoch=last_epoch)
         if expected is None:
@@ -167,12 +167,10 @@ class Transaction(NamedTuple):
         The previous producer id is accepted with an exhausted epoch, because the client may have missed the response with
         the new id.
         """
-        if (
-            expected is not None
-            and self.epoch != NO_EPOCH
-            and expected.producer_id != self.producer_id
-            and not (expected.producer_id == self.previous_id and expected.epoch >= LAST_CLIENT_EPOCH)
-        ):
+        if expected is None or self.epoch == NO_EPOCH or expected.producer_id == self.producer_id:
+            return
+        has_missed_new_id = expected.producer_id == self.previous_id and expected.epoch >= LAST_CLIENT_EPOCH
+        if not has_missed_new_id:
             raise KafkaError(ErrorCode.PRODUCER_FENCED)
 
     def check_not_superseded(self, expected: ProducerEpoch | None) -> None:
@@ -235,26 +233,27 @@ class Transaction(NamedTuple):
         Raises KafkaError INVALID_PRODUCER_ID_MAPPING, PRODUCER_FENCED, NOT_COORDINATOR, INVALID_TXN_STATE,
         CONCURRENT_TRANSACTIONS.
         """
-        if client_version < EPOCH_PER_TRANSACTION:
+        raises_epoch = client_version >= EPOCH_PER_TRANSACTION
+        if raises_epoch:
+            is_retry = self._check_end(producer)
+        else:
             self.check_producer(producer)
             is_retry = self.state in _COMPLETE
-        else:
-            is_retry = self._check_end(producer)
-        done = TransactionState.COMPLETE_COMMIT if commit else TransactionState.COMPLETE_ABORT
+
+        complete_state = TransactionState.COMPLETE_COMMIT if commit else TransactionState.COMPLETE_ABORT
         prepare_state = TransactionState.PREPARE_COMMIT if commit else TransactionState.PREPARE_ABORT
         if self.state is prepare_state:
             raise KafkaError(ErrorCode.CONCURRENT_TRANSACTIONS)
-        if self.state is done and is_retry:
+        if self.state is complete_state and is_retry:
             return None
-        if commit and is_retry and client_version >= EPOCH_PER_TRANSACTION and self.state in _ABORTED:
+        if commit and is_retry and raises_epoch and self.state in _ABORTED:
             # The coordinator aborted the transaction and raised the epoch. Clients recover from this error (KAFKA-20785).
             raise KafkaError(ErrorCode.PRODUCER_FENCED)
-        may_be_empty = (
-            client_version >= EPOCH_PER_TRANSACTION and not commit and self.is_idle and not is_retry
-        )
-        if self.state is not TransactionState.ONGOING and not may_be_empty:
+        aborts_empty_transaction = raises_epoch and not commit and self.is_idle and not is_retry
+        if self.state is not TransactionState.ONGOING and not aborts_empty_transaction:
             raise KafkaError(ErrorCode.INVALID_TXN_STATE)
-        if client_version < EPOCH_PER_TRANSACTION:
+
+        if not raises_epoch:
             return self._prepared(prepare_state, self.epoch, self.last_epoch, client_version, now_ms)
         if self.is_exhausted and new_id == NO_ID:
             raise KafkaError(ErrorCode.CONCURRENT_TRANSACTIONS)  # the epochs ran out after the caller checked
@@ -269,25 +268,28 @@ class Transaction(NamedTuple):
         CONCURRENT_TRANSACTIONS.
         """
         self._check_not_next_id(producer)
-        is_rotated = (
+        is_retry_with_previous_id = (
             self.previous_id == producer.producer_id
             and producer.epoch == LAST_CLIENT_EPOCH
             and self.epoch == 0
             and self.state in _COMPLETE
         )
-        if producer.producer_id != self.producer_id and not is_rotated:
+        if producer.producer_id != self.producer_id and not is_retry_with_previous_id:
             raise KafkaError(ErrorCode.INVALID_PRODUCER_ID_MAPPING)
         # The response to a retry contains the current epoch, and no client may receive MAX_EPOCH, which is reserved for
         # fencing.
         may_reveal_epoch = self.state in _COMPLETE and self.epoch != MAX_EPOCH
-        is_retry = is_rotated or (producer.epoch == self.epoch - 1 and (self.is_prepared or may_reveal_epoch))
-        if not is_retry:
-            self.check_producer(producer)
-        if not is_retry and self.is_prepared:
+        is_one_epoch_behind = producer.epoch == self.epoch - 1
+        if is_retry_with_previous_id:
+            return True
+        if is_one_epoch_behind and (self.is_prepared or may_reveal_epoch):
+            return True
+        self.check_producer(producer)
+        if self.is_prepared:
             # The client is already ending its next transaction, which has no partitions yet. It can retry when the markers
             # are written. Kafka 4.2 fences the producer here.
             raise KafkaError(ErrorCode.CONCURRENT_TRANSACTIONS)
-        return is_retry
+        return False
 
     def aborted_empty(self, producer: ProducerEpoch, now_ms: int) -> Transaction:
         """Abort a transaction of a version 1 client that has no partitions yet.
