@@ -42,7 +42,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import Enum
-from typing import Any, ClassVar
+from typing import Any, ClassVar, NamedTuple
 
 from strandline_broker.errors import DecodeError, ErrorCode
 from strandline_broker.group import requests
@@ -78,11 +78,7 @@ class Waiter:
 
 @dataclass(slots=True, eq=False)
 class Member:
-    """The identity, protocols, assignment and parked requests of a member.
-
-    Only `ClassicGroup` may set `awaiting_join`, because it counts the waiting members. `is_new` is True until the member's
-    first join completes.
-    """
+    """The identity, protocols, assignment and parked requests of a member."""
 
     member_id: str
     group_instance_id: str | None
@@ -94,8 +90,11 @@ class Member:
     protocols: Protocols
     assignment: bytes = b""
     awaiting_join: Waiter | None = None
+    """The parked JoinGroup. Only `ClassicGroup` may set it, because the group counts the waiting members."""
     awaiting_sync: Waiter | None = None
+    """The parked SyncGroup."""
     is_new: bool = False
+    """True until the member's first join completes."""
 
     @property
     def has_satisfied_heartbeat(self) -> bool:
@@ -192,15 +191,18 @@ class ProtocolCounts:
         return any(self._counts.get(name, 0) == member_count for name, _ in protocols)
 
 
+class InitialWait(NamedTuple):
+    """The delay before an empty group's first assignment. It is extended for as long as new members arrive."""
+
+    delay_ms: int
+    """The length of the current delay."""
+    remaining_ms: int
+    """The part of the rebalance timeout that is left for extensions."""
+
+
 @dataclass(slots=True, eq=False)
 class ClassicGroup:
-    """One classic group.
-
-    `readable` is True once a record of the group is committed, so that ListGroups and DescribeGroups show it.
-    `initial_wait` is (current delay, remaining time) in milliseconds during the initial rebalance delay. `predecessor` is
-    the group with the same id that this one replaced, which is restored if neither its deletion nor this group's creation
-    is written.
-    """
+    """One classic group."""
 
     group_type: ClassVar[str] = "classic"
 
@@ -208,21 +210,34 @@ class ClassicGroup:
     state: GroupState = GroupState.EMPTY
     previous_state: GroupState = GroupState.DEAD
     state_timestamp_ms: int = -1
+    """When the group entered `state`, or -1 if that is unknown."""
     generation: int = 0
     protocol_type: str | None = None
+    """The kind of members, such as "consumer". None if the group never had members."""
     protocol_name: str | None = None
+    """The protocol that was selected for this generation."""
     leader_id: str | None = None
     members: dict[str, Member] = field(default_factory=dict)
     static_members: dict[str, str] = field(default_factory=dict)
+    """The member id for each group instance id."""
     pending_join: set[str] = field(default_factory=set)
+    """The ids of *pending members*, which have received a member id but have not joined with it yet (KIP-394)."""
     pending_sync: set[str] = field(default_factory=set)
+    """The ids of the members that have not sent SyncGroup in this generation."""
     subscribed_topics: frozenset[str] | None = None
+    """None if the subscriptions are unknown."""
     new_member_added: bool = False
-    initial_wait: tuple[int, int] | None = None
+    """Whether a member has joined during the current initial delay."""
+    initial_wait: InitialWait | None = None
+    """Set only during the initial rebalance delay."""
     readable: bool = False
-    predecessor: Any = None  # a group of either type
-    upgrade_draft: Any = None  # belongs to `consumer.migration`
+    """True once a record of the group is committed, so that ListGroups and DescribeGroups show it."""
+    predecessor: Any = None
+    """The group of any type that had this id before. It is restored if its deletion and this group's creation both fail."""
+    upgrade_draft: Any = None
+    """The `UpgradeDraft` of `consumer.migration`, while the group is being converted to a consumer group."""
     awaiting_join_count: int = 0
+    """The number of members with a parked JoinGroup."""
     _protocols: ProtocolCounts = field(default_factory=ProtocolCounts)
 
     # -- queries -------------------------------------------------------------------------------------------------
@@ -272,9 +287,9 @@ class ClassicGroup:
         """Whether a member with these protocols is compatible with the group."""
         if self.state is GroupState.EMPTY:
             return bool(protocol_type) and bool(protocols)
-        return self.protocol_type == protocol_type and self._protocols.any_supported_by_all(
-            protocols, len(self.members)
-        )
+        if self.protocol_type != protocol_type:
+            return False
+        return self._protocols.any_supported_by_all(protocols, len(self.members))
 
     def validate_member(self, member_id: str, group_instance_id: str | None) -> ErrorCode:
         """Return UNKNOWN_MEMBER_ID or FENCED_INSTANCE_ID if the pair names no member, else NONE."""
@@ -394,7 +409,10 @@ class ClassicGroup:
         return True
 
     def _set_join_waiter(self, member: Member, waiter: Waiter | None) -> None:
-        self.awaiting_join_count += (waiter is not None) - (member.awaiting_join is not None)
+        if member.awaiting_join is not None:
+            self.awaiting_join_count -= 1
+        if waiter is not None:
+            self.awaiting_join_count += 1
         member.awaiting_join = waiter
 
     # -- generations ---------------------------------------------------------------------------------------------
@@ -432,11 +450,12 @@ class ClassicGroup:
     def write(self, assignments: Mapping[str, bytes], out: Outbox) -> None:
         """Append a group record with the given assignments. The group becomes readable when it is committed."""
         protocol = self.protocol_name
-        members = tuple(
-            member.to_record(protocol, assignments.get(member.member_id, b""))
-            for member in self.members.values()
-            if protocol is not None
-        )
+        members: tuple[MemberValue, ...] = ()
+        if protocol is not None:
+            members = tuple(
+                member.to_record(protocol, assignments.get(member.member_id, b""))
+                for member in self.members.values()
+            )
         value = GroupValue(
             self.protocol_type or "",
             self.generation,
@@ -524,8 +543,7 @@ def sync_success(group: ClassicGroup, member: Member) -> MutableBody:
 
 def describe(group: ClassicGroup) -> MutableBody:
     """Return a group's entry in DescribeGroups. Member metadata is included only if the group is stable."""
-    stable = group.state.value == "Stable"
-    protocol = group.protocol_name if stable else None
+    protocol = group.protocol_name if group.state is GroupState.STABLE else None
     return {
         "error_code": ErrorCode.NONE,
         "error_message": None,

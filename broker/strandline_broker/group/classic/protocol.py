@@ -29,6 +29,7 @@ from strandline_broker.group.classic.group import (
     PREVIOUS_STATES,
     ClassicGroup,
     GroupState,
+    InitialWait,
     Member,
     Protocols,
     Waiter,
@@ -48,6 +49,7 @@ from strandline_broker.group.requests import (
 from strandline_broker.machine import Ticket, TimerKey
 from strandline_broker.seams.randomness import new_uuid
 
+# The kinds of timers, which are the first element of a timer's key.
 SESSION = "session"
 JOIN = "join"
 SYNC = "sync"
@@ -62,6 +64,7 @@ MAX_PENDING_MEMBERS = 10_000
 #: Keeps a rebalance timeout of 0 from extending the join phase in a busy loop.
 _MIN_JOIN_EXTENSION_MS = 1_000
 _UUID_LENGTH = 36
+#: A member id is a name, a hyphen and a UUID, and must fit into a string of the group record.
 _MAX_NAME_BYTES = MAX_STRING_BYTES - _UUID_LENGTH - 1
 
 
@@ -81,10 +84,12 @@ def check_join(request: JoinRequest, min_session_timeout_ms: int, max_session_ti
 
 def unique_protocols(protocols: Protocols) -> Protocols:
     """Drop duplicate protocol names, keeping the first."""
-    first: dict[str, bytes] = {}
+    metadata_by_name: dict[str, bytes] = {}
     for name, metadata in protocols:
-        first.setdefault(name, metadata)
-    return tuple(first.items()) if len(first) < len(protocols) else protocols
+        metadata_by_name.setdefault(name, metadata)
+    if len(metadata_by_name) == len(protocols):
+        return protocols
+    return tuple(metadata_by_name.items())
 
 
 def join(group: ClassicGroup, ticket: Ticket, request: JoinRequest, rng: random.Random, out: Outbox) -> None:
@@ -121,6 +126,7 @@ def _reject_join(ticket: Ticket, request: JoinRequest, member_id: str, error: Er
 def _join_new(
     group: ClassicGroup, ticket: Ticket, request: JoinRequest, rng: random.Random, out: Outbox
 ) -> None:
+    """Handle a JoinGroup without a member id."""
     instance_id = request.group_instance_id
     prefix = request.client_id if instance_id is None else instance_id
     member_id = f"{_shorten(prefix)}-{new_uuid(rng)}"
@@ -138,6 +144,7 @@ def _join_new(
 
 
 def _join_known(group: ClassicGroup, ticket: Ticket, request: JoinRequest, out: Outbox) -> None:
+    """Handle a JoinGroup with a member id."""
     member_id = request.member_id
     if member_id in group.pending_join:
         if request.group_instance_id is not None:
@@ -250,6 +257,11 @@ def rejoin_static(
 def _write_new_id(
     group: ClassicGroup, member: Member, waiter: Waiter, before: _BeforeRejoin, out: Outbox
 ) -> None:
+    """Store a static member's new id without a rebalance, and respond to its JoinGroup when the outcome is known.
+
+    If the write fails, the member gets its old id, protocols and timeouts back.
+    """
+
     def is_still_parked() -> bool:
         # Otherwise a rebalance has started since, and is responsible for this request.
         return group.state is GroupState.STABLE and member.awaiting_join is waiter
@@ -302,16 +314,16 @@ def prepare_rebalance(group: ClassicGroup, reason: str, out: Outbox) -> None:
         reset_assignments(group, ErrorCode.REBALANCE_IN_PROGRESS, out)
     group.pending_sync.clear()
     out.cancel(sync_key(group))
-    initial = group.state is GroupState.EMPTY
+    was_empty = group.state is GroupState.EMPTY
     group.transition_to(GroupState.PREPARING_REBALANCE, out.now_ms)
     out.note(
         f"group {quoted(group.group_id)}: preparing to rebalance generation {group.generation} ({reason})"
     )
-    if initial:
-        # The group was empty, so wait for more members before the first assignment.
+    if was_empty:
+        # Wait for more members before the first assignment.
         delay_ms = out.config.initial_rebalance_delay_ms
         group.new_member_added = False
-        group.initial_wait = delay_ms, max(group.rebalance_timeout_ms - delay_ms, 0)
+        group.initial_wait = InitialWait(delay_ms, remaining_ms=max(group.rebalance_timeout_ms - delay_ms, 0))
         out.arm(join_key(group), delay_ms)
     elif group.has_all_members_joined:
         complete_join(group, out)
@@ -334,13 +346,12 @@ def on_join_timer(group: ClassicGroup, out: Outbox) -> None:
     if group.state is not GroupState.PREPARING_REBALANCE:
         return
     wait = group.initial_wait
-    if wait is None or not group.new_member_added or wait[1] == 0:
+    if wait is None or not group.new_member_added or wait.remaining_ms == 0:
         complete_join(group, out)
         return
     group.new_member_added = False
-    delay_ms, remaining_ms = wait
-    next_delay_ms = min(out.config.initial_rebalance_delay_ms, remaining_ms)
-    group.initial_wait = next_delay_ms, max(remaining_ms - delay_ms, 0)
+    next_delay_ms = min(out.config.initial_rebalance_delay_ms, wait.remaining_ms)
+    group.initial_wait = InitialWait(next_delay_ms, remaining_ms=max(wait.remaining_ms - wait.delay_ms, 0))
     out.arm(join_key(group), next_delay_ms)
 
 
@@ -354,12 +365,12 @@ def complete_join(group: ClassicGroup, out: Outbox) -> None:
             out.note(
                 f"group {quoted(group.group_id)}: member {quoted(member.member_id)} did not rejoin in time"
             )
-    if not group.elect_joined_leader() and group.members:
+    group.initial_wait = None
+    has_leader = group.elect_joined_leader()
+    if not has_leader and group.members:
         # Only static members remain, and none rejoined. Wait until one does or their sessions expire.
-        group.initial_wait = None
         out.arm(join_key(group), max(group.rebalance_timeout_ms, _MIN_JOIN_EXTENSION_MS))
         return
-    group.initial_wait = None
     group.init_next_generation(out.now_ms)
     if group.state is GroupState.EMPTY:
         out.note(f"group {quoted(group.group_id)}: empty in generation {group.generation}")
@@ -400,7 +411,8 @@ def set_assignments(group: ClassicGroup, assignments: Mapping[str, bytes], out: 
     assert group.state is GroupState.COMPLETING_REBALANCE, group.state
     for member in group.members.values():
         member.assignment = assignments.get(member.member_id, b"")
-        if group.respond_to_sync(member, out, sync_success(group, member)):
+        was_parked = group.respond_to_sync(member, out, sync_success(group, member))
+        if was_parked:
             renew_session(group, member, out)
 
 
@@ -409,7 +421,8 @@ def reset_assignments(group: ClassicGroup, error: ErrorCode, out: Outbox) -> Non
     assert group.state is GroupState.COMPLETING_REBALANCE, group.state
     for member in group.members.values():
         member.assignment = b""
-        if group.respond_to_sync(member, out, requests.sync_error(error)):
+        was_parked = group.respond_to_sync(member, out, requests.sync_error(error))
+        if was_parked:
             renew_session(group, member, out)
 
 
@@ -437,9 +450,9 @@ def _sync_error(group: ClassicGroup, request: SyncRequest) -> ErrorCode:
         return error
     if request.generation_id != group.generation:
         return ErrorCode.ILLEGAL_GENERATION
-    if _differs(request.protocol_type, group.protocol_type) or _differs(
-        request.protocol_name, group.protocol_name
-    ):
+    if _differs(request.protocol_type, group.protocol_type):
+        return ErrorCode.INCONSISTENT_GROUP_PROTOCOL
+    if _differs(request.protocol_name, group.protocol_name):
         return ErrorCode.INCONSISTENT_GROUP_PROTOCOL
     if group.state is GroupState.PREPARING_REBALANCE:
         return ErrorCode.REBALANCE_IN_PROGRESS
@@ -451,6 +464,7 @@ def _differs(requested: str | None, chosen: str | None) -> bool:
 
 
 def _write_assignments(group: ClassicGroup, request: SyncRequest, out: Outbox) -> None:
+    """Store the leader's assignment. The parked SyncGroup requests get their responses when the outcome is known."""
     assignments = dict(request.assignments)
     unassigned = [member_id for member_id in group.members if member_id not in assignments]
     if unassigned:
@@ -489,21 +503,26 @@ def heartbeat(group: ClassicGroup, request: HeartbeatRequest, out: Outbox) -> Er
 
 def leave(group: ClassicGroup, ticket: Ticket, request: LeaveRequest, out: Outbox) -> None:
     """Remove members. If the group becomes empty, the response waits until its record is committed."""
-    results = [(leaver, _leave_one(group, leaver, out)) for leaver in request.members]
-    left = [leaver for leaver, error in results if error is ErrorCode.NONE]
-    if left:
-        names = quoted_all([leaver.member_id or str(leaver.group_instance_id) for leaver in left])
-        reasons = {leaver.reason for leaver in left if leaver.reason}
-        why = f"{names} left; client reason: {quoted_all(sorted(reasons)) or 'none'}"
+    results = []
+    departed = []
+    for leaver in request.members:
+        error = _leave_one(group, leaver, out)
+        results.append((leaver.member_id, leaver.group_instance_id, error))
+        if error is ErrorCode.NONE:
+            departed.append(leaver)
+    if departed:
         if group.state in (GroupState.STABLE, GroupState.COMPLETING_REBALANCE):
-            rebalance_or_complete(group, why, out)
+            rebalance_or_complete(group, _describe_departure(departed), out)
         else:
             complete_if_all_joined(group, out)
-    body = requests.leave(
-        ((leaver.member_id, leaver.group_instance_id, error) for leaver, error in results),
-        request.api_version,
-    )
-    out.reply_when_committed(ticket, body, requests.leave_error)
+    out.reply_when_committed(ticket, requests.leave(results, request.api_version), requests.leave_error)
+
+
+def _describe_departure(departed: list[LeavingMember]) -> str:
+    """Return the reason for the rebalance that these members cause, for the log."""
+    names = quoted_all([leaver.member_id or str(leaver.group_instance_id) for leaver in departed])
+    reasons = {leaver.reason for leaver in departed if leaver.reason}
+    return f"{names} left; client reason: {quoted_all(sorted(reasons)) or 'none'}"
 
 
 def _leave_one(group: ClassicGroup, leaver: LeavingMember, out: Outbox) -> ErrorCode:
@@ -525,14 +544,14 @@ def _leave_one(group: ClassicGroup, leaver: LeavingMember, out: Outbox) -> Error
 def on_session_timer(group: ClassicGroup, member_id: str, out: Outbox) -> None:
     """Drop a member whose session deadline has passed, unless it is parked and cannot send heartbeats."""
     member = group.members.get(member_id)
-    if member is None:
-        if member_id not in group.pending_join:
-            return
-    elif member.has_satisfied_heartbeat:
+    if member is None and member_id not in group.pending_join:
+        return
+    if member is not None and member.has_satisfied_heartbeat:
         return
     remove_member(group, member_id, out)
     out.note(f"group {quoted(group.group_id)}: session of member {quoted(member_id)} expired")
     if group.state in (GroupState.STABLE, GroupState.COMPLETING_REBALANCE):
+        # A pending member is not part of the generation, so its expiry needs no rebalance.
         if member is not None:
             rebalance_or_complete(group, f"session of member {quoted(member_id)} expired", out)
     elif group.state is GroupState.PREPARING_REBALANCE and group.has_all_members_joined:

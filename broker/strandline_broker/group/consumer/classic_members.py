@@ -41,12 +41,15 @@ def join(
     """Handle JoinGroup."""
     if out.config.consumer_migration_policy == "disabled":  # since Kafka 4.2.2
         raise KafkaError(ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
-    member_id, instance_id = request.member_id or new_member_id(rng), request.group_instance_id
+    member_id = request.member_id or new_member_id(rng)
+    instance_id = request.group_instance_id
     membership.check_size(group, member_id, out)
     subscription = _check_join(group, request)
     if not request.member_id and instance_id is None and request.api_version >= KNOWN_MEMBER_ID_REQUIRED:
         body = requests.join_error(member_id, ErrorCode.MEMBER_ID_REQUIRED)
         return requests.for_join_version(body, request.api_version)
+
+    # The member that has this instance id so far.
     holder = group.static_members.get(instance_id or "")
     if request.member_id and instance_id is not None:
         group.require_member(member_id, instance_id)
@@ -66,8 +69,10 @@ def join(
     membership.update_member(group, member_id, new, out)
     patterns.drop_if_unused(group, old.pattern, out)
     resubscribed = (new.topic_names, new.pattern) != (old.topic_names, old.pattern)
-    if holder is not None and old.classic is None and migration.may_downgrade(group, (), out):
-        # The last member with the consumer protocol has restarted as a classic member.
+
+    has_restarted_as_classic = holder is not None and old.classic is None
+    if has_restarted_as_classic and migration.may_downgrade(group, (), out):
+        # No member with the consumer protocol remains.
         if not resubscribed:
             membership.reconcile(group, member_id, subscription.owned, out, resubscribed=False)
         membership.stop_timers(group, list(group.members), out)
@@ -80,6 +85,8 @@ def join(
         membership.renew_session(group, member_id, out)
         out.cancel((JOIN, group.group_id, member_id))
         out.arm((SYNC, group.group_id, member_id), request.rebalance_timeout_ms)
+
+    # No member is the leader, so the remaining fields are empty, as in an error response.
     return requests.join_error(member_id, ErrorCode.NONE) | {
         "generation_id": group.current(member_id).epoch,
         "protocol_type": CONSUMER_PROTOCOL_TYPE,
@@ -89,13 +96,16 @@ def join(
 
 def _check_join(group: ConsumerGroup, request: JoinRequest) -> embedded.Subscription:
     """Return the member's subscription. All classic members must share a protocol, which a downgrade needs."""
-    is_shared = any(group.classic_protocols[name] == group.classic_count for name, _ in request.protocols)
-    if request.protocol_type != CONSUMER_PROTOCOL_TYPE or not is_shared:
+    has_common_protocol = any(
+        group.classic_protocols[name] == group.classic_count for name, _ in request.protocols
+    )
+    if request.protocol_type != CONSUMER_PROTOCOL_TYPE or not has_common_protocol:
         raise KafkaError(ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
     if len(request.member_id.encode()) > MAX_STRING_BYTES:
         raise KafkaError(ErrorCode.UNKNOWN_MEMBER_ID)
+    _, preferred_metadata = request.protocols[0]
     try:
-        return embedded.decode_subscription(request.protocols[0][1], group.cluster)
+        return embedded.decode_subscription(preferred_metadata, group.cluster)
     except DecodeError as error:
         raise KafkaError(ErrorCode.INCONSISTENT_GROUP_PROTOCOL) from error
 
@@ -104,10 +114,9 @@ def sync(group: ConsumerGroup, request: SyncRequest, out: Outbox) -> MutableBody
     """Handle SyncGroup."""
     member_id = request.member_id
     protocol, subscription = _require_classic(group, request).protocols[0]
-    if request.protocol_type not in (None, CONSUMER_PROTOCOL_TYPE) or request.protocol_name not in (
-        None,
-        protocol,
-    ):
+    if request.protocol_type not in (None, CONSUMER_PROTOCOL_TYPE):
+        raise KafkaError(ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
+    if request.protocol_name not in (None, protocol):
         raise KafkaError(ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
     current = group.current(member_id)
     # A member that has partitions to revoke stays at its epoch, and needs its assignment to learn which.
@@ -129,14 +138,20 @@ def heartbeat(group: ConsumerGroup, request: HeartbeatRequest, out: Outbox) -> M
     member_id = request.member_id
     _require_classic(group, request)
     membership.renew_session(group, member_id, out)
-    current = group.current(member_id)
-    is_waiting = current.state is MemberState.UNRELEASED_PARTITIONS and reconciliation.is_waiting_for_release(
-        group, member_id
-    )
-    if current.epoch < group.epoch or not (current.state is MemberState.STABLE or is_waiting):
+    if _should_rejoin(group, member_id):
         _expect_join(group, member_id, out)
         raise KafkaError(ErrorCode.REBALANCE_IN_PROGRESS)
     return requests.error_only(ErrorCode.NONE)
+
+
+def _should_rejoin(group: ConsumerGroup, member_id: str) -> bool:
+    """Whether a JoinGroup would move the member towards its target."""
+    current = group.current(member_id)
+    if current.epoch < group.epoch:
+        return True
+    if current.state is MemberState.UNRELEASED_PARTITIONS:
+        return not reconciliation.is_waiting_for_release(group, member_id)
+    return current.state is not MemberState.STABLE
 
 
 def leave(groups: GroupRegistry, group: ConsumerGroup, request: LeaveRequest, out: Outbox) -> MutableBody:
@@ -168,6 +183,7 @@ def _require_classic(group: ConsumerGroup, request: SyncRequest | HeartbeatReque
 
 
 def _expect_join(group: ConsumerGroup, member_id: str, out: Outbox) -> None:
+    """Give the member one rebalance timeout to rejoin. A repeated call does not extend the deadline."""
     key = JOIN, group.group_id, member_id
     if not out.is_armed(key):
         out.arm(key, group.members[member_id].rebalance_timeout_ms)

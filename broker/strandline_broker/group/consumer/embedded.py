@@ -16,6 +16,7 @@ from strandline_broker.group.modern.assignors import Assignment
 from strandline_broker.group.modern.metadata import ClusterMetadata
 from strandline_broker.wire import primitives as p
 
+# The versions of the subscription that added these fields.
 _WITH_OWNED_PARTITIONS = 1
 _WITH_RACK = 3
 _MAX_VERSION = 3
@@ -43,8 +44,10 @@ def decode_subscription(data: bytes, cluster: ClusterMetadata) -> Subscription:
         owned: Assignment = {}
         if version >= _WITH_OWNED_PARTITIONS:
             owned, position = _read_partitions(data, position, cluster)
-        # The generation lies between the partitions and the rack.
-        rack_id = p.read_nullable_string(data, position + 4)[0] if version >= _WITH_RACK else None
+        rack_id = None
+        if version >= _WITH_RACK:
+            position += p.INT32.size  # skips the generation
+            rack_id, _ = p.read_nullable_string(data, position)
     except p.MALFORMED as error:
         raise DecodeError(f"malformed subscription: {error}") from error
     return Subscription(frozenset(topics), owned, rack_id or None)
@@ -55,9 +58,10 @@ def decode_assignment(data: bytes, cluster: ClusterMetadata) -> tuple[Assignment
     if not data:
         return {}, False
     try:
-        _version(data)
+        _version(data)  # raises if the version is invalid
         partitions, position = _read_partitions(data, 2, cluster)
-        return partitions, p.read_array_length(data, position, 1)[0] > 0
+        user_data_bytes, _ = p.read_array_length(data, position, 1)
+        return partitions, user_data_bytes > 0
     except p.MALFORMED as error:
         raise DecodeError(f"malformed assignment: {error}") from error
 
@@ -66,14 +70,16 @@ def encode_assignment(
     partitions: Mapping[bytes, Collection[int]], subscription: bytes, cluster: ClusterMetadata
 ) -> bytes:
     """Encode an assignment in the version of the member's subscription."""
-    version = min(max(int.from_bytes(subscription[:2], signed=True), 0), _MAX_VERSION)
-    topics = [
-        p.encode_string(cluster.by_id[topic_id].name)
-        + struct.pack(f">{len(found) + 1}i", len(found), *sorted(found))
-        for topic_id, found in partitions.items()
-        if topic_id in cluster.by_id
-    ]
-    return p.INT16.pack(version) + p.INT32.pack(len(topics)) + b"".join(topics) + p.INT32.pack(-1)
+    subscription_version = int.from_bytes(subscription[:2], signed=True)
+    version = min(max(subscription_version, 0), _MAX_VERSION)
+    topics = []
+    for topic_id, indexes in partitions.items():
+        topic = cluster.by_id.get(topic_id)
+        if topic is not None:
+            array = p.INT32.pack(len(indexes)) + struct.pack(f">{len(indexes)}i", *sorted(indexes))
+            topics.append(p.encode_string(topic.name) + array)
+    null_user_data = p.INT32.pack(-1)
+    return p.INT16.pack(version) + p.INT32.pack(len(topics)) + b"".join(topics) + null_user_data
 
 
 def _version(data: bytes) -> int:
@@ -85,7 +91,7 @@ def _version(data: bytes) -> int:
 
 def _read_partitions(data: bytes, position: int, cluster: ClusterMetadata) -> tuple[Assignment, int]:
     """Read partitions by topic name, and omit topics that do not exist."""
-    found: dict[bytes, frozenset[int]] = {}
+    by_topic_id: dict[bytes, frozenset[int]] = {}
     topic_count, position = p.read_array_length(data, position, 6)
     for _ in range(topic_count):
         name, position = p.read_string(data, position)
@@ -94,5 +100,6 @@ def _read_partitions(data: bytes, position: int, cluster: ClusterMetadata) -> tu
         position += 4 * len(partitions)
         topic = cluster.by_name.get(name)
         if topic is not None and partitions:
-            found[topic.topic_id] = found.get(topic.topic_id, frozenset()).union(partitions)
-    return found, position
+            earlier = by_topic_id.get(topic.topic_id, frozenset())
+            by_topic_id[topic.topic_id] = earlier.union(partitions)
+    return by_topic_id, position

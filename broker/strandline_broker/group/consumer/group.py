@@ -15,12 +15,12 @@ Source: Kafka 4.2, `ConsumerGroup`; KIP-1251 for commits with an older member ep
 from __future__ import annotations
 
 from collections import Counter
-from typing import Any
+from typing import Any, NamedTuple
 
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.group.config import GroupConfig
 from strandline_broker.group.consumer import records
-from strandline_broker.group.consumer.records import Current, Member, MemberState, Resolved
+from strandline_broker.group.consumer.records import Current, Member, MemberState, Owned, Resolved
 from strandline_broker.group.modern.assignors import ASSIGNORS, DEFAULT_ASSIGNOR, Assignor
 from strandline_broker.group.modern.group import ModernGroup, Part, recount, swap
 from strandline_broker.group.modern.metadata import ClusterMetadata
@@ -32,9 +32,18 @@ from strandline_broker.group.requests import NO_GENERATION, CommitRequest, Mutab
 STATIC_LEAVE_EPOCH = -2
 #: OffsetCommit has member epochs and STALE_MEMBER_EPOCH from this version on.
 _COMMIT_WITH_EPOCH = 9
+#: The state of a member that has no assignment record yet.
 _JOINING = Current()
 #: Approximate memory for one entry of a set of names.
 _ENTRY_BYTES = 32
+
+
+class Resolution(NamedTuple):
+    """Which regular expressions were resolved together, in which `ClusterMetadata.pattern_version`, and when."""
+
+    patterns: frozenset[str]
+    version: int
+    timestamp_ms: int
 
 
 class ConsumerGroup(ModernGroup[Member]):
@@ -45,10 +54,11 @@ class ConsumerGroup(ModernGroup[Member]):
 
     def __init__(self, group_id: str, cluster: ClusterMetadata) -> None:
         super().__init__(group_id, cluster)
+        # The topics that each regular expression matches, and the running computation of new results (see `patterns`).
         self.resolved: dict[str, Resolved] = {}
         self.resolving: Computation[dict[str, Resolved]] | None = None
-        # The patterns, pattern version and time of the last result, if the log rejected it as too large.
-        self.oversized_result: tuple[frozenset[str], int, int] | None = None
+        # The last resolution, if the log rejected its results as too large.
+        self.oversized_result: Resolution | None = None
         # The number of members with each regular expression, and of classic members with each protocol.
         self.patterns: Counter[str] = Counter()
         self.classic_protocols: Counter[str] = Counter()
@@ -91,21 +101,32 @@ class ConsumerGroup(ModernGroup[Member]):
         return previous
 
     def _index_owners(self, old: Current, new: Current) -> None:
-        for before, after in ((old.assigned, new.assigned), (old.revoking, new.revoking)):
-            if before == after:
-                continue
-            for topic_id in before.keys() | after.keys():
-                owners = self._owners.get(topic_id) or self._owners.setdefault(topic_id, Counter())
-                had, has = before.get(topic_id, {}).keys(), after.get(topic_id, {}).keys()
-                recount(owners, had - has, has - had)
-                if not owners:
-                    del self._owners[topic_id]
+        self._move_ownership(old.assigned, new.assigned)
+        self._move_ownership(old.revoking, new.revoking)
+
+    def _move_ownership(self, before: Owned, after: Owned) -> None:
+        """Update the number of owners for a member whose partitions change from `before` to `after`."""
+        if before == after:
+            return
+        for topic_id in before.keys() | after.keys():
+            if topic_id not in self._owners:
+                self._owners[topic_id] = Counter()
+            owners = self._owners[topic_id]
+            old_partitions = before.get(topic_id, {}).keys()
+            new_partitions = after.get(topic_id, {}).keys()
+            recount(owners, removed=old_partitions - new_partitions, added=new_partitions - old_partitions)
+            if not owners:
+                del self._owners[topic_id]
 
     def _count_choices(self, old: Member, new: Member) -> None:
+        """Update the counts of patterns, assignors and classic protocols for a member that changes."""
         recount(self.patterns, filter(None, [old.pattern]), filter(None, [new.pattern]))
         recount(self._assignor_votes, filter(None, [old.assignor]), filter(None, [new.assignor]))
         recount(self.classic_protocols, _protocol_names(old), _protocol_names(new))
-        self.classic_count += (new.classic is not None) - (old.classic is not None)
+        if old.classic is not None:
+            self.classic_count -= 1
+        if new.classic is not None:
+            self.classic_count += 1
 
     def write_tombstones(self, out: Outbox) -> None:
         """Append a tombstone for every record of the group, in the order that Kafka requires. The state is unchanged."""
@@ -133,8 +154,14 @@ class ConsumerGroup(ModernGroup[Member]):
     @property
     def is_fully_assigned(self) -> bool:
         """Whether every partition of the subscribed topics has an owner."""
-        topics = filter(None, map(self.cluster.by_name.get, self.subscribed_topics))
-        return all(len(self._owners.get(topic.topic_id, ())) >= topic.partition_count for topic in topics)
+        for name in self.subscribed_topics:
+            topic = self.cluster.by_name.get(name)
+            if topic is None:
+                continue
+            owned_partitions = self._owners.get(topic.topic_id, ())
+            if len(owned_partitions) < topic.partition_count:
+                return False
+        return True
 
     @property
     def has_unresolved_pattern(self) -> bool:
@@ -235,11 +262,8 @@ class ConsumerGroup(ModernGroup[Member]):
         epoch = request.generation_id
         if epoch < 0 and not self.members:
             return ErrorCode.NONE
-        if transactional and (epoch, request.member_id, request.group_instance_id) == (
-            NO_GENERATION,
-            "",
-            None,
-        ):
+        is_anonymous = not request.member_id and request.group_instance_id is None
+        if transactional and epoch == NO_GENERATION and is_anonymous:
             return ErrorCode.NONE  # a producer from before KIP-447, which does not name its consumer
         member = self.members.get(request.member_id)
         if member is None:
@@ -252,8 +276,9 @@ class ConsumerGroup(ModernGroup[Member]):
         if member.classic is None and epoch < current.epoch and _has_owned_since(current, request):
             return ErrorCode.NONE
         # Classic members and transactional producers do not support STALE_MEMBER_EPOCH.
-        is_classic = transactional or member.classic is not None
-        return ErrorCode.ILLEGAL_GENERATION if is_classic else ErrorCode.STALE_MEMBER_EPOCH
+        if transactional or member.classic is not None:
+            return ErrorCode.ILLEGAL_GENERATION
+        return ErrorCode.STALE_MEMBER_EPOCH
 
     def check_fetch(self, member_id: str | None, epoch: int) -> ErrorCode:
         """Return the error for an OffsetFetch, or NONE. Admin clients and classic members name no member."""
@@ -289,7 +314,7 @@ def _has_owned_since(current: Current, request: CommitRequest) -> bool:
         assigned = current.assigned.get(topic.topic_id.bytes, {})
         revoking = current.revoking.get(topic.topic_id.bytes, {})
         for commit in topic.partitions:
-            since = assigned.get(commit.partition, revoking.get(commit.partition))
-            if since is None or request.generation_id < since:
+            owned_since_epoch = assigned.get(commit.partition, revoking.get(commit.partition))
+            if owned_since_epoch is None or request.generation_id < owned_since_epoch:
                 return False
     return True

@@ -56,8 +56,10 @@ def _problem(request: ConsumerHeartbeatRequest) -> str | None:
     """Return the reason why a heartbeat is invalid, or None if it is valid."""
     epoch = request.member_epoch
     needs_id = request.api_version >= _CLIENT_GENERATES_ID or epoch > 0 or epoch == LEAVE_EPOCH
+    may_omit_id = not needs_id and not request.member_id
+    # Fields that are None are not checked.
     texts = {
-        "MemberId": request.member_id if needs_id else request.member_id or None,
+        "MemberId": None if may_omit_id else request.member_id,
         "GroupId": request.group_id,
         "InstanceId": request.instance_id,
         "RackId": request.rack_id,
@@ -77,14 +79,16 @@ def _problem(request: ConsumerHeartbeatRequest) -> str | None:
             return "Either SubscribedTopicNames or SubscribedTopicRegex must be non-null when (re-)joining."
     if epoch == STATIC_LEAVE_EPOCH and request.instance_id is None:
         return "InstanceId can't be null."
-    return "MemberEpoch is invalid." if epoch < STATIC_LEAVE_EPOCH else None
+    if epoch < STATIC_LEAVE_EPOCH:
+        return "MemberEpoch is invalid."
+    return None
 
 
 def heartbeat(
     groups: GroupRegistry, request: ConsumerHeartbeatRequest, rng: random.Random, out: Outbox
 ) -> MutableBody:
     """Handle a valid heartbeat and return its response. Raises KafkaError, after which the caller undoes `out`."""
-    group = _find_group(groups, request, out)
+    group = _get_or_create_group(groups, request, out)
     if request.member_epoch < 0:
         return _leave(groups, group, request, out)
     member_id = request.member_id or new_member_id(rng)
@@ -96,11 +100,13 @@ def heartbeat(
     else:
         group.require_member(member_id, request.instance_id)
         _check_epoch(group.current(member_id), request)
+
     assigned_before = group.current(member_id).assigned
     resubscribed = _update_subscription(group, member_id, request, out)
     target.update_target(group, out)
     membership.reconcile(group, member_id, request.owned, out, resubscribed=resubscribed)
     membership.renew_session(group, member_id, out)
+
     current = group.current(member_id)
     # A client sends all fields after an error or a timeout, when it may have missed a response.
     is_full = (
@@ -108,6 +114,7 @@ def heartbeat(
         and request.owned is not None
         and (request.topic_names is not None or request.pattern is not None)
     )
+    # Most heartbeats leave the same object in place, and the identity check then saves the comparison.
     has_changed = current.assigned is not assigned_before and current.assigned != assigned_before
     return consumer_heartbeat(
         member_id,
@@ -117,19 +124,21 @@ def heartbeat(
     )
 
 
-def _find_group(groups: GroupRegistry, request: ConsumerHeartbeatRequest, out: Outbox) -> ConsumerGroup:
+def _get_or_create_group(
+    groups: GroupRegistry, request: ConsumerHeartbeatRequest, out: Outbox
+) -> ConsumerGroup:
     """Return the consumer group. A joining member creates it, or converts a classic group."""
-    found = groups.get(request.group_id)
-    if isinstance(found, ConsumerGroup):
-        return found
-    if request.member_epoch != JOIN_EPOCH or isinstance(found, ShareGroup):
-        problem = "not found" if found is None else "is not a consumer group"
+    existing = groups.get(request.group_id)
+    if isinstance(existing, ConsumerGroup):
+        return existing
+    if request.member_epoch != JOIN_EPOCH or isinstance(existing, ShareGroup):
+        problem = "not found" if existing is None else "is not a consumer group"
         raise KafkaError(ErrorCode.GROUP_ID_NOT_FOUND, f"Group {request.group_id} {problem}.")
-    if found is None or found.is_empty:
+    if existing is None or existing.is_empty:
         group = ConsumerGroup(request.group_id, groups.cluster)
         groups.replace(group, out)
     else:
-        group = migration.upgrade(groups, found, out)
+        group = migration.upgrade(groups, existing, out)
         membership.start_timers(group, group.members, out)
     return group
 
@@ -156,21 +165,26 @@ def _admit(group: ConsumerGroup, member_id: str, instance_id: str | None, out: O
 def _check_epoch(current: Current, request: ConsumerHeartbeatRequest) -> None:
     """Accept the member's epoch, or its previous epoch if the member has only missed the response with the new one."""
     epoch = request.member_epoch
-    if epoch == current.epoch:
+    if epoch == current.epoch or _has_missed_response(current, request):
         return
-    if epoch == current.previous_epoch and epoch < current.epoch and request.owned is not None:
-        assigned = current.assigned
-        if all(
-            topic_id in assigned and found <= assigned[topic_id].keys()
-            for topic_id, found in request.owned.items()
-        ):
-            return
     raise KafkaError(
         ErrorCode.FENCED_MEMBER_EPOCH,
         f"The consumer group member has a {'greater' if epoch > current.epoch else 'smaller'} member epoch ({epoch}) "
         f"than the one known by the group coordinator ({current.epoch}). The member must abandon all its partitions "
         "and rejoin.",
     )
+
+
+def _has_missed_response(current: Current, request: ConsumerHeartbeatRequest) -> bool:
+    """Whether the member sends its previous epoch, and owns only partitions that are still assigned to it."""
+    epoch = request.member_epoch
+    if epoch != current.previous_epoch or epoch >= current.epoch or request.owned is None:
+        return False
+    for topic_id, owned_partitions in request.owned.items():
+        assigned_partitions = current.assigned.get(topic_id)
+        if assigned_partitions is None or not owned_partitions <= assigned_partitions.keys():
+            return False
+    return True
 
 
 def _update_subscription(
@@ -198,7 +212,8 @@ def _update_subscription(
     pattern_changed = new.pattern != old.pattern
     # A pattern that is not resolved yet increases the epoch when its result arrives.
     is_resolved = not new.pattern or new.pattern in group.resolved
-    group.update_epoch(out, bump=group.epoch == 0 or names_changed or (pattern_changed and is_resolved))
+    has_new_topics = names_changed or (pattern_changed and is_resolved)
+    group.update_epoch(out, bump=group.epoch == 0 or has_new_topics)
     return names_changed or pattern_changed
 
 
@@ -213,7 +228,8 @@ def _leave(
         current = group.current(member_id)
         # The next incarnation starts at epoch 0, and owns these partitions from its start.
         assigned: Owned = {
-            topic_id: dict.fromkeys(found, JOIN_EPOCH) for topic_id, found in current.assigned.items()
+            topic_id: dict.fromkeys(partitions, JOIN_EPOCH)
+            for topic_id, partitions in current.assigned.items()
         }
         departed = current._replace(epoch=STATIC_LEAVE_EPOCH, assigned=assigned, revoking=NOTHING)
         group.write(Part.CURRENT, member_id, departed, out)

@@ -61,14 +61,18 @@ def _rebalance_timeout_ms(group: ConsumerGroup, member_id: str) -> int:
 
 def on_timer(groups: GroupRegistry, group: ConsumerGroup, key: TimerKey, out: Outbox) -> None:
     """Handle a timer with the group's id. Timers of an earlier classic group with that id are ignored."""
-    if key[0] == target.ASSIGN:
+    kind = key[0]
+    if kind == target.ASSIGN:
         target.continue_target(group, out)
-    elif key[0] == patterns.RESOLVE:
+    elif kind == patterns.RESOLVE:
         patterns.continue_resolving(group, out)
-    elif key[0] in _TIMEOUTS and key[2] in group.members:
-        is_revoking = group.current(key[2]).state is MemberState.UNREVOKED_PARTITIONS
-        if is_revoking or key[0] != REVOKE:
-            remove_members(groups, group, [key[2]], _TIMEOUTS[key[0]], out)
+    elif kind in _TIMEOUTS:
+        member_id = key[2]
+        if member_id not in group.members:
+            return
+        if kind == REVOKE and group.current(member_id).state is not MemberState.UNREVOKED_PARTITIONS:
+            return  # the member has nothing left to revoke
+        remove_members(groups, group, [member_id], _TIMEOUTS[kind], out)
 
 
 def check_size(group: ConsumerGroup, member_id: str, out: Outbox) -> None:
@@ -83,7 +87,9 @@ def check_size(group: ConsumerGroup, member_id: str, out: Outbox) -> None:
 
 def replace_static_member(group: ConsumerGroup, old_id: str, new_id: str, out: Outbox) -> None:
     """Give a static member's subscription and partitions to its new incarnation, without a new group epoch."""
-    member, current, assignment = group.members[old_id], group.current(old_id), group.targets.get(old_id, {})
+    member = group.members[old_id]
+    current = group.current(old_id)
+    assignment = group.targets.get(old_id, {})
     _write_removal(group, old_id, out)
     stop_timers(group, [old_id], out)
     group.write(Part.MEMBER, new_id, member, out)

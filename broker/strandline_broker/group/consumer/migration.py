@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from functools import partial
-from typing import Any
+from typing import NamedTuple
 
 from strandline_broker.errors import DecodeError, ErrorCode, KafkaError, quoted
 from strandline_broker.group import requests
@@ -42,26 +42,38 @@ _TOPIC_WORK = 4
 _MEMBER_PARTS = (Part.MEMBER, Part.TARGET, Part.CURRENT)
 
 
+class _Source(NamedTuple):
+    """The values from which a member's records were built. If any of them changes, the member is converted again."""
+
+    generation: int
+    protocols: classic_group.Protocols
+    assignment: bytes
+    rebalance_timeout_ms: int
+    session_timeout_ms: int
+
+
 class UpgradeDraft:
     """The consumer group that a classic group will become, and the records of its members. No request sees the draft."""
 
     def __init__(self, group_id: str, cluster: ClusterMetadata) -> None:
         self.group = ConsumerGroup(group_id, cluster)
+        # Both dictionaries are keyed by member id.
         self.records: dict[str, list[tuple[bytes, bytes | None]]] = {}
-        # By member id, the values from which the member's records were built.
-        self._sources: dict[str, tuple[Any, ...]] = {}
+        self._sources: dict[str, _Source] = {}
 
     def catch_up(self, classic: ClassicGroup) -> bool:
         """Convert one slice of the members that are new or have changed. Return whether the draft is now complete.
 
         Raises KafkaError(GROUP_ID_NOT_FOUND) if a member cannot be converted.
         """
-        for member_id in self._sources.keys() - classic.members.keys():
+        departed_ids = self._sources.keys() - classic.members.keys()
+        for member_id in departed_ids:
             del self._sources[member_id], self.records[member_id]
             for part in _MEMBER_PARTS:
                 self.group.apply(part, member_id, None)
         work = 0
         for member_id, old in classic.members.items():
+            # This is a plain tuple with the fields of `_Source`, because every slice compares it for every member.
             source = (
                 classic.generation,
                 old.protocols,
@@ -69,35 +81,40 @@ class UpgradeDraft:
                 old.rebalance_timeout_ms,
                 old.session_timeout_ms,
             )
-            if self._sources.get(member_id) != source:
-                if work >= SLICE_WORK:
-                    return False
-                work += self._put(classic, old)
-                self._sources[member_id] = source
+            if self._sources.get(member_id) == source:
+                continue
+            if work >= SLICE_WORK:
+                return False
+            work += self._put(classic, old)
+            self._sources[member_id] = _Source(*source)
         return True
 
     def _put(self, classic: ClassicGroup, old: classic_group.Member) -> int:
         """Add or replace a member, and return the work that this took."""
         member, assignment = _convert(self.group.cluster, classic, old)
         epoch = classic.generation
-        owned = {topic_id: dict.fromkeys(sorted(found), epoch) for topic_id, found in assignment.items()}
+        owned = {topic_id: dict.fromkeys(sorted(indexes), epoch) for topic_id, indexes in assignment.items()}
         records = self.records[old.member_id] = []
         values = member, assignment, Current(epoch, epoch, assigned=owned)
         for part, value in zip(_MEMBER_PARTS, values, strict=True):
             records.append(self.group.encode(part, old.member_id, value))
             self.group.apply(part, old.member_id, value)
-        assignment_work = sum(_TOPIC_WORK + len(found) // 2 for found in assignment.values())
+        assignment_work = sum(_TOPIC_WORK + len(indexes) // 2 for indexes in assignment.values())
         return _MEMBER_WORK + len(member.topic_names) + assignment_work
 
 
 def continue_upgrade(classic: ClassicGroup, out: Outbox) -> None:
     """Build the next slice of the group's draft, if it has one. The `UPGRADE` timer calls this."""
+    if classic.upgrade_draft is None:
+        return
     try:
-        if classic.upgrade_draft is not None and not classic.upgrade_draft.catch_up(classic):
-            out.arm((UPGRADE, classic.group_id), 0)
+        is_complete = classic.upgrade_draft.catch_up(classic)
     except KafkaError as error:
         # The joining member's retry stops at the same member, and receives this error.
         out.note(f"group {quoted(classic.group_id)}: {quoted(error.message)}")
+        return
+    if not is_complete:
+        out.arm((UPGRADE, classic.group_id), 0)
 
 
 def upgrade(groups: GroupRegistry, classic: ClassicGroup, out: Outbox) -> ConsumerGroup:
@@ -112,7 +129,8 @@ def upgrade(groups: GroupRegistry, classic: ClassicGroup, out: Outbox) -> Consum
     if len(classic.members) > out.config.consumer_max_size:
         raise _cannot_upgrade(classic, "the group size exceeds the consumer group maximum size")
     draft: UpgradeDraft = classic.upgrade_draft or UpgradeDraft(classic.group_id, groups.cluster)
-    if not draft.catch_up(classic):
+    is_complete = draft.catch_up(classic)
+    if not is_complete:
         classic.upgrade_draft = draft
         out.arm((UPGRADE, classic.group_id), 0)
         out.arm((DROP_DRAFT, classic.group_id), _DRAFT_LIFETIME_MS)
@@ -121,13 +139,7 @@ def upgrade(groups: GroupRegistry, classic: ClassicGroup, out: Outbox) -> Consum
             f"Group {classic.group_id} is being upgraded to a consumer group.",
         )
     classic.upgrade_draft = None
-    retry = ErrorCode.REBALANCE_IN_PROGRESS
-    for old in classic.members.values():
-        if classic.respond_to_join(
-            old, out, requests.join_error(old.member_id, retry)
-        ) or classic.respond_to_sync(old, out, requests.sync_error(retry)):
-            # A parked member may have no timer, and needs one if the upgrade is undone.
-            classic_protocol.renew_session(classic, old, out)
+    _fail_parked_requests(classic, out)
     group, epoch = draft.group, classic.generation
     groups.replace(group, out)
     # These records need no undo of their own, because undoing `replace` discards the whole group.
@@ -144,11 +156,26 @@ def upgrade(groups: GroupRegistry, classic: ClassicGroup, out: Outbox) -> Consum
     return group
 
 
+def _fail_parked_requests(classic: ClassicGroup, out: Outbox) -> None:
+    """Respond to the parked requests with REBALANCE_IN_PROGRESS, so that their members rejoin the consumer group."""
+    error = ErrorCode.REBALANCE_IN_PROGRESS
+    for member in classic.members.values():
+        was_parked = classic.respond_to_join(member, out, requests.join_error(member.member_id, error))
+        if not was_parked:
+            was_parked = classic.respond_to_sync(member, out, requests.sync_error(error))
+        if was_parked:
+            # A parked member may have no timer, and needs one if the upgrade is undone.
+            classic_protocol.renew_session(classic, member, out)
+
+
 def _convert(
     cluster: ClusterMetadata, classic: ClassicGroup, old: classic_group.Member
 ) -> tuple[Member, Assignment]:
-    # A group has no protocol before its first generation, and a rejoining member may have dropped it.
-    metadata = dict(old.protocols).get(classic.protocol_name or "", old.protocols[0][1])
+    """Return a classic member as a member of a consumer group, with its partitions. Raises KafkaError."""
+    # The member's first protocol is the fallback, because a group has no protocol before its first generation, and a
+    # rejoining member may have dropped the group's protocol.
+    _, preferred_metadata = old.protocols[0]
+    metadata = dict(old.protocols).get(classic.protocol_name or "", preferred_metadata)
     try:
         subscription = embedded.decode_subscription(metadata, cluster)
         assignment, has_user_data = embedded.decode_assignment(old.assignment, cluster)
@@ -181,11 +208,13 @@ def _cannot_upgrade(classic: ClassicGroup, reason: str) -> KafkaError:
 def may_downgrade(group: ConsumerGroup, leaving: Collection[str], out: Outbox) -> bool:
     """Whether the group can become a classic group once the `leaving` members are gone."""
     remaining = len(group.members) - len(leaving)
-    classic = group.classic_count - sum(group.members[member_id].classic is not None for member_id in leaving)
+    leaving_classic = sum(group.members[member_id].classic is not None for member_id in leaving)
+    remaining_classic = group.classic_count - leaving_classic
     if group.max_downgrade_members is not None and remaining > group.max_downgrade_members:
         return False
-    is_allowed = out.config.consumer_migration_policy in ("bidirectional", "downgrade")
-    return is_allowed and 0 < remaining == classic <= out.config.max_size
+    if out.config.consumer_migration_policy not in ("bidirectional", "downgrade"):
+        return False
+    return remaining == remaining_classic and 0 < remaining <= out.config.max_size
 
 
 def downgrade(
@@ -201,20 +230,9 @@ def downgrade(
     )
     for member_id, member in group.members.items():
         if member_id not in leaving:
-            assert member.classic is not None, "`may_downgrade` checked this"
-            classic.add(
-                classic_group.Member(
-                    member_id,
-                    member.instance_id,
-                    member.client_id,
-                    member.client_host,
-                    member.rebalance_timeout_ms,
-                    member.classic.session_timeout_ms,
-                    CONSUMER_PROTOCOL_TYPE,
-                    member.classic.protocols,
-                )
-            )
-    protocol = classic.protocol_name = classic.select_protocol()
+            classic.add(_to_classic_member(member_id, member))
+    protocol = classic.select_protocol()
+    classic.protocol_name = protocol
     # Decoding every subscription again would take most of the time of a large downgrade.
     subscriptions = {group.members[member_id].topic_names for member_id in classic.members}
     classic.subscribed_topics = frozenset().union(*subscriptions)
@@ -228,6 +246,20 @@ def downgrade(
     out.note(f"group {quoted(group.group_id)}: downgrading to the classic protocol in epoch {group.epoch}")
     if rebalance:
         classic_protocol.prepare_rebalance(classic, "the last member with the consumer protocol is gone", out)
+
+
+def _to_classic_member(member_id: str, member: Member) -> classic_group.Member:
+    assert member.classic is not None, "`may_downgrade` checked this"
+    return classic_group.Member(
+        member_id,
+        member.instance_id,
+        member.client_id,
+        member.client_host,
+        member.rebalance_timeout_ms,
+        member.classic.session_timeout_ms,
+        CONSUMER_PROTOCOL_TYPE,
+        member.classic.protocols,
+    )
 
 
 def _limit_downgrades(group: ConsumerGroup, member_count: int, error: ErrorCode, out: Outbox) -> None:

@@ -15,7 +15,7 @@ from functools import partial
 from typing import Any
 
 from strandline_broker.errors import ErrorCode, KafkaError, quoted
-from strandline_broker.group.consumer.group import ConsumerGroup
+from strandline_broker.group.consumer.group import ConsumerGroup, Resolution
 from strandline_broker.group.consumer.records import Resolved
 from strandline_broker.group.modern.group import Part
 from strandline_broker.group.modern.slices import Computation, run_slice
@@ -63,25 +63,33 @@ def validate(pattern: str) -> None:
 
 
 def _count_expanded_parts(pattern: str) -> int:
-    """Count the groups and repetitions after `x{n,m}` has become m copies of `x`. Stop soon after the limit."""
-    total, opened_at = 0, []
-    # The count of the expression to which a repetition at the position `operand_end` applies.
-    operand = operand_end = 0
+    """Count the groups and repetitions after `x{n,m}` has become m copies of `x`. Stop soon after the limit.
+
+    For example, `(ab){3}` has 6 parts: three copies of the group, and one repetition for each copy.
+    """
+    total = 0
+    # For each group that is still open, the total before its opening parenthesis.
+    totals_before_groups: list[int] = []
+    # The parts of the expression that ends at `operand_end`. A repetition at that position copies them.
+    operand_parts = 0
+    operand_end = 0
     for token in _TOKEN.finditer(pattern):
         if token.start() != operand_end:
-            operand = 0
-        operand_end, before = token.end(), total
+            operand_parts = 0  # literal characters precede the token
+        operand_end = token.end()
         if token["open"]:
-            opened_at.append(total)
-            total, operand = total + 1, 0
-        elif token["close"] and opened_at:
-            operand = total - opened_at.pop()
+            totals_before_groups.append(total)
+            total += 1
+            operand_parts = 0
+        elif token["close"] and totals_before_groups:
+            operand_parts = total - totals_before_groups.pop()
         elif token["once"] or token["low"]:
             copies = max(int(token["low"] or 1), int(token["high"] or 1))
-            total += copies * (operand + 1) - operand
-            operand += total - before
+            expanded_parts = copies * (operand_parts + 1)
+            total += expanded_parts - operand_parts
+            operand_parts = expanded_parts
         elif not token["empty"]:
-            operand = 0
+            operand_parts = 0
         if total > MAX_EXPANDED_PARTS:
             break
     return total
@@ -119,16 +127,13 @@ def refresh_if_outdated(group: ConsumerGroup, may_describe: Callable[[str], bool
     """Start to resolve the group's patterns if one is new, topics or ACLs have changed, or the results are old."""
     if not group.patterns or group.resolving is not None:
         return
-    attempt = group.oversized_result
-    if attempt is None and (last := next(iter(group.resolved.values()), None)) is not None:
-        attempt = (frozenset(group.resolved), last.version, last.timestamp_ms)
-    if attempt is not None:
-        patterns, version, timestamp_ms = attempt
+    last = _last_resolution(group)
+    if last is not None:
         # The clock of the previous coordinator may have been ahead.
-        age_ms = abs(out.now_ms - timestamp_ms)
+        age_ms = abs(out.now_ms - last.timestamp_ms)
         is_current = (
-            group.patterns.keys() == patterns
-            and version == group.cluster.pattern_version
+            group.patterns.keys() == last.patterns
+            and last.version == group.cluster.pattern_version
             and age_ms <= out.config.consumer_regex_refresh_interval_ms
         )
         if is_current or age_ms <= MIN_REFRESH_INTERVAL_MS:
@@ -137,9 +142,26 @@ def refresh_if_outdated(group: ConsumerGroup, may_describe: Callable[[str], bool
     out.arm((RESOLVE, group.group_id), 0)
 
 
+def _last_resolution(group: ConsumerGroup) -> Resolution | None:
+    """Return the group's last resolution, even if its results were too large to store, or None if it has none."""
+    if group.oversized_result is not None:
+        return group.oversized_result
+    if group.resolved:
+        return _resolution_of(group.resolved)
+    return None
+
+
+def _resolution_of(results: dict[str, Resolved]) -> Resolution:
+    # The patterns are resolved together, so any one result has the version and the time of all.
+    result = next(iter(results.values()))
+    return Resolution(frozenset(results), result.version, result.timestamp_ms)
+
+
 def continue_resolving(group: ConsumerGroup, out: Outbox) -> None:
     """Run the next slice, and store the results after the last one. The `RESOLVE` timer calls this."""
-    computation, group.resolving = group.resolving, None
+    computation = group.resolving
+    # A computation that raises an exception is dropped, so that a later heartbeat starts a new one.
+    group.resolving = None
     if computation is None:
         return
     results = run_slice(computation)
@@ -149,15 +171,18 @@ def continue_resolving(group: ConsumerGroup, out: Outbox) -> None:
         return
     group.oversized_result = None
     out.when_failed(partial(_delay_if_oversized, group, results))
-    changed = may_strand_partitions(group)
+    needs_new_epoch = may_strand_partitions(group)
     for pattern, resolved in results.items():
-        if pattern in group.patterns:
-            previous = group.resolved.get(pattern)
-            changed |= resolved.topics != (frozenset() if previous is None else previous.topics)
-            group.write(Part.PATTERN, pattern, resolved, out)
-    group.update_epoch(
-        out, bump=changed or group.cluster.hash_of(group.subscribed_topics) != group.metadata_hash
-    )
+        if pattern not in group.patterns:
+            continue  # no member uses the pattern any longer
+        previous = group.resolved.get(pattern)
+        previous_topics: frozenset[str] = frozenset() if previous is None else previous.topics
+        if resolved.topics != previous_topics:
+            needs_new_epoch = True
+        group.write(Part.PATTERN, pattern, resolved, out)
+    if not needs_new_epoch:
+        needs_new_epoch = group.cluster.hash_of(group.subscribed_topics) != group.metadata_hash
+    group.update_epoch(out, bump=needs_new_epoch)
 
 
 def may_strand_partitions(group: ConsumerGroup) -> bool:
@@ -166,7 +191,7 @@ def may_strand_partitions(group: ConsumerGroup) -> bool:
     The member revokes those partitions at once. Other members get them only with a new group epoch, which is therefore
     needed even if the new pattern matches nothing.
     """
-    if group.patterns.keys() <= group.resolved.keys():
+    if not group.has_unresolved_pattern:
         return False
     if group.epoch > group.assignment_epoch:
         # A running computation may use the previous pattern. One that has not started will use the new pattern.
@@ -184,8 +209,7 @@ def _delay_if_oversized(
 ) -> None:
     """Treat results that do not fit into one batch as current, so that the next heartbeat does not compute them again."""
     if error is ErrorCode.UNKNOWN_SERVER_ERROR:  # `response_error` maps MESSAGE_TOO_LARGE to this
-        result = next(iter(results.values()))
-        group.oversized_result = (frozenset(results), result.version, result.timestamp_ms)
+        group.oversized_result = _resolution_of(results)
         out.note(
             f"group {quoted(group.group_id)}: its regular expressions match more topics than fit into one batch, so the "
             "previous matches stay in effect; use narrower expressions"

@@ -47,19 +47,25 @@ def is_waiting_for_release(group: ConsumerGroup, member_id: str) -> bool:
 
 
 def _may_own(reported: Assignment | None, partitions: Owned) -> bool:
+    """Whether the member may still own any of `partitions`. A member that reports nothing has released nothing."""
     if reported is None:
         return True
-    return any(not found.isdisjoint(partitions.get(topic_id, ())) for topic_id, found in reported.items())
+    for topic_id, reported_partitions in reported.items():
+        if not reported_partitions.isdisjoint(partitions.get(topic_id, ())):
+            return True
+    return False
 
 
 def _subscribes_to(group: ConsumerGroup, member_id: str, topic_id: bytes) -> bool:
-    topic, member = group.cluster.by_id.get(topic_id), group.members[member_id]
-    return topic is not None and (
-        topic.name in member.topic_names or topic.name in group.matched_topics(member)
-    )
+    topic = group.cluster.by_id.get(topic_id)
+    member = group.members[member_id]
+    if topic is None:
+        return False
+    return topic.name in member.topic_names or topic.name in group.matched_topics(member)
 
 
 def _follow_target(group: ConsumerGroup, member_id: str, reported: Assignment | None) -> Current:
+    """Revoke the partitions that the target lacks. Once none remain, add the target's partitions that are free."""
     current = group.current(member_id)
     # The target may be older than the member's subscription.
     target = {
@@ -71,20 +77,31 @@ def _follow_target(group: ConsumerGroup, member_id: str, reported: Assignment | 
     revoking: dict[bytes, dict[int, int]] = {}
     for topic_id, epochs in current.assigned.items():
         wanted = target.get(topic_id, frozenset())
-        for partition, since in epochs.items():
-            (kept if partition in wanted else revoking).setdefault(topic_id, {})[partition] = since
+        for partition, since_epoch in epochs.items():
+            if partition in wanted:
+                kept.setdefault(topic_id, {})[partition] = since_epoch
+            else:
+                revoking.setdefault(topic_id, {})[partition] = since_epoch
     if revoking and _may_own(reported, revoking):
-        return Current(current.epoch, current.epoch, MemberState.UNREVOKED_PARTITIONS, kept, revoking)
+        return Current(
+            epoch=current.epoch,
+            previous_epoch=current.epoch,
+            state=MemberState.UNREVOKED_PARTITIONS,
+            assigned=kept,
+            revoking=revoking,
+        )
+
     state = MemberState.STABLE
     for topic_id, partitions in target.items():
         # The member itself is still listed as the owner of the partitions that it has just revoked.
         just_revoked = current.revoking.get(topic_id, {})
-        for partition in sorted(partitions.difference(kept.get(topic_id, ()))):
+        missing = partitions.difference(kept.get(topic_id, ()))
+        for partition in sorted(missing):
             if group.has_owner(topic_id, partition) and partition not in just_revoked:
                 state = MemberState.UNRELEASED_PARTITIONS
             else:
                 kept.setdefault(topic_id, {})[partition] = group.assignment_epoch
-    return Current(group.assignment_epoch, current.epoch, state, kept)
+    return Current(epoch=group.assignment_epoch, previous_epoch=current.epoch, state=state, assigned=kept)
 
 
 def _revoke_unsubscribed(group: ConsumerGroup, member_id: str, reported: Assignment | None) -> Current:

@@ -51,7 +51,7 @@ class ClassicMetadata(NamedTuple):
 
 
 class Member(NamedTuple):
-    """A member's identity and subscription. `pattern` is a regular expression, or empty."""
+    """A member's identity and subscription."""
 
     instance_id: str | None = None
     rack_id: str | None = None
@@ -59,9 +59,12 @@ class Member(NamedTuple):
     client_host: str = ""
     topic_names: frozenset[str] = frozenset()
     pattern: str = ""
+    """The regular expression to which the member subscribes, or empty."""
     rebalance_timeout_ms: int = -1
     assignor: str | None = None
+    """The server-side assignor that the member prefers."""
     classic: ClassicMetadata | None = None
+    """None unless the member uses the classic protocol."""
 
 
 class MemberState(IntEnum):
@@ -118,7 +121,8 @@ def decode_value(part: Part, data: bytes) -> Any:
     """Decode a record value. Raises ValueError."""
     reader = Reader(data)
     try:
-        if (version := reader.integer(2)) != 0:
+        version = reader.integer(2)
+        if version != 0:
             raise DecodeError(f"consumer group record of unknown version {version} in the offsets topic")
         if part is Part.EPOCH:
             epoch, tag = reader.integer(4), reader.first_tag()
@@ -130,9 +134,8 @@ def decode_value(part: Part, data: bytes) -> Any:
         if part is Part.TARGET:
             return reader.assignment()
         if part is Part.CURRENT:
-            epoch, previous, state = reader.integer(4), reader.integer(4), MemberState(reader.integer(1))
-            return Current(epoch, previous, state, _decode_owned(reader, epoch), _decode_owned(reader, epoch))
-        return Resolved(reader.strings(), reader.integer(8), reader.integer(8))
+            return _decode_current(reader)
+        return Resolved(topics=reader.strings(), version=reader.integer(8), timestamp_ms=reader.integer(8))
     except p.MALFORMED as error:
         raise DecodeError(f"malformed consumer group record in the offsets topic: {error}") from error
 
@@ -170,13 +173,26 @@ def _decode_member(reader: Reader) -> Member:
         assignor=reader.nullable_string(),
     )
     tag = reader.first_tag()
-    if tag is None or tag.integer(1) <= 0:
+    if tag is None:
         return member
-    timeout_ms, protocols = tag.integer(4), []
+    has_classic_metadata = tag.integer(1) > 0
+    if not has_classic_metadata:
+        return member
+    timeout_ms = tag.integer(4)
+    protocols = []
     for _ in range(tag.length()):
         protocols.append((tag.string(), tag.blob()))
-        tag.first_tag()
+        tag.first_tag()  # skips the tagged fields
     return member._replace(classic=ClassicMetadata(timeout_ms, tuple(protocols)))
+
+
+def _decode_current(reader: Reader) -> Current:
+    epoch = reader.integer(4)
+    previous_epoch = reader.integer(4)
+    state = MemberState(reader.integer(1))
+    assigned = _decode_owned(reader, epoch)
+    revoking = _decode_owned(reader, epoch)
+    return Current(epoch, previous_epoch, state, assigned, revoking)
 
 
 def _encode_owned(owned: Owned) -> bytes:
@@ -190,8 +206,13 @@ def _encode_owned(owned: Owned) -> bytes:
 def _decode_owned(reader: Reader, member_epoch: int) -> Owned:
     owned = {}
     for _ in range(reader.length()):
-        topic_id, partitions, tag = reader.uuid(), reader.int32s(), reader.first_tag()
-        epochs = (tag.int32s() if tag is not None else ()) or (max(member_epoch, 0),) * len(partitions)
+        topic_id = reader.uuid()
+        partitions = reader.int32s()
+        tag = reader.first_tag()
+        epochs: tuple[int, ...] = () if tag is None else tag.int32s()
+        if not epochs:
+            # The record has no assignment epochs (KIP-1251), so the partitions count as received in the member's epoch.
+            epochs = (max(member_epoch, 0),) * len(partitions)
         if partitions:
             owned[topic_id] = dict(zip(partitions, epochs, strict=True))
     return owned

@@ -3,7 +3,10 @@
 - `uniform` balances the number of partitions per member, and moves as few partitions as it can.
 - `range` gives each subscriber one contiguous range per topic, so topics with equal partition counts are co-partitioned.
 
-Both are computations in the sense of `slices`. Their results depend only on their input, not on hash order.
+The assignors are generators, so that a large group does not block the event loop. Each `yield` reports an estimate of the
+work since the previous one (see `slices`). The results depend only on the input, not on hash order.
+
+Members are identified by their index in the list of subscribers. A member's *load* is the number of its partitions.
 """
 
 from __future__ import annotations
@@ -32,6 +35,7 @@ class Subscriber(NamedTuple):
     instance_id: str | None
     topics: Mapping[bytes, Topic]
     previous: Assignment
+    """The member's previous target assignment."""
 
 
 #: Returns one assignment for each subscriber, in the same order.
@@ -45,13 +49,15 @@ def assign_range(members: Sequence[Subscriber]) -> Computation[list[Assignment]]
         key=lambda i: (members[i].instance_id is None, members[i].instance_id or members[i].member_id),
     )
     result: list[dict[bytes, frozenset[int]]] = [{} for _ in members]
-    for topic, subscribers in (yield from subscribers_by_topic(members, order)):
+    topics = yield from subscribers_by_topic(members, order)
+    for topic, subscribers in topics:
         quota, extra = divmod(topic.partition_count, len(subscribers))
         start = 0
         for rank, index in enumerate(subscribers[: topic.partition_count]):
-            end = start + quota + (rank < extra)
+            size = quota + 1 if rank < extra else quota
+            end = start + size
             result[index][topic.topic_id] = frozenset(range(start, end))
-            yield 2 + (end - start) // 16
+            yield 2 + size // 16
             start = end
     return list(result)
 
@@ -65,7 +71,9 @@ def assign_uniform(members: Sequence[Subscriber]) -> Computation[list[Assignment
         yield from _balance(members, drafts, taken)
     result: list[Assignment] = []
     for draft in drafts:
-        result.append({topic_id: frozenset(found) for topic_id, found in draft.items() if found})
+        result.append(
+            {topic_id: frozenset(partitions) for topic_id, partitions in draft.items() if partitions}
+        )
         yield 1 + len(draft)
     return result
 
@@ -80,14 +88,15 @@ def subscribers_by_topic(
     """Return each topic with the indexes of its subscribers, in the given order."""
     if members and all(member.topics is members[0].topics for member in members):
         return [(topic, order) for topic in members[0].topics.values()]
-    found: dict[bytes, tuple[Topic, list[int]]] = {}
+    by_topic_id: dict[bytes, tuple[Topic, list[int]]] = {}
     for index in order:
         for topic_id, topic in members[index].topics.items():
-            if topic_id not in found:
-                found[topic_id] = topic, []
-            found[topic_id][1].append(index)
+            if topic_id not in by_topic_id:
+                by_topic_id[topic_id] = topic, []
+            _, subscribers = by_topic_id[topic_id]
+            subscribers.append(index)
         yield 1 + len(members[index].topics) // 4
-    return list(found.values())
+    return list(by_topic_id.values())
 
 
 def _keep_previous(members: Sequence[Subscriber]) -> Computation[tuple[list[_Draft], dict[bytes, set[int]]]]:
@@ -118,7 +127,7 @@ def _unassigned(topic: Topic, taken: Mapping[bytes, set[int]]) -> list[int]:
     return [partition for partition in range(topic.partition_count) if partition not in kept]
 
 
-def _count(drafts: Sequence[_Draft]) -> Computation[list[int]]:
+def _count_loads(drafts: Sequence[_Draft]) -> Computation[list[int]]:
     loads = []
     for draft in drafts:
         loads.append(sum(map(len, draft.values())))
@@ -136,28 +145,32 @@ def _fill_quotas(
     for topic in members[0].topics.values():
         free += ((topic.topic_id, partition) for partition in _unassigned(topic, taken))
         yield 1 + topic.partition_count // 8
-    loads = yield from _count(drafts)
+    loads = yield from _count_loads(drafts)
     quota, extra = divmod(sum(loads) + len(free), len(members))
-    missing: deque[tuple[_Draft, int]] = deque()
+    # The drafts that are below their quota, each with the number of partitions that it lacks.
+    below_quota: deque[tuple[_Draft, int]] = deque()
     # The members that have the most partitions get the larger quota, because they then give up fewer.
-    for rank, index in enumerate(sorted(range(len(members)), key=lambda i: -loads[i])):
-        surplus = loads[index] - quota - (rank < extra)
+    heaviest_first = sorted(range(len(members)), key=lambda i: -loads[i])
+    for rank, index in enumerate(heaviest_first):
+        member_quota = quota + 1 if rank < extra else quota
+        surplus = loads[index] - member_quota
         if surplus > 0:
             free += yield from _release(drafts[index], surplus)
         elif surplus < 0:
-            missing.append((drafts[index], -surplus))
+            below_quota.append((drafts[index], -surplus))
         yield 1
     # Deal the partitions out in turn, so that each topic is spread over the members.
     for topic_id, partition in free:
-        draft, count = missing.popleft()
+        draft, shortfall = below_quota.popleft()
         draft.setdefault(topic_id, []).append(partition)
-        if count > 1:
-            missing.append((draft, count - 1))
+        if shortfall > 1:
+            below_quota.append((draft, shortfall - 1))
         yield 1
 
 
 def _release(draft: _Draft, count: int) -> Computation[list[tuple[bytes, int]]]:
     """Remove `count` partitions from a draft, each from the topic of which it has the most."""
+    # `heapq` puts the smallest entry first, so the sizes are negated.
     largest = [(-len(partitions), topic_id) for topic_id, partitions in draft.items()]
     heapq.heapify(largest)
     released = []
@@ -176,13 +189,13 @@ def _balance(
     topics = yield from subscribers_by_topic(members, range(len(members)))
     # Topics with few subscribers leave little choice, so they are placed first.
     topics.sort(key=lambda entry: (len(entry[1]), entry[0].name))
-    loads = yield from _count(drafts)
+    loads = yield from _count_loads(drafts)
     for topic, subscribers in topics:
         lightest = [(loads[index], index) for index in subscribers]
         heapq.heapify(lightest)
         yield 1 + len(subscribers) // 4 + topic.partition_count // 16
         for partition in _unassigned(topic, taken):
-            index = lightest[0][1]
+            _, index = lightest[0]
             drafts[index].setdefault(topic.topic_id, []).append(partition)
             loads[index] += 1
             heapq.heapreplace(lightest, (loads[index], index))
@@ -207,8 +220,11 @@ def _even_out(
     moved = 0
     # A move updates only one heap per member. The giver's entry in `lightest` is then too high, and the taker's entry in
     # `heaviest` understates its load. Stale entries can only end this pass early, and the next round rebuilds the heaps.
-    while heaviest and -heaviest[0][0] - lightest[0][0] > 1:
-        giver, taker = heapq.heappop(heaviest)[1], lightest[0][1]
+    while heaviest:
+        negative_giver_load, giver = heapq.heappop(heaviest)
+        taker_load, taker = lightest[0]
+        if -negative_giver_load - taker_load <= 1:
+            break
         drafts[taker].setdefault(topic_id, []).append(drafts[giver][topic_id].pop())
         loads[giver] -= 1
         loads[taker] += 1

@@ -51,7 +51,7 @@ def tag(number: int, data: bytes) -> bytes:
 
 def assignment(partitions: Assignment) -> bytes:
     """Encode an array of (topic id, partitions)."""
-    topics = (topic_id + int32s(sorted(found)) + NO_TAGS for topic_id, found in partitions.items())
+    topics = (topic_id + int32s(sorted(indexes)) + NO_TAGS for topic_id, indexes in partitions.items())
     return length(len(partitions)) + b"".join(topics)
 
 
@@ -63,7 +63,8 @@ class Reader:
         self._position = position
 
     def _take(self, size: int) -> bytes:
-        start, self._position = self._position, self._position + size
+        start = self._position
+        self._position += size
         if size < 0 or self._position > len(self._data):
             raise DecodeError("a field is null or extends past the end")
         return bytes(self._data[start : self._position])
@@ -114,10 +115,11 @@ class Reader:
 
     def assignment(self) -> Mapping[bytes, frozenset[int]]:
         """Read an array of (topic id, partitions)."""
-        found = {}
+        partitions_by_topic = {}
         for _ in range(self.length()):
-            topic_id, partitions = self.uuid(), self.int32s()
-            self.first_tag()
+            topic_id = self.uuid()
+            partitions = self.int32s()
+            self.first_tag()  # skips the tagged fields
             if partitions:
-                found[topic_id] = frozenset(partitions)
-        return found
+                partitions_by_topic[topic_id] = frozenset(partitions)
+        return partitions_by_topic

@@ -100,12 +100,15 @@ class ModernGroup(ABC, Generic[M]):
         self.metadata_hash = 0
         self.assignment_epoch = 0
         self.members: dict[str, M] = {}
+        # The member id for each instance id.
         self.static_members: dict[str, str] = {}
+        # The target assignment for each member id.
         self.targets: dict[str, Assignment] = {}
+        # For each topic name, the number of members and of regular expressions that subscribe to it.
         self.subscribed_topics: Counter[str] = Counter()
         # Runs the next slice of the computation of a target, and returns whether it was the last. See `target`.
         self.target_update: Callable[[Outbox], bool] | None = None
-        # The cluster's version when `metadata_hash` was last compared with it.
+        # The cluster's version when `metadata_hash` was last compared with it. -1 forces the next comparison.
         self._checked_version = -1
 
     @abstractmethod
@@ -155,7 +158,8 @@ class ModernGroup(ABC, Generic[M]):
             previous = GroupEpoch(self.epoch, self.metadata_hash)
             self.epoch, self.metadata_hash = value or GroupEpoch()
         elif part is Part.TARGET_EPOCH:
-            previous, self.assignment_epoch = self.assignment_epoch, value or 0
+            previous = self.assignment_epoch
+            self.assignment_epoch = value or 0
         elif part is Part.TARGET:
             previous = swap(self.targets, name, value)
         else:

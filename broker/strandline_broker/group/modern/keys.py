@@ -41,10 +41,14 @@ class KeyFormat:
     def decode(self, key: bytes) -> Key | None:
         """Decode a key, or return None if it has another key type. Raises DecodeError."""
         try:
-            part = self._parts.get(p.INT16.unpack_from(key)[0])
+            (key_type,) = p.INT16.unpack_from(key)
+            part = self._parts.get(key_type)
             if part is None:
                 return None
             group_id, position = p.read_string(key, 2)
-            return Key(group_id, part, "" if part in _UNNAMED else p.read_string(key, position)[0])
+            name = ""
+            if part not in _UNNAMED:
+                name, _ = p.read_string(key, position)
+            return Key(group_id, part, name)
         except p.MALFORMED as error:
             raise DecodeError(f"malformed key in the offsets topic: {error}") from error

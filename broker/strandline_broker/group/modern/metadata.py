@@ -14,6 +14,7 @@ from uuid import UUID
 from strandline_broker.wire.primitives import INT32
 
 _HALF_INT64 = 1 << 63
+_MAX_INT32 = (1 << 31) - 1
 
 
 class Topic(NamedTuple):
@@ -23,6 +24,7 @@ class Topic(NamedTuple):
     topic_id: bytes
     partition_count: int
     digest: int
+    """A hash of the id and the partition count, for `ClusterMetadata.hash_of`."""
 
 
 class ClusterMetadata:
@@ -47,9 +49,9 @@ class ClusterMetadata:
             return
         self.remove_topic(name)
         digest = hashlib.blake2b(topic_id + INT32.pack(partition_count), digest_size=8).digest()
-        self.by_name[name] = self.by_id[topic_id] = Topic(
-            name, topic_id, partition_count, int.from_bytes(digest)
-        )
+        topic = Topic(name, topic_id, partition_count, int.from_bytes(digest))
+        self.by_name[name] = topic
+        self.by_id[topic_id] = topic
         self.version += 1
         if old is None or old.topic_id != topic_id:
             self.pattern_version += 1
@@ -68,9 +70,13 @@ class ClusterMetadata:
     def hash_of(self, names: Iterable[str]) -> int:
         """Return an int64 that changes when one of these topics is created, deleted or gets more partitions."""
         total = sum(topic.digest for topic in map(self.by_name.get, names) if topic is not None)
+        # A sum does not depend on the order of the names. It is wrapped into the range of a signed 64-bit integer.
         return (total + _HALF_INT64) % (2 * _HALF_INT64) - _HALF_INT64
 
     def milliseconds(self, group_id: str, config: str, default: int) -> int:
         """Return the value of a group config, or `default` if the group has no valid value."""
         text = self.group_configs.get(group_id, {}).get(config, "")
-        return int(text) if text.isdecimal() and 0 < int(text) < 1 << 31 else default
+        if not text.isdecimal():
+            return default
+        value = int(text)
+        return value if 0 < value <= _MAX_INT32 else default

@@ -26,6 +26,7 @@ ASSIGN = "assign"
 _RECORD_WORK = 25
 _TOPIC_WORK = 3
 
+#: The members whose target has changed, each with its new target.
 _Changes = deque[tuple[Subscriber, Assignment]]
 
 
@@ -47,7 +48,8 @@ def continue_target(group: ModernGroup[Any], out: Outbox) -> None:
         return
     # A computation that raises an exception is dropped, so that the next heartbeat starts a new one.
     group.target_update = None
-    if not update(out):
+    is_finished = update(out)
+    if not is_finished:
         group.target_update = update
         out.arm((ASSIGN, group.group_id), 0)
 
@@ -59,6 +61,7 @@ class TargetUpdate:
         self._group = group
         self._epoch = group.epoch
         self._computation = self._compute(group.members.copy(), group.targets.copy())
+        # None until the computation has finished. After that, the changes that are not written yet.
         self._changes: _Changes | None = None
 
     def run_slice(self, out: Outbox) -> bool:
@@ -76,7 +79,8 @@ class TargetUpdate:
             member_id = group.static_members.get(member.instance_id or "", member.member_id)
             if member_id in group.members:
                 group.write(Part.TARGET, member_id, assignment, out)
-            work += _RECORD_WORK + sum(_TOPIC_WORK + len(found) // 4 for found in assignment.values())
+            topics_work = sum(_TOPIC_WORK + len(partitions) // 4 for partitions in assignment.values())
+            work += _RECORD_WORK + topics_work
         group.write(Part.TARGET_EPOCH, "", self._epoch, out)
         out.note(
             f"group {quoted(group.group_id)}: target assignment for epoch {self._epoch}, {len(group.members)} members"
@@ -86,28 +90,38 @@ class TargetUpdate:
     def _compute(self, members: dict[str, Any], targets: dict[str, Assignment]) -> Computation[_Changes]:
         group = self._group
         # Each topic is looked up once, so that all members see the same partition count.
-        known: dict[str, Topic | None] = {}
+        topics_by_name: dict[str, Topic | None] = {}
+        # Members with the same topic names share one dictionary, which the assignors recognize by its identity.
         subscriptions: dict[frozenset[str], dict[bytes, Topic]] = {}
         subscribers = []
         for member_id in sorted(members):
             member = members[member_id]
-            matched = group.matched_topics(member)
-            names = (
-                member.topic_names | matched
-                if member.topic_names and matched
-                else matched or member.topic_names
-            )
+            names = _union(member.topic_names, group.matched_topics(member))
             if names not in subscriptions:
-                found = (known.setdefault(name, group.cluster.by_name.get(name)) for name in sorted(names))
-                subscriptions[names] = {topic.topic_id: topic for topic in found if topic is not None}
+                topics: dict[bytes, Topic] = {}
+                for name in sorted(names):
+                    topic = topics_by_name.setdefault(name, group.cluster.by_name.get(name))
+                    if topic is not None:
+                        topics[topic.topic_id] = topic
+                subscriptions[names] = topics
                 yield len(names)
             previous = targets.get(member_id, {})
             subscribers.append(Subscriber(member_id, member.instance_id, subscriptions[names], previous))
             yield 2 + len(names) // 16
         changes: _Changes = deque()
-        assignments = yield from group.assignor()(subscribers)
+        assign = group.assignor()
+        assignments = yield from assign(subscribers)
         for subscriber, assignment in zip(subscribers, assignments, strict=True):
             if assignment != targets.get(subscriber.member_id):
                 changes.append((subscriber, assignment))
             yield 1 + len(assignment) // 4
         return changes
+
+
+def _union(named: frozenset[str], matched: frozenset[str]) -> frozenset[str]:
+    """Return the topics to which a member subscribes by name or by pattern, without a copy if it uses only one way."""
+    if not matched:
+        return named
+    if not named:
+        return matched
+    return named | matched

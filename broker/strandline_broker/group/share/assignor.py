@@ -3,7 +3,11 @@
 Topics with the same subscribers form a pool. In a pool with M members and P partitions, each partition goes to ceil(M / P)
 members, and the members' counts differ by at most one. Within those rules, members keep their previous partitions.
 
-The result depends only on the input, not on hash order. The assignor is a computation in the sense of `modern.slices`.
+For example, 5 members and 2 partitions give 3 members for each partition. One member gets both partitions, and the other
+members get one each. A member's list of partitions is its *share*, and the *quota* is the size of the smaller shares.
+
+The result depends only on the input, not on hash order. Each `yield` reports an estimate of the work since the previous one
+(see `modern.slices`).
 
 Source: Kafka 4.2, `SimpleAssignor`, for the number of members per partition.
 """
@@ -19,15 +23,18 @@ from strandline_broker.group.modern.slices import Computation
 
 NAME = "simple"
 
-#: The index comes first, so that a sorted list alternates between the topics.
+#: A partition index and a topic id. The index comes first, so that a sorted list alternates between the topics.
 _Partition: TypeAlias = tuple[int, bytes]
 
 
 def assign(assignable: Assignment, members: Sequence[Subscriber]) -> Computation[list[Assignment]]:
     """Assign the `assignable` partitions of the topics to which the members subscribe."""
+    # By the indexes of the subscribers, the partitions of their pool.
     pools: dict[tuple[int, ...], dict[bytes, frozenset[int]]] = {}
-    for topic, subscribers in (yield from subscribers_by_topic(members, range(len(members)))):
-        if ready := assignable.get(topic.topic_id, frozenset()).intersection(range(topic.partition_count)):
+    subscribed_topics = yield from subscribers_by_topic(members, range(len(members)))
+    for topic, subscribers in subscribed_topics:
+        ready = assignable.get(topic.topic_id, frozenset()).intersection(range(topic.partition_count))
+        if ready:
             pools.setdefault(tuple(subscribers), {})[topic.topic_id] = ready
         yield 1 + (len(subscribers) + topic.partition_count) // 16
     result: list[dict[bytes, frozenset[int]]] = [{} for _ in members]
@@ -40,7 +47,7 @@ def assign(assignable: Assignment, members: Sequence[Subscriber]) -> Computation
             by_topic: dict[bytes, list[int]] = {}
             for partition, topic_id in share:
                 by_topic.setdefault(topic_id, []).append(partition)
-            result[index] |= {topic_id: frozenset(found) for topic_id, found in by_topic.items()}
+            result[index] |= {topic_id: frozenset(partitions) for topic_id, partitions in by_topic.items()}
             loads[index] += len(share)
             yield 2 + len(share) // 2
     return list(result)
@@ -49,17 +56,19 @@ def assign(assignable: Assignment, members: Sequence[Subscriber]) -> Computation
 def _assign_pool(topics: Assignment, previous: Sequence[Assignment]) -> Computation[list[list[_Partition]]]:
     """Return the partitions of each member of a pool."""
     partition_count = sum(map(len, topics.values()))
-    sharing = -(-len(previous) // partition_count)
-    quota, extra = divmod(sharing * partition_count, len(previous))
+    member_count = len(previous)
+    members_per_partition = (member_count + partition_count - 1) // partition_count
+    quota, extra = divmod(members_per_partition * partition_count, member_count)
     # The number of members that each partition still needs.
     vacancies: dict[_Partition, int] = {}
     for topic_id, partitions in topics.items():
-        vacancies |= {(partition, topic_id): sharing for partition in sorted(partitions)}
+        vacancies |= {(partition, topic_id): members_per_partition for partition in sorted(partitions)}
         yield 1 + len(partitions) // 2
     shares = yield from _keep_previous(previous, vacancies, quota, extra)
     # Deal the rest out in turn, so that each topic is spread over the members. A member below the quota cannot receive a
     # partition twice, because the quota is 1 whenever partitions are shared.
     below_quota = deque(share for share in shares if len(share) < quota)
+    # These shares can take one partition more than the quota. They are used once every share has reached the quota.
     at_quota = deque(share for share in shares if len(share) <= quota)
     for partition, count in vacancies.items():
         for _ in range(count):
@@ -68,8 +77,9 @@ def _assign_pool(topics: Assignment, previous: Sequence[Assignment]) -> Computat
                 if len(share) + 1 < quota:
                     below_quota.append(share)
             else:
-                # At least M - P + 2 members are left here, and fewer than ceil(M / P) of them have this partition.
-                while sharing > 1 and partition in at_quota[0]:
+                # Skip the members that already have this partition. The search ends, because at least M - P + 2 members
+                # are left here, and fewer than ceil(M / P) of them have it.
+                while members_per_partition > 1 and partition in at_quota[0]:
                     at_quota.rotate(-1)
                 share = at_quota.popleft()
             share.append(partition)
@@ -86,7 +96,7 @@ def _keep_previous(
     for assignment in previous:
         held: list[_Partition] = []
         for topic_id, partitions in assignment.items():
-            held += (key for partition in partitions if vacancies.get(key := (partition, topic_id)))
+            held += [(index, topic_id) for index in partitions if vacancies.get((index, topic_id))]
             yield 1 + len(partitions)
         held.sort()
         shares.append(held[:quota])
@@ -95,10 +105,13 @@ def _keep_previous(
             vacancies[partition] -= 1
         yield 1 + len(held) // 2
     for share, surplus in zip(shares, surpluses, strict=True):
-        kept = next(filter(vacancies.get, surplus), None) if extra else None
-        if kept is not None:
-            share.append(kept)
-            vacancies[kept] -= 1
-            extra -= 1
+        for partition in surplus:
+            if not extra:
+                break
+            if vacancies[partition]:
+                share.append(partition)
+                vacancies[partition] -= 1
+                extra -= 1
+                break
         yield 1
     return shares

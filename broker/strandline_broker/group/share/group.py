@@ -9,7 +9,7 @@ Source: Kafka 4.2, `ShareGroup`.
 from __future__ import annotations
 
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 from strandline_broker.group.config import SHARE_PARTITION_BYTES, GroupConfig
 from strandline_broker.group.modern.assignors import Assignment, Assignor
@@ -20,7 +20,15 @@ from strandline_broker.group.requests import MutableBody
 from strandline_broker.group.share import assignor, records
 from strandline_broker.group.share.records import Current, Member, StateTopics
 
+#: The state of a member that has no assignment record yet.
 _JOINING = Current()
+
+
+class _Unready(NamedTuple):
+    """A cached result of `ShareGroup.unready`, which is valid until the cluster's version changes."""
+
+    cluster_version: int
+    partitions: Assignment
 
 
 class ShareGroup(ModernGroup[Member]):
@@ -37,8 +45,9 @@ class ShareGroup(ModernGroup[Member]):
         self._current: dict[str, Current] = {}
         self._members_bytes = 0
         self._state_bytes = 0
-        # The last result of `unready`, with the cluster's version at the time.
-        self._unready: tuple[int, Assignment] | None = None
+        # Reset to None when the members or the state topics change.
+        self._unready: _Unready | None = None
+        # When the members began to wait for state or for a target. See `track_wait`.
         self._waiting_since_ms: int | None = None
 
     # -- records -------------------------------------------------------------------------------------------------
@@ -54,7 +63,8 @@ class ShareGroup(ModernGroup[Member]):
         if part is Part.CURRENT:
             previous = swap(self._current, name, value)
         elif part is Part.STATE_TOPICS:
-            previous, self.state_topics = self.state_topics, value or {}
+            previous = self.state_topics
+            self.state_topics = value or {}
             self._index_state()
         else:
             previous = super().apply(part, name, value)
@@ -66,11 +76,12 @@ class ShareGroup(ModernGroup[Member]):
         return previous
 
     def _index_state(self) -> None:
-        self.assignable = {
-            topic_id: ready
-            for topic_id, topic in self.state_topics.items()
-            if (ready := topic.initialized - topic.initializing)
-        }
+        assignable = {}
+        for topic_id, topic in self.state_topics.items():
+            ready = topic.initialized - topic.initializing
+            if ready:
+                assignable[topic_id] = ready
+        self.assignable = assignable
         count = sum(len(topic.initializing | topic.initialized) for topic in self.state_topics.values())
         self._state_bytes = SHARE_PARTITION_BYTES * count
         self._unready = None
@@ -118,14 +129,20 @@ class ShareGroup(ModernGroup[Member]):
 
     def unready(self) -> Assignment:
         """Return the partitions of subscribed topics that are not assignable yet."""
-        if self._unready is None or self._unready[0] != self.cluster.version:
-            found = {}
-            for topic in filter(None, map(self.cluster.by_name.get, self.subscribed_topics)):
-                ready = self.assignable.get(topic.topic_id, frozenset())
-                if not ready.issuperset(range(topic.partition_count)):
-                    found[topic.topic_id] = frozenset(range(topic.partition_count)) - ready
-            self._unready = self.cluster.version, found
-        return self._unready[1]
+        if self._unready is None or self._unready.cluster_version != self.cluster.version:
+            self._unready = _Unready(self.cluster.version, self._find_unready())
+        return self._unready.partitions
+
+    def _find_unready(self) -> Assignment:
+        unready = {}
+        for name in self.subscribed_topics:
+            topic = self.cluster.by_name.get(name)
+            if topic is None:
+                continue
+            ready = self.assignable.get(topic.topic_id, frozenset())
+            if not ready.issuperset(range(topic.partition_count)):
+                unready[topic.topic_id] = frozenset(range(topic.partition_count)) - ready
+        return unready
 
     @property
     def state_name(self) -> str:

@@ -46,7 +46,9 @@ def _problem(request: ShareHeartbeatRequest) -> str | None:
             return f"{field} can't be longer than {MAX_STRING_BYTES} bytes."
     if request.member_epoch == JOIN_EPOCH and not request.topic_names:
         return "SubscribedTopicNames must be set in first request."
-    return "MemberEpoch is invalid." if request.member_epoch < LEAVE_EPOCH else None
+    if request.member_epoch < LEAVE_EPOCH:
+        return "MemberEpoch is invalid."
+    return None
 
 
 def heartbeat(groups: GroupRegistry, request: ShareHeartbeatRequest, out: Outbox) -> MutableBody:
@@ -95,12 +97,11 @@ def _check_epoch(current: Current, epoch: int) -> None:
     """Accept the member's epoch, its previous epoch in case it has missed a response, and 0 so that it can rejoin."""
     if epoch in (current.epoch, current.previous_epoch, JOIN_EPOCH):
         return
-    known = f"member epoch ({epoch}) than the one known by the group coordinator ({current.epoch})"
-    problem = (
-        f"greater {known}"
-        if epoch > current.epoch
-        else f"smaller {known}, and it does not match the previous member epoch ({current.previous_epoch})"
-    )
+    comparison = f"member epoch ({epoch}) than the one known by the group coordinator ({current.epoch})"
+    if epoch > current.epoch:
+        problem = f"greater {comparison}"
+    else:
+        problem = f"smaller {comparison}, and it does not match the previous member epoch ({current.previous_epoch})"
     raise KafkaError(
         ErrorCode.FENCED_MEMBER_EPOCH,
         f"The share group member has a {problem}. The member must abandon all its partitions and rejoin.",
@@ -125,15 +126,20 @@ def _update_subscription(group: ShareGroup, request: ShareHeartbeatRequest, out:
 
 
 def _reconcile(group: ShareGroup, member_id: str, out: Outbox) -> None:
-    """Give a member its target, without what has become invalid while a newer target is being computed."""
-    names, topics = group.members[member_id].topic_names, group.cluster.by_id
-    assigned = {
-        topic_id: ready
-        for topic_id, partitions in group.targets.get(member_id, {}).items()
-        if topic_id in topics
-        and topics[topic_id].name in names
-        and (ready := partitions & group.assignable.get(topic_id, frozenset()))
-    }
+    """Give a member its target.
+
+    While a newer target is being computed, the stored one may have partitions that the member must not get. Those are
+    omitted.
+    """
+    subscribed_names = group.members[member_id].topic_names
+    assigned = {}
+    for topic_id, partitions in group.targets.get(member_id, {}).items():
+        topic = group.cluster.by_id.get(topic_id)
+        if topic is None or topic.name not in subscribed_names:
+            continue
+        ready = partitions & group.assignable.get(topic_id, frozenset())
+        if ready:
+            assigned[topic_id] = ready
     old = group.current(member_id)
     previous_epoch = old.previous_epoch if old.epoch == group.assignment_epoch else old.epoch
     new = Current(group.assignment_epoch, previous_epoch, assigned)
@@ -145,7 +151,10 @@ def _next_interval_ms(group: ShareGroup, out: Outbox) -> int:
     """Return the heartbeat interval. It is short while an assignment is on its way, and grows if that takes long."""
     interval_ms = group.heartbeat_interval_ms(out.config)
     waited_ms = group.track_wait(out.now_ms)
-    return interval_ms if waited_ms is None else min(max(waited_ms // 4, _MIN_INTERVAL_MS), interval_ms)
+    if waited_ms is None:
+        return interval_ms
+    backoff_ms = max(waited_ms // 4, _MIN_INTERVAL_MS)
+    return min(backoff_ms, interval_ms)
 
 
 def renew_sessions(group: ShareGroup, member_ids: Iterable[str], out: Outbox) -> None:

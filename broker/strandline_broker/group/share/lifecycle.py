@@ -33,20 +33,23 @@ NamedPartition: TypeAlias = tuple[str, UUID, int]
 
 
 class StateChange(NamedTuple):
-    """The calls to make for a group. Either all `partitions` are deleted, or all are initialized.
-
-    `start_offsets` has the partitions that an administrator resets, and `leader_epochs` has their current epochs. The
-    others keep any progress that they have. Without progress, those in `added` start at offset 0, and the rest at
-    `share.auto.offset.reset`.
-    """
+    """The calls to the share coordinators that one change of a group needs."""
 
     group: ShareGroup
     state_epoch: int
+    """The group epoch when the change began."""
     partitions: Collection[TopicIdPartition]
     deletes: bool
+    """Whether all `partitions` are deleted. Otherwise all are initialized."""
     start_offsets: Mapping[TopicIdPartition, int]
+    """The partitions that an administrator resets. The other partitions keep any progress that they have."""
     added: Collection[TopicIdPartition]
+    """The partitions that were added to their topic after the group first used it.
+
+    Without progress, these start at offset 0, and the other partitions start at `share.auto.offset.reset`.
+    """
     leader_epochs: Mapping[TopicIdPartition, int] = MappingProxyType({})
+    """The current leader epochs of the partitions in `start_offsets`."""
 
 
 def has_pending(group: ShareGroup) -> bool:
@@ -63,9 +66,11 @@ def pending_initializations(group: ShareGroup) -> set[TopicIdPartition]:
     for topic_id, topic in group.state_topics.items():
         if topic.deleting:
             wanted.pop(topic_id, None)
-        elif (current := group.cluster.by_id.get(topic_id)) is not None and (
-            topic.initializing or len(topic.initialized) < current.partition_count
-        ):
+            continue
+        current = group.cluster.by_id.get(topic_id)
+        if current is None:
+            continue  # the topic is deleted
+        if topic.initializing or len(topic.initialized) < current.partition_count:
             added = set(range(topic.partition_count, current.partition_count)) - topic.initialized
             wanted[topic_id] = topic.initializing.union(added, wanted.get(topic_id, ()))
     return {(topic_id, index) for topic_id, indexes in wanted.items() for index in indexes}
@@ -103,13 +108,16 @@ def begin_reset(
     group_id: str, start_offsets: Mapping[TopicIdPartition, int], groups: GroupRegistry, out: Outbox
 ) -> StateChange:
     """Set the start offsets of an empty group, which is created if necessary. Raises KafkaError."""
-    if groups.get(group_id) is None and not any(key in groups.cluster.by_id for key, _ in start_offsets):
+    topic_ids = {topic_id for topic_id, _ in start_offsets}
+    has_existing_topic = any(topic_id in groups.cluster.by_id for topic_id in topic_ids)
+    if groups.get(group_id) is None and not has_existing_topic:
+        # There is nothing to reset, so the group is not created. The change gets a placeholder.
         return StateChange(
             ShareGroup(group_id, groups.cluster), 0, (), deletes=False, start_offsets={}, added=()
         )
     groups.create_share_group(group_id, out)
     group = _empty_group(group_id, groups)
-    if any(topic.deleting for topic_id, _ in start_offsets if (topic := group.state_topics.get(topic_id))):
+    if not topic_ids.isdisjoint(pending_deletions(group)):
         raise KafkaError(
             ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
             "The group's previous offsets are still being deleted. Retry.",
@@ -140,7 +148,8 @@ def _begin_initializing(
     start_offsets: Mapping[TopicIdPartition, int],
     out: Outbox,
 ) -> StateChange:
-    visible = sorted(partition for partition in partitions if partition[0] in group.cluster.by_id)
+    """Mark the partitions as initializing, except those of deleted topics, and return the calls to make."""
+    visible = sorted((topic_id, index) for topic_id, index in partitions if topic_id in group.cluster.by_id)
     topics = dict(group.state_topics)
     for topic_id, indexes in _by_topic(visible).items():
         current = group.cluster.by_id[topic_id]
@@ -153,9 +162,11 @@ def _begin_initializing(
 
 
 def _begin_deleting(group: ShareGroup, topic_ids: Collection[bytes], out: Outbox) -> StateChange:
+    """Mark the topics as deleting, and return the calls to make."""
     topics = dict(group.state_topics)
     for topic_id in topic_ids:
-        topic, current = topics[topic_id], group.cluster.by_id.get(topic_id)
+        topic = topics[topic_id]
+        current = group.cluster.by_id.get(topic_id)
         # Include the partitions that the group does not list, because a restore may have left state for them.
         count = max(
             topic.partition_count,
@@ -178,12 +189,13 @@ def finish(change: StateChange, done: Iterable[TopicIdPartition], groups: GroupR
     for topic_id, indexes in _by_topic(done).items():
         topic = topics.get(topic_id)
         if topic is None:
-            pass  # purged meanwhile
-        elif not change.deletes:
+            continue  # purged meanwhile
+        if not change.deletes:
             topics[topic_id] = topic._replace(
                 initializing=topic.initializing - indexes, initialized=topic.initialized | indexes
             )
         elif len(indexes) == topic.partition_count:
+            # A topic stays marked as deleting until one change has deleted all of its partitions.
             del topics[topic_id]
     if topics != group.state_topics:
         _write(group, topics, out)
@@ -201,12 +213,12 @@ def forget_purged(group: ShareGroup, out: Outbox) -> None:
 
 def initialized_partitions(group: ShareGroup) -> list[NamedPartition]:
     """Return the partitions of visible topics for which the group has state."""
-    found: list[NamedPartition] = []
-    for key, topic in group.state_topics.items():
-        if key in group.cluster.by_id:
-            topic_id = UUID(bytes=key)
-            found += ((topic.name, topic_id, index) for index in sorted(topic.initialized))
-    return found
+    partitions: list[NamedPartition] = []
+    for id_bytes, topic in group.state_topics.items():
+        if id_bytes in group.cluster.by_id:
+            topic_id = UUID(bytes=id_bytes)
+            partitions += ((topic.name, topic_id, index) for index in sorted(topic.initialized))
+    return partitions
 
 
 def restored_records(
@@ -222,7 +234,9 @@ def restored_records(
         by_topic.setdefault((topic_id.bytes, name), set()).add(index)
     topics = {}
     for (key, name), indexes in by_topic.items():
-        first_missing = min(set(range(len(indexes) + 1)) - indexes)
+        first_missing = 0
+        while first_missing in indexes:
+            first_missing += 1
         topics[key] = StateTopic(name, first_missing, initialized=frozenset(indexes))
     for part, value in ((Part.EPOCH, GroupEpoch()), (Part.STATE_TOPICS, topics)):
         record_key, data = group.encode(part, "", value)
@@ -236,7 +250,7 @@ def _write(group: ShareGroup, topics: StateTopics, out: Outbox) -> None:
 
 
 def _by_topic(partitions: Iterable[TopicIdPartition]) -> dict[bytes, set[int]]:
-    found: dict[bytes, set[int]] = {}
+    indexes_by_topic: dict[bytes, set[int]] = {}
     for topic_id, index in partitions:
-        found.setdefault(topic_id, set()).add(index)
-    return found
+        indexes_by_topic.setdefault(topic_id, set()).add(index)
+    return indexes_by_topic

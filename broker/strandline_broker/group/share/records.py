@@ -63,16 +63,17 @@ class Current(NamedTuple):
 
 
 class StateTopic(NamedTuple):
-    """A topic for which the group has share state.
-
-    `partition_count` is the topic's count when the group first used it, so any higher partition was added later. While the
-    state is being deleted, it is the number of partitions to delete.
-    """
+    """A topic for which the group has share state. `lifecycle` has the diagram."""
 
     name: str
     partition_count: int
+    """The topic's count when the group first used it, so any higher partition was added later.
+
+    While the state is being deleted, this is the number of partitions to delete.
+    """
     initializing: frozenset[int] = frozenset()
     initialized: frozenset[int] = frozenset()
+    """A partition that is being reset or repaired is in both sets."""
     deleting: bool = False
 
 
@@ -103,18 +104,26 @@ def decode_value(part: Part, data: bytes) -> Any:
     """Decode a record value. Raises ValueError."""
     reader = Reader(data)
     try:
-        if (version := reader.integer(2)) != 0:
+        version = reader.integer(2)
+        if version != 0:
             raise DecodeError(f"share group record of unknown version {version} in the offsets topic")
         if part is Part.EPOCH:
             return GroupEpoch(reader.integer(4), reader.integer(8))
         if part is Part.MEMBER:
-            return Member(reader.nullable_string(), reader.string(), reader.string(), reader.strings())
+            return Member(
+                rack_id=reader.nullable_string(),
+                client_id=reader.string(),
+                client_host=reader.string(),
+                topic_names=reader.strings(),
+            )
         if part is Part.TARGET_EPOCH:
             return reader.integer(4)
         if part is Part.TARGET:
             return reader.assignment()
         if part is Part.CURRENT:
-            epoch, previous_epoch, _ = reader.integer(4), reader.integer(4), reader.integer(1)
+            epoch = reader.integer(4)
+            previous_epoch = reader.integer(4)
+            reader.integer(1)  # the member's state, which is always `_STABLE`
             return Current(epoch, previous_epoch, reader.assignment())
         return _decode_state_topics(reader)
     except p.MALFORMED as error:
@@ -138,13 +147,37 @@ def _encode_state_topics(topics: StateTopics) -> bytes:
 
 
 def _decode_state_topics(reader: Reader) -> StateTopics:
+    """Merge the record's three arrays. A topic may be in several of them, and its first row gives the name and count."""
     topics: dict[bytes, StateTopic] = {}
-    for field in ("initializing", "initialized", "deleting"):
-        for _ in range(reader.length()):
-            topic_id, name = reader.uuid(), reader.string()
-            partitions = frozenset(() if field == "deleting" else reader.int32s())
-            tag = reader.tag(_PARTITION_COUNT_TAG)
-            count = max(partitions, default=-1) + 1 if tag is None else tag.integer(4)
-            change: dict[str, Any] = {field: field == "deleting" or partitions}
-            topics[topic_id] = topics.get(topic_id, StateTopic(name, count))._replace(**change)
+    for row in _read_rows(reader, has_partitions=True):
+        topic = topics.get(row.topic_id, row.topic)
+        topics[row.topic_id] = topic._replace(initializing=row.partitions)
+    for row in _read_rows(reader, has_partitions=True):
+        topic = topics.get(row.topic_id, row.topic)
+        topics[row.topic_id] = topic._replace(initialized=row.partitions)
+    for row in _read_rows(reader, has_partitions=False):
+        topic = topics.get(row.topic_id, row.topic)
+        topics[row.topic_id] = topic._replace(deleting=True)
     return topics
+
+
+class _Row(NamedTuple):
+    """One element of the array of initializing, initialized or deleting topics."""
+
+    topic_id: bytes
+    topic: StateTopic
+    """Only the name and the partition count are set."""
+    partitions: frozenset[int]
+
+
+def _read_rows(reader: Reader, *, has_partitions: bool) -> list[_Row]:
+    rows = []
+    for _ in range(reader.length()):
+        topic_id = reader.uuid()
+        name = reader.string()
+        partitions = frozenset(reader.int32s() if has_partitions else ())
+        tag = reader.tag(_PARTITION_COUNT_TAG)
+        # Kafka does not write the tag. The count then follows from the highest partition.
+        partition_count = max(partitions, default=-1) + 1 if tag is None else tag.integer(4)
+        rows.append(_Row(topic_id, StateTopic(name, partition_count), partitions))
+    return rows
