@@ -71,19 +71,24 @@ _NO_EPOCH = -1
 
 
 class OffsetTable:
-    """Offsets by group, topic and partition, each with its write order.
+    """Offsets by group, topic and partition.
 
-    `changes` counts all puts and removals. `text` is the total length of the offsets' metadata.
+    Each offset is stored as a plain (order, value) pair, because every commit creates one. The *order* grows with each
+    write of the shard. It decides which write wins if an offset is written both inside and outside a transaction.
     """
 
     __slots__ = ("_cuts", "_groups", "changes", "count", "text")
 
     def __init__(self) -> None:
         self._groups: dict[str, _Topics] = {}
+        # The latest cut of each reader.
         self._cuts: dict[str, Cut] = {}
         self.count = 0
+        """The number of offsets."""
         self.text = 0
+        """The total length of the offsets' metadata."""
         self.changes = 0
+        """The number of puts and removals so far."""
 
     def cut(self, reader: str = "") -> Cut:
         """Return a point-in-time view of the table. This invalidates the reader's earlier cut."""
@@ -121,7 +126,8 @@ class OffsetTable:
         if partitions is None or key.partition not in partitions:
             return
         self._record_change(key.group_id)
-        self.text -= len(partitions.pop(key.partition)[1].metadata)
+        _, removed = partitions.pop(key.partition)
+        self.text -= len(removed.metadata)
         self.count -= 1
         if not partitions:
             del topics[key.topic]
@@ -134,9 +140,10 @@ class OffsetTable:
 
     def keys_of_deleted(self, deleted: DeletedTopics, topics: Collection[str] | None) -> Iterator[OffsetKey]:
         """Yield the keys of offsets that belong to deleted topics. `topics` restricts the search unless it is None."""
-        for group_id, found in self._groups.items():
-            for topic in found if topics is None else found.keys() & topics:
-                for partition, (_, value) in found[topic].items():
+        for group_id, group_topics in self._groups.items():
+            searched_topics = group_topics.keys() if topics is None else group_topics.keys() & topics
+            for topic in searched_topics:
+                for partition, (_, value) in group_topics[topic].items():
                     if deleted.covers(topic, value):
                         yield OffsetKey(group_id, topic, partition)
 
@@ -243,8 +250,8 @@ class OffsetStore:
 
     def current(self, key: OffsetKey) -> OffsetValue | None:
         """Return the offset that readers see."""
-        found = self.committed.get(key)
-        return None if found is None else found[1]
+        entry = self.committed.get(key)
+        return None if entry is None else entry[1]
 
     def keys_of_group(self, group_id: str) -> list[OffsetKey]:
         """Return the keys of a group's offsets, taking pending appends and open transactions into account."""
@@ -266,20 +273,26 @@ class OffsetStore:
 
         `topics` restricts the search unless it is None.
         """
-        found: dict[OffsetKey, None] = {}
+        candidates: dict[OffsetKey, None] = {}
         for changes in self._in_flight.values():
-            found |= dict.fromkeys(key for key in changes if topics is None or key.topic in topics)
+            candidates |= dict.fromkeys(key for key in changes if topics is None or key.topic in topics)
         for table in (self.committed, *self._transactions.values()):
-            found |= dict.fromkeys(table.keys_of_deleted(deleted, topics))
-        return [key for key in found if self.belongs_to_deleted_topic(key, deleted)]
+            candidates |= dict.fromkeys(table.keys_of_deleted(deleted, topics))
+        return [key for key in candidates if self.belongs_to_deleted_topic(key, deleted)]
 
     def belongs_to_deleted_topic(self, key: OffsetKey, deleted: DeletedTopics) -> bool:
         """Whether the key's newest offset, or else one in an open transaction, belongs to a deleted topic."""
         newest = self.newest(key)
         if newest is not None:
             return deleted.covers(key.topic, newest)
-        held = (table.get(key) for table in self._transactions.values())
-        return any(pending is not None and deleted.covers(key.topic, pending[1]) for pending in held)
+        for table in self._transactions.values():
+            entry = table.get(key)
+            if entry is None:
+                continue
+            _, value = entry
+            if deleted.covers(key.topic, value):
+                return True
+        return False
 
     # -- writing -------------------------------------------------------------------------------------------------
 
@@ -322,7 +335,8 @@ class OffsetStore:
     def _remove(self, key: OffsetKey) -> None:
         self.committed.remove(key)
         self.losses.forget(key)
-        if self._transaction_counts.pop(key, 0):
+        transaction_count = self._transaction_counts.pop(key, 0)
+        if transaction_count:
             for producer_id, table in list(self._transactions.items()):
                 table.remove(key)
                 if not table.count:
@@ -366,19 +380,20 @@ class OffsetStore:
 
 def check_commit(group: Group | None, request: CommitRequest) -> ErrorCode:
     """Return the error for an OffsetCommit, or NONE. Simple consumers may commit to a group that does not exist yet."""
-    simple = request.generation_id < 0
+    is_simple_consumer = request.generation_id < 0
     if group is None:
-        if simple:
+        if is_simple_consumer:
             return ErrorCode.NONE
-        known = request.api_version >= _COMMIT_NOT_FOUND
-        return ErrorCode.GROUP_ID_NOT_FOUND if known else ErrorCode.ILLEGAL_GENERATION
+        if request.api_version >= _COMMIT_NOT_FOUND:
+            return ErrorCode.GROUP_ID_NOT_FOUND
+        return ErrorCode.ILLEGAL_GENERATION
     if isinstance(group, ShareGroup):
         return ErrorCode.GROUP_ID_NOT_FOUND
     if isinstance(group, ConsumerGroup):
         return group.check_commit(request, transactional=False)
-    if simple and group.state is GroupState.EMPTY:
+    if is_simple_consumer and group.state is GroupState.EMPTY:
         return ErrorCode.NONE
-    if simple and not request.member_id and request.group_instance_id is None:
+    if is_simple_consumer and not request.member_id and request.group_instance_id is None:
         return ErrorCode.UNKNOWN_MEMBER_ID
     error = group.validate_member(request.member_id, request.group_instance_id)
     if error is not ErrorCode.NONE:
@@ -397,15 +412,15 @@ def check_transactional_commit(group: Group | None, request: CommitRequest) -> E
     Unlike `check_commit`, this allows commits during a rebalance. The member may finish its work, because the next owner of
     its partitions waits for the transaction to end (UNSTABLE_OFFSET_COMMIT).
     """
-    simple = request.generation_id < 0
+    is_simple_consumer = request.generation_id < 0
     if group is None:
-        return ErrorCode.NONE if simple else ErrorCode.ILLEGAL_GENERATION
+        return ErrorCode.NONE if is_simple_consumer else ErrorCode.ILLEGAL_GENERATION
     if isinstance(group, ShareGroup):
         return ErrorCode.GROUP_ID_NOT_FOUND
     if isinstance(group, ConsumerGroup):
         return group.check_commit(request, transactional=True)
     is_anonymous = not request.member_id and request.group_instance_id is None
-    if simple and (group.state is GroupState.EMPTY or is_anonymous):
+    if is_simple_consumer and (group.state is GroupState.EMPTY or is_anonymous):
         return ErrorCode.NONE
     error = group.validate_member(request.member_id, request.group_instance_id)
     if error is ErrorCode.NONE and request.generation_id != group.generation:
@@ -422,20 +437,13 @@ def commit(
     if request.generation_id < 0:
         had_members = group is not None and bool(group.protocol_type)
         out.append.committer = Committer.TOOL if had_members else Committer.UNKNOWN
-    topics = [
-        {
-            "name": topic.name,
-            "topic_id": topic.topic_id,
-            "partitions": [
-                {
-                    "partition_index": partition.partition,
-                    "error_code": _commit_one(offsets, request, topic, partition, out),
-                }
-                for partition in topic.partitions
-            ],
-        }
-        for topic in request.topics
-    ]
+    topics = []
+    for topic in request.topics:
+        partitions = []
+        for partition in topic.partitions:
+            error_code = _commit_one(offsets, request, topic, partition, out)
+            partitions.append({"partition_index": partition.partition, "error_code": error_code})
+        topics.append({"name": topic.name, "topic_id": topic.topic_id, "partitions": partitions})
     out.reply_when_committed(ticket, {"topics": topics}, lambda error: requests.commit_error(request, error))
 
 
@@ -469,13 +477,7 @@ def fetch(offsets: OffsetStore, request: FetchOffsetsRequest, deleted: DeletedTo
     """Return committed offsets, with -1 if there is none or it is from an earlier topic of that name (KAFKA-19154)."""
     topics = request.topics
     if topics is None:
-        shown = {
-            name: tuple(
-                partition for partition, (_, value) in found.items() if value.topic_id.int not in deleted.ids
-            )
-            for name, found in offsets.committed.of_group(request.group_id).items()
-        }
-        topics = tuple(TopicPartitions(name, partitions) for name, partitions in shown.items() if partitions)
+        topics = _partitions_with_offsets(offsets, request.group_id, deleted)
     return {
         "group_id": request.group_id,
         "error_code": ErrorCode.NONE,
@@ -492,6 +494,20 @@ def fetch(offsets: OffsetStore, request: FetchOffsetsRequest, deleted: DeletedTo
     }
 
 
+def _partitions_with_offsets(
+    offsets: OffsetStore, group_id: str, deleted: DeletedTopics
+) -> tuple[TopicPartitions, ...]:
+    """Return the partitions in which a group has a committed offset, without those of deleted topics."""
+    topics = []
+    for name, entries in offsets.committed.of_group(group_id).items():
+        partitions = tuple(
+            partition for partition, (_, value) in entries.items() if value.topic_id.int not in deleted.ids
+        )
+        if partitions:
+            topics.append(TopicPartitions(name, partitions))
+    return tuple(topics)
+
+
 def _fetch_one(
     offsets: OffsetStore,
     request: FetchOffsetsRequest,
@@ -505,9 +521,9 @@ def _fetch_one(
     if request.require_stable and offsets.is_unstable(key):
         error = ErrorCode.UNSTABLE_OFFSET_COMMIT
     else:
-        found = offsets.committed.get(key)
-        if found is not None and _matches_topic(topic, found[1], deleted):
-            offset, epoch, metadata = found[1].offset, found[1].leader_epoch, found[1].metadata
+        value = offsets.current(key)
+        if value is not None and _matches_topic(topic, value, deleted):
+            offset, epoch, metadata = value.offset, value.leader_epoch, value.metadata
     return {
         "partition_index": key.partition,
         "committed_offset": offset,
@@ -584,16 +600,16 @@ def _is_expired(group: Group, value: OffsetValue, out: Outbox) -> bool:
 
 def expire_group(group: Group, offsets: OffsetStore, limit: int, out: Outbox) -> bool:
     """Delete a group's expired offsets until `out` has `limit` records. Return True if no offsets remain."""
-    emptied = True
+    has_deleted_all = True
     for key in offsets.keys_of_group(group.group_id):
-        if len(out.effects.records) < limit and _expire_one(group, offsets, key, out):
+        if len(out.effects.records) < limit and _should_expire(group, offsets, key, out):
             offsets.write(key, None, out)
         else:
-            emptied = False
-    return emptied
+            has_deleted_all = False
+    return has_deleted_all
 
 
-def _expire_one(group: Group, offsets: OffsetStore, key: OffsetKey, out: Outbox) -> bool:
+def _should_expire(group: Group, offsets: OffsetStore, key: OffsetKey, out: Outbox) -> bool:
     value = offsets.newest(key)
     if value is None or group.is_subscribed_to(key.topic) or offsets.in_transaction(key):
         return False
@@ -608,10 +624,11 @@ def missing_records(offsets: OffsetStore, groups: Groups) -> Iterator[tuple[byte
     for group_id, committed in groups.items():
         for (topic, partition), offset in committed.items():
             if offsets.newest(OffsetKey(group_id, topic, partition)) is None:
-                yield encode_offset_key(group_id, topic, partition), encode_offset_value(_value(offset))
+                value = _from_snapshot(offset)
+                yield encode_offset_key(group_id, topic, partition), encode_offset_value(value)
 
 
-def _value(offset: CommittedOffset) -> OffsetValue:
+def _from_snapshot(offset: CommittedOffset) -> OffsetValue:
     return OffsetValue(
         offset.offset,
         offset.leader_epoch,

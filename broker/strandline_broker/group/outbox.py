@@ -62,22 +62,23 @@ class Committer(Enum):
 
 @dataclass(slots=True, eq=False)
 class Append:
-    """Uncommitted records, with the responses and callbacks that wait for their outcome.
-
-    `on_failed` callbacks receive the error after `response_error` has mapped it. `transaction` is the producer id of the
-    transaction in which the offsets are written, or -1. `replies` is the `Effects.committed` that the runtime holds. `undo`
-    reverts changes that were applied before their commit.
-    """
+    """Uncommitted records, with the responses and callbacks that wait for their outcome."""
 
     started_ms: int
     replies: list[tuple[Ticket, Body]]
+    """The responses after a commit. This is the runtime's own `Effects.committed`, so that later inputs can add to it."""
     undo: list[Callable[[], None]] = field(default_factory=list)
+    """Functions that revert the changes that were applied before their commit, oldest first."""
     tickets: list[tuple[Ticket, FailureBody]] = field(default_factory=list)
+    """The waiting requests, each with the function that builds its response if the append fails."""
     offsets: list[tuple[OffsetKey, tuple[int, OffsetValue | None]]] = field(default_factory=list)
+    """The written offsets as (key, (write order, value)). A value of None is a removal."""
     transaction: int = -1
+    """The producer id of the transaction in which the offsets are written, or -1."""
     committer: Committer = Committer.MEMBER
     on_committed: list[OnCommitted] = field(default_factory=list)
     on_failed: list[OnFailed] = field(default_factory=list)
+    """These callbacks receive the error after `response_error` has mapped it."""
 
     def add_reply(self, ticket: Ticket, body: Body, failure: FailureBody) -> None:
         """Respond with `body` once the records are committed, or with `failure(error)` if the append fails."""
@@ -139,7 +140,8 @@ class Outbox:
 
     def abort(self, error: ErrorCode) -> None:
         """Drop the records of an input that was rejected halfway, and revert its changes."""
-        aborted, self.append = self.append, Append(self.now_ms, self.effects.committed)
+        aborted = self.append
+        self.append = Append(self.now_ms, self.effects.committed)
         self.effects.records.clear()
         self.effects.notes.clear()
         aborted.revert(error, self)
@@ -169,6 +171,7 @@ class Outbox:
             effects.token = self.append
             return effects, self.append
         assert not self.append.on_committed, "callbacks wait for records that are not there"
+        # Nothing is written, so the responses that would wait for the commit are sent at once.
         effects.replies += effects.committed
         effects.committed = []
         return effects, None

@@ -31,6 +31,11 @@ _LOSS_KEY = 10_001
 _GROUP_VALUE_VERSION = 3
 _FIRST_FLEXIBLE_VERSION = 4
 _TOPIC_ID_TAG = 0
+_NO_TAGS = b"\x00"
+#: One tagged field follows. It has `_TOPIC_ID_TAG` and 16 bytes.
+_TOPIC_ID_PREFIX = b"\x01\x00\x10"
+#: The size of a member of version 0 whose strings and bytes are all empty.
+_MIN_MEMBER_BYTES = 18
 #: The longest string of these records, in bytes of UTF-8.
 MAX_STRING_BYTES = 0x7FFF
 
@@ -135,7 +140,7 @@ def encode_offset_value(value: OffsetValue) -> bytes:
         )
     head = _OFFSET_V3_HEAD.pack(_FIRST_FLEXIBLE_VERSION, value.offset, value.leader_epoch)
     metadata = value.metadata.encode()
-    tags = b"\x00" if value.topic_id == ZERO_UUID else b"\x01\x00\x10" + value.topic_id.bytes
+    tags = _NO_TAGS if value.topic_id == ZERO_UUID else _TOPIC_ID_PREFIX + value.topic_id.bytes
     return (
         head + p.encode_uvarint(len(metadata) + 1) + metadata + p.INT64.pack(value.commit_timestamp_ms) + tags
     )
@@ -149,7 +154,9 @@ def encode_loss_key(key: OffsetKey) -> bytes:
 def encode_loss_value(value: LossValue) -> bytes:
     """Encode the value of a loss record. Skipped records exist only from format 8 on."""
     data = _LOSS_VALUE.pack(0, value.topic_id.bytes, value.lost, value.settled_until)
-    return data + _SKIPPED_FIELDS.pack(*value.skipped) if value.skipped.records else data
+    if value.skipped.records:
+        data += _SKIPPED_FIELDS.pack(*value.skipped)
+    return data
 
 
 def decode_loss_value(data: bytes) -> LossValue:
@@ -228,7 +235,8 @@ def decode_offset_value(data: bytes) -> OffsetValue:
             (expire_timestamp_ms,) = p.INT64.unpack_from(data, pos + 8)
         topic_id = ZERO_UUID
         if version >= _FIRST_FLEXIBLE_VERSION:
-            tag = p.read_tagged_fields(data, pos + 8)[0].get(_TOPIC_ID_TAG)
+            tags, _ = p.read_tagged_fields(data, pos + 8)
+            tag = tags.get(_TOPIC_ID_TAG)
             if tag is not None:
                 if len(tag) != 16:
                     raise DecodeError(f"topic id of {len(tag)} bytes")
@@ -253,7 +261,10 @@ def decode_group_value(data: bytes) -> GroupValue:
         if version >= 2:
             (timestamp_ms,) = p.INT64.unpack_from(data, pos)
             pos += 8
-        count, pos = p.read_compact_length(data, pos) if flexible else p.read_array_length(data, pos, 18)
+        if flexible:
+            count, pos = p.read_compact_length(data, pos)
+        else:
+            count, pos = p.read_array_length(data, pos, _MIN_MEMBER_BYTES)
         members = []
         for _ in range(count):
             member, pos = _decode_member(data, pos, version)

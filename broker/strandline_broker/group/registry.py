@@ -63,7 +63,10 @@ class GroupRegistry:
         group = self._groups.get(group_id)
         if group is not None and group.readable:
             return group
-        return next((group for group in self._deleting.get(group_id, ()) if group.readable), None)
+        for deleted_group in self._deleting.get(group_id, ()):
+            if deleted_group.readable:
+                return deleted_group
+        return None
 
     def all_readable(self) -> Iterator[Group]:
         """Iterate over the groups that readers see."""
@@ -148,25 +151,26 @@ class GroupRegistry:
         del self._groups[group_id]
         self._deleting.setdefault(group_id, []).append(group)
 
-        def deleted(out: Outbox) -> None:
+        def end_deletion(out: Outbox) -> None:
             deleting = self._deleting[group_id]
             deleting.remove(group)
             if not deleting:
                 del self._deleting[group_id]
 
-        def not_deleted(error: ErrorCode, out: Outbox) -> None:
-            deleted(out)
+        def restore(error: ErrorCode, out: Outbox) -> None:
+            end_deletion(out)
             # A group that is still not readable was never written, so the log has its predecessor.
             survivor = group if group.readable else group.predecessor
             # If the id was reused meanwhile, the survivor returns only if the next group's creation fails too.
-            successors = [*self._deleting.get(group_id, ()), *filter(None, [self._groups.get(group_id)])]
-            if successors:
-                successors[0].predecessor = survivor
+            later_deletions = self._deleting.get(group_id)
+            successor = later_deletions[0] if later_deletions else self._groups.get(group_id)
+            if successor is not None:
+                successor.predecessor = survivor
             elif survivor is not None:
                 self._groups[group_id] = survivor
 
-        out.when_committed(deleted)
-        out.when_failed(not_deleted)
+        out.when_committed(end_deletion)
+        out.when_failed(restore)
 
     # -- replaying -----------------------------------------------------------------------------------------------
 

@@ -262,14 +262,20 @@ def consumer_heartbeat(
     member_id: str, epoch: int, interval_ms: int, assignment: Mapping[bytes, Iterable[int]] | None
 ) -> MutableBody:
     """Return a ConsumerGroupHeartbeat or ShareGroupHeartbeat response. An `assignment` of None is unchanged."""
-    topics = [{"topic_id": key, "partitions": sorted(found)} for key, found in (assignment or {}).items()]
+    assignment_body = None
+    if assignment is not None:
+        topics = [
+            {"topic_id": topic_id, "partitions": sorted(partitions)}
+            for topic_id, partitions in assignment.items()
+        ]
+        assignment_body = {"topic_partitions": topics}
     return {
         "error_code": ErrorCode.NONE,
         "error_message": None,
         "member_id": member_id,
         "member_epoch": epoch,
         "heartbeat_interval": interval_ms,
-        "assignment": None if assignment is None else {"topic_partitions": topics},
+        "assignment": assignment_body,
     }
 
 
@@ -301,10 +307,10 @@ def consumer_describe_error(group_id: str, error: KafkaError) -> MutableBody:
 
 def describe_missing(group_id: str, api_version: int, problem: str = "not found") -> MutableBody:
     """Return the DescribeGroups entry for a group that does not exist or is not a classic group."""
-    found = api_version < _DESCRIBE_NOT_FOUND
+    reports_error = api_version >= _DESCRIBE_NOT_FOUND
     return {
-        "error_code": ErrorCode.NONE if found else ErrorCode.GROUP_ID_NOT_FOUND,
-        "error_message": None if found else f"Group {group_id} {problem}.",
+        "error_code": ErrorCode.GROUP_ID_NOT_FOUND if reports_error else ErrorCode.NONE,
+        "error_message": f"Group {group_id} {problem}." if reports_error else None,
         "group_id": group_id,
         "group_state": "Dead",
         "protocol_type": "",

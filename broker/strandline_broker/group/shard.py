@@ -88,10 +88,14 @@ class GroupShard:
         self._offsets = OffsetStore()
         self._offset_changes_before_unload = 0
         self._timers = TimerTable()
+        # The appends whose outcome is not known yet, oldest first.
         self._appends: dict[Append, None] = {}
+        # The ids of the groups that the running expiry sweep has not examined yet.
         self._to_sweep: deque[str] = deque()
+        # The offsets of deleted topics that still need a tombstone.
         self._to_remove: deque[OffsetKey] = deque()
         self._deleted = DeletedTopics()
+        # When the shard last proved, or began to prove, that it can commit. See `_confirm_leadership`.
         self._confirmed_ms = 0
 
     # -- loading -------------------------------------------------------------------------------------------------
@@ -113,12 +117,20 @@ class GroupShard:
             self.losses.replay(subject.offset_key, None if value is None else decode_loss_value(value))
         elif isinstance(subject, GroupKey):
             self._groups.replay(subject.group_id, None if value is None else decode_group_value(value))
-        elif (named := consumer_records.KEYS.decode(key)) is not None:
-            decoded = None if value is None else consumer_records.decode_value(named.part, value)
-            self._groups.replay_modern(ConsumerGroup, named, decoded, timestamp_ms)
-        elif (named := share_records.KEYS.decode(key)) is not None:
-            decoded = None if value is None else share_records.decode_value(named.part, value)
-            self._groups.replay_modern(ShareGroup, named, decoded, timestamp_ms)
+        else:
+            self._replay_modern(key, value, timestamp_ms)
+
+    def _replay_modern(self, key: bytes, value: bytes | None, timestamp_ms: int) -> None:
+        """Apply a record if it belongs to a consumer group or a share group."""
+        consumer_key = consumer_records.KEYS.decode(key)
+        if consumer_key is not None:
+            decoded = None if value is None else consumer_records.decode_value(consumer_key.part, value)
+            self._groups.replay_modern(ConsumerGroup, consumer_key, decoded, timestamp_ms)
+            return
+        share_key = share_records.KEYS.decode(key)
+        if share_key is not None:
+            decoded = None if value is None else share_records.decode_value(share_key.part, value)
+            self._groups.replay_modern(ShareGroup, share_key, decoded, timestamp_ms)
 
     def replay_end_transaction(self, producer_id: int, *, committed: bool) -> None:
         """Apply a transaction marker, which commits or discards the pending offsets of `producer_id`."""
@@ -169,7 +181,9 @@ class GroupShard:
         """
         tickets = [ticket for append in self._appends for ticket, _ in append.tickets]
         for group in self._groups.all():
-            for member in group.members.values() if isinstance(group, ClassicGroup) else ():
+            if not isinstance(group, ClassicGroup):
+                continue  # only classic groups park requests
+            for member in group.members.values():
                 waiters = (member.awaiting_join, member.awaiting_sync)
                 tickets += [waiter.ticket for waiter in waiters if waiter is not None]
         self._groups = GroupRegistry(self._groups.cluster)
@@ -203,8 +217,10 @@ class GroupShard:
             out.abort(error.code)
             out.reply(ticket, requests.consumer_heartbeat_error(error.code, error.message))
             return self._finish(out)
-        if self._confirm_leadership(group_id, out):
-            # A full disk or a small ISR rejects the record at once, and is no evidence of a successor.
+        has_written_confirmation = self._confirm_leadership(group_id, out)
+        if has_written_confirmation:
+            # The heartbeat also succeeds if the append fails. A full disk or a small ISR rejects the record at once, which
+            # does not mean that another broker has become the coordinator.
             out.reply_when_committed(ticket, body, lambda _: body)
         else:
             self._reply_when_durable(ticket, body, requests.consumer_heartbeat_error, out)
@@ -229,7 +245,10 @@ class GroupShard:
 
     def _reply_when_durable(self, ticket: Ticket, body: Body, failure: FailureBody, out: Outbox) -> None:
         """Respond once the records of this input and of all earlier inputs are committed."""
-        append = out.append if out.effects.records else next(reversed(self._appends), out.append)
+        append = out.append
+        if not out.effects.records and self._appends:
+            # Appends are committed in order, so it is enough to wait for the newest one.
+            append = next(reversed(self._appends))
         if len(append.tickets) < _MAX_WAITING_REPLIES:
             append.add_reply(ticket, body, failure)
         else:
@@ -476,13 +495,17 @@ class GroupShard:
 
     def growth_by(self, request: CommitRequest) -> tuple[int, int]:
         """Return how many offsets and how many characters of metadata a commit would add."""
-        count = text = 0
+        added_offsets = added_characters = 0
         for topic in request.topics:
-            for part in topic.partitions:
-                old = self._offsets.committed.get(OffsetKey(request.group_id, topic.name, part.partition))
-                count += old is None
-                text += len(part.metadata or "") - (0 if old is None else len(old[1].metadata))
-        return count, text
+            for commit in topic.partitions:
+                added_characters += len(commit.metadata or "")
+                entry = self._offsets.committed.get(OffsetKey(request.group_id, topic.name, commit.partition))
+                if entry is None:
+                    added_offsets += 1
+                else:
+                    _, replaced = entry
+                    added_characters -= len(replaced.metadata)
+        return added_offsets, added_characters
 
     # -- snapshots -----------------------------------------------------------------------------------------------
 
@@ -618,31 +641,29 @@ class GroupShard:
         elif key == DELETED_TOPICS:
             self._remove_offsets(out)
         else:
-            group = self._groups.get(key[1])
-            if group is None:
-                pass  # deleted meanwhile
-            elif isinstance(group, ConsumerGroup):
-                membership.on_timer(self._groups, group, key, out)
-            elif isinstance(group, ShareGroup):
-                share_heartbeat.on_timer(group, key, out)
-            elif key[0] == classic_protocol.SESSION:
-                classic_protocol.on_session_timer(group, key[2], out)
-            elif key[0] == classic_protocol.JOIN:
-                classic_protocol.on_join_timer(group, out)
-            elif key[0] == classic_protocol.SYNC:
-                classic_protocol.on_sync_timer(group, out)
-            elif key[0] == migration.UPGRADE:
-                migration.continue_upgrade(group, out)
-            elif key[0] == migration.DROP_DRAFT:
-                group.upgrade_draft = None
+            self._on_group_timer(key, out)
         return self._finish(out)
 
-    def expire_offsets(self, now_ms: int) -> Effects:
-        """Start an expiry sweep over all groups now. A timer continues it if it needs more than one slice."""
-        out = self._outbox(now_ms)
-        self._to_sweep.clear()
-        self._sweep(out)
-        return self._finish(out)
+    def _on_group_timer(self, key: TimerKey, out: Outbox) -> None:
+        """Handle a timer with the key (kind, group id) or (kind, group id, member id)."""
+        kind, group_id = key[0], key[1]
+        group = self._groups.get(group_id)
+        if group is None:
+            return  # deleted meanwhile
+        if isinstance(group, ConsumerGroup):
+            membership.on_timer(self._groups, group, key, out)
+        elif isinstance(group, ShareGroup):
+            share_heartbeat.on_timer(group, key, out)
+        elif kind == classic_protocol.SESSION:
+            classic_protocol.on_session_timer(group, key[2], out)
+        elif kind == classic_protocol.JOIN:
+            classic_protocol.on_join_timer(group, out)
+        elif kind == classic_protocol.SYNC:
+            classic_protocol.on_sync_timer(group, out)
+        elif kind == migration.UPGRADE:
+            migration.continue_upgrade(group, out)
+        elif kind == migration.DROP_DRAFT:
+            group.upgrade_draft = None
 
     def topics_deleted(
         self, deleted: DeletedTopics, now_ms: int, topics: Collection[str] | None = None
@@ -658,6 +679,7 @@ class GroupShard:
         return self._finish(out)
 
     def _sweep(self, out: Outbox) -> None:
+        """Expire the offsets of the next slice of groups, and delete the groups that have neither members nor offsets."""
         if not self._to_sweep:
             self._to_sweep.extend(self._groups.ids())
         for _ in range(min(_SLICE_GROUPS, len(self._to_sweep))):
@@ -669,8 +691,8 @@ class GroupShard:
             if isinstance(group, ShareGroup):
                 lifecycle.forget_purged(group, out)
                 continue
-            emptied = offsets.expire_group(group, self._offsets, _SLICE_RECORDS, out)
-            if emptied and group.is_empty:
+            has_no_offsets = offsets.expire_group(group, self._offsets, _SLICE_RECORDS, out)
+            if has_no_offsets and group.is_empty:
                 self._groups.delete(group, out)
             elif len(out.effects.records) >= _SLICE_RECORDS:
                 self._to_sweep.appendleft(group.group_id)  # it may have more than fits into one batch
@@ -687,6 +709,7 @@ class GroupShard:
         out.arm(EXPIRY, 0 if self._to_sweep else self.config.offsets_retention_check_interval_ms)
 
     def _remove_offsets(self, out: Outbox) -> None:
+        """Write the next slice of tombstones for the offsets of deleted topics."""
         while self._to_remove and len(out.effects.records) < _SLICE_RECORDS:
             key = self._to_remove.popleft()
             # A client may since have committed for a new topic with the same name.

@@ -191,3 +191,11 @@ class Driver:
             f"group {subject.group_id} generation {group.generation} type {group.protocol_type!r} protocol "
             f"{group.protocol} leader {self.show(group.leader)} at {group.current_state_timestamp_ms} [{members}]"
         )
+
+
+def expire_offsets(shard: GroupShard, now_ms: int) -> Effects:
+    """Start an expiry sweep over all groups now. A timer continues it if it needs more than one slice."""
+    out = shard._outbox(now_ms)
+    shard._to_sweep.clear()
+    shard._sweep(out)
+    return shard._finish(out)

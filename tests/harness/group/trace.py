@@ -28,7 +28,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from tests.harness.group.support import Driver, subscription
+from tests.harness.group.support import Driver, expire_offsets, subscription
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.group.config import GroupConfig
@@ -236,7 +236,7 @@ class Trace:
         ]
 
     def _expire(self, words: Words) -> None:
-        self.driver.carry_out(self.driver.shard.expire_offsets(self.driver.now_ms))
+        self.driver.carry_out(expire_offsets(self.driver.shard, self.driver.now_ms))
 
     def _gone(self, words: Words) -> None:
         self.driver.carry_out(

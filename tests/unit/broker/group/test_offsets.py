@@ -6,7 +6,7 @@ import random
 from uuid import UUID
 
 import pytest
-from tests.harness.group.support import Driver
+from tests.harness.group.support import Driver, expire_offsets
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.group.config import GroupConfig
@@ -92,7 +92,7 @@ def test_a_tombstone_removes_a_pending_transactional_offset() -> None:
 def test_offsets_in_a_transaction_can_be_deleted_and_do_not_expire() -> None:
     driver = Driver(GroupConfig(offsets_retention_minutes=1))
     driver.shard = replayed(("a", 1, -1), ("a", 2, 77))
-    driver.carry_out(driver.shard.expire_offsets(10**9))
+    driver.carry_out(expire_offsets(driver.shard, 10**9))
     assert fetch(driver.shard) == 1
     assert [entry["group_id"] for entry in driver.shard.list_groups()] == ["g"]
     request = DeleteOffsetsRequest("g", (TopicPartitions("a", (0,)),))
@@ -103,7 +103,7 @@ def test_offsets_in_a_transaction_can_be_deleted_and_do_not_expire() -> None:
 def test_a_group_whose_only_offset_is_in_a_transaction_stays() -> None:
     driver = Driver(GroupConfig(offsets_retention_minutes=1))
     driver.shard = replayed(("a", 2, 77))
-    driver.carry_out(driver.shard.expire_offsets(10**9))
+    driver.carry_out(expire_offsets(driver.shard, 10**9))
     assert [entry["group_id"] for entry in driver.shard.list_groups()] == ["g"]
     driver.carry_out(driver.shard.topics_deleted(DeletedTopics(names=frozenset("a")), 10**9))
     assert driver.lines[-2:] == ["append 1: offset g a-0 tombstone", "committed 1"]
@@ -135,7 +135,7 @@ def big(groups: int, partitions: int) -> Driver:
 def test_expiry_runs_in_slices(groups: int, partitions: int) -> None:
     driver = big(groups, partitions)
     driver.now_ms = 60_000
-    driver.carry_out(driver.shard.expire_offsets(driver.now_ms))
+    driver.carry_out(expire_offsets(driver.shard, driver.now_ms))
     driver.run_until(driver.now_ms)
     sizes = [len(effects.records) for _, effects in driver.in_flight]
     assert sum(sizes) == groups * partitions + groups
@@ -149,7 +149,7 @@ def test_expiry_runs_in_slices(groups: int, partitions: int) -> None:
 def test_an_expiry_that_cannot_be_written_waits_for_the_next_sweep() -> None:
     driver = big(1, 600)
     driver.now_ms = 60_000
-    driver.carry_out(driver.shard.expire_offsets(driver.now_ms))
+    driver.carry_out(expire_offsets(driver.shard, driver.now_ms))
     driver.fail_next(ErrorCode.NOT_ENOUGH_REPLICAS)
     driver.run_until(659_999)
     assert not driver.in_flight

@@ -13,7 +13,7 @@ from typing import Any
 
 from hypothesis import given
 from hypothesis import strategies as st
-from tests.harness.group.support import Driver, subscription
+from tests.harness.group.support import Driver, expire_offsets, subscription
 from tests.harness.search import examples
 
 from strandline_broker.errors import ErrorCode
@@ -148,7 +148,7 @@ class World(Driver):
         )
 
     def do_expire(self, group_id: str, pick: int, extra: int) -> None:
-        self.carry_out(self.shard.expire_offsets(self.now_ms))
+        self.carry_out(expire_offsets(self.shard, self.now_ms))
 
     def do_pass_time(self, group_id: str, pick: int, extra: int) -> None:
         self.run_until(self.now_ms + _DELAYS_MS[extra % len(_DELAYS_MS)])

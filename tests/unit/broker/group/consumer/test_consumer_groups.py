@@ -5,6 +5,7 @@ from collections import Counter
 
 import pytest
 from tests.harness.group.consumers import GROUP, REBALANCE_TIMEOUT_MS, Consumer, Coordinator, RandomClients
+from tests.harness.group.support import expire_offsets
 
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.group.config import GroupConfig
@@ -272,7 +273,7 @@ def test_a_new_coordinator_knows_when_the_group_became_empty(empty_ms, has_expir
     for offset, (timestamp_ms, key, value) in enumerate(coordinator.log):
         loaded.replay(key, value, offset=offset, timestamp_ms=timestamp_ms)
     loaded.loaded(coordinator.now_ms + empty_ms)
-    assert bool(loaded.expire_offsets(coordinator.now_ms + empty_ms).records) == has_expired
+    assert bool(expire_offsets(loaded, coordinator.now_ms + empty_ms).records) == has_expired
 
 
 def test_idle_offsets_stay_while_the_pattern_of_a_restarted_member_is_resolved(monkeypatch):
