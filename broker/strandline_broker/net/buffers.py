@@ -1,5 +1,7 @@
 """Connection memory: buffers for incomplete requests and for unsent responses.
 
+A *frame* is a request with its length prefix. A *burst* is one recv and the handling of the frames that it completes.
+
 **Requests.** Small requests are handled directly in the `ReceiveBuffer` that all connections share. A large request is
 received into a buffer from a `BufferPool`. These buffers have size classes and are cached, because the page faults of a
 fresh megabyte cost more than receiving the data.
@@ -74,7 +76,7 @@ _EMPTY = memoryview(b"")
 def capacity_for(size: int) -> int:
     """Return the size class: a power of two plus a sixteenth, so that 1 MiB of records with headers does not need 2 MiB."""
     if size > _LARGEST_CLASS:
-        return -(-size // _PAGE) * _PAGE
+        return -(-size // _PAGE) * _PAGE  # no size class; round up to whole pages
     capacity = _SMALLEST_CLASS
     while capacity + capacity // 16 < size:
         capacity *= 2
@@ -98,13 +100,14 @@ class PoolBuffer:
 
 
 class MemoryRequest:
-    """A queued request for memory."""
+    """A queued request for a buffer of `size` bytes, or for permission to read if `size` is 0."""
 
     __slots__ = ("granted", "size")
 
     def __init__(self, size: int, granted: Callable[[PoolBuffer | None], None]) -> None:
         self.size = size
         self.granted: Callable[[PoolBuffer | None], None] | None = granted
+        """The waiter's callback, or None if the request was cancelled."""
 
     def cancel(self) -> None:
         """Withdraw the request."""
@@ -114,23 +117,28 @@ class MemoryRequest:
 class BufferPool:
     """Provides buffers for large requests and accounts for the memory of waiting small ones.
 
+    A buffer is *typical* if it has at most `_TYPICAL_REQUEST_BYTES`, and *huge* otherwise.
+
     Grants are scheduled with `call_soon`, so they never run inside the call that released the memory.
     """
 
     __slots__ = (
+        "_buffer_limit",
+        "_buffers_in_use",
         "_cache_limit",
         "_cached",
         "_call_soon",
         "_charge_limit",
         "_charged",
+        "_fewest_free",
         "_free",
-        "_granting",
-        "_huge",
+        "_huge_in_use",
         "_huge_limit",
-        "_large",
-        "_large_limit",
-        "_low",
+        "_huge_queue",
+        "_is_grant_scheduled",
         "_queues",
+        "_read_queue",
+        "_typical_queue",
         "short",
     )
 
@@ -143,28 +151,38 @@ class BufferPool:
         small_bytes: int | None = None,
     ) -> None:
         """`small_bytes` is the part of the limit that is reserved for `charge`. The default is one eighth."""
-        self._charge_limit = limit_bytes // 8 if small_bytes is None else small_bytes
-        self._large_limit = limit_bytes - self._charge_limit
-        self._huge_limit = self._large_limit * 3 // 4
+        self._call_soon = call_soon
+
+        # Received bytes that connections keep outside the pool's buffers.
         self._charged = 0
+        self._charge_limit = limit_bytes // 8 if small_bytes is None else small_bytes
         self.short = self._charge_limit <= 0
         """Whether connections should start with small reads, because the bytes may have to be kept."""
-        self._large = 0
-        self._cache_limit = cache_bytes
-        self._cached = 0
-        self._call_soon = call_soon
-        self._granting = False
+
+        # The bytes of all acquired buffers, and of the huge ones among them.
+        self._buffers_in_use = 0
+        self._buffer_limit = limit_bytes - self._charge_limit
+        self._huge_in_use = 0
+        self._huge_limit = self._buffer_limit * 3 // 4
+
+        # Released buffers by size class, and their total bytes.
         self._free: dict[int, list[PoolBuffer]] = {}
+        self._cached = 0
+        self._cache_limit = cache_bytes
         # The minimum number of free buffers per size class since the last trim. That many were never needed.
-        self._low: dict[int, int] = {}
-        self._huge = 0
-        # Three queues: for buffers of up to about 1 MiB, for larger buffers, and for permission to read.
-        self._queues: tuple[deque[MemoryRequest], ...] = (deque(), deque(), deque())
+        self._fewest_free: dict[int, int] = {}
+
+        # Connections that wait for a typical buffer, for a huge buffer, and for permission to read.
+        self._typical_queue: deque[MemoryRequest] = deque()
+        self._huge_queue: deque[MemoryRequest] = deque()
+        self._read_queue: deque[MemoryRequest] = deque()
+        self._queues = (self._typical_queue, self._huge_queue, self._read_queue)
+        self._is_grant_scheduled = False
 
     @property
     def in_use(self) -> int:
         """Bytes that requests hold now."""
-        return self._large + self._charged
+        return self._buffers_in_use + self._charged
 
     @property
     def full(self) -> bool:
@@ -181,46 +199,52 @@ class BufferPool:
 
         Raises OSError when the system has no memory.
         """
-        queue = self._queues[capacity_for(size) > _TYPICAL_REQUEST_BYTES]
+        is_huge = capacity_for(size) > _TYPICAL_REQUEST_BYTES
+        queue = self._huge_queue if is_huge else self._typical_queue
         if _has_waiters(queue):
             return None
-        return self._take(size)
+        return self._acquire_if_room(size)
 
-    def _take(self, size: int) -> PoolBuffer | None:
+    def _acquire_if_room(self, size: int) -> PoolBuffer | None:
+        """Return a cached or a new buffer, or None if it would exceed a limit."""
         capacity = capacity_for(size)
         is_huge = capacity > _TYPICAL_REQUEST_BYTES
-        if self._large + capacity > self._large_limit:
+        if self._buffers_in_use + capacity > self._buffer_limit:
             return None
         if is_huge:
-            if self._huge and self._huge + capacity > self._huge_limit:
+            # A single huge buffer may exceed the limit for huge buffers, or the largest requests could never be read.
+            if self._huge_in_use and self._huge_in_use + capacity > self._huge_limit:
                 return None
-        elif (
-            _has_waiters(self._queues[1])
-            and self._large - self._huge + capacity > self._large_limit - self._huge_limit
-        ):
-            return None
+        elif _has_waiters(self._huge_queue):
+            # Typical requests stay within their reserved quarter, so that memory becomes free for the huge request.
+            typical_in_use = self._buffers_in_use - self._huge_in_use
+            if typical_in_use + capacity > self._buffer_limit - self._huge_limit:
+                return None
         free = self._free.get(capacity)
         if free:
             self._cached -= capacity
             buffer = free.pop()
-            if len(free) < self._low[capacity]:
-                self._low[capacity] = len(free)
+            if len(free) < self._fewest_free[capacity]:
+                self._fewest_free[capacity] = len(free)
         else:
             buffer = PoolBuffer(capacity, self)
-        self._large += capacity
-        self._huge += capacity * is_huge
+        self._buffers_in_use += capacity
+        if is_huge:
+            self._huge_in_use += capacity
         return buffer
 
     def release(self, buffer: PoolBuffer) -> None:
         """Take a buffer back. Views of the buffer must no longer be used."""
         capacity = buffer.capacity
-        if capacity <= _LARGEST_CLASS + _LARGEST_CLASS // 16 and self._cached + capacity <= self._cache_limit:
+        has_size_class = capacity <= _LARGEST_CLASS + _LARGEST_CLASS // 16
+        if has_size_class and self._cached + capacity <= self._cache_limit:
             self._free.setdefault(capacity, []).append(buffer)
-            self._low.setdefault(capacity, 0)
+            self._fewest_free.setdefault(capacity, 0)
             self._cached += capacity
-        self._large -= capacity
-        self._huge -= capacity * (capacity > _TYPICAL_REQUEST_BYTES)
-        assert self._large >= 0, "a buffer was given back twice"
+        self._buffers_in_use -= capacity
+        if capacity > _TYPICAL_REQUEST_BYTES:
+            self._huge_in_use -= capacity
+        assert self._buffers_in_use >= 0, "a buffer was given back twice"
         self._schedule_grants()
 
     def charge(self, size: int) -> None:
@@ -236,8 +260,8 @@ class BufferPool:
         self._schedule_grants()
 
     def _schedule_grants(self) -> None:
-        if not self._granting and any(self._queues):
-            self._granting = True
+        if not self._is_grant_scheduled and any(self._queues):
+            self._is_grant_scheduled = True
             self._call_soon(self._grant)
 
     def wait(self, size: int, granted: Callable[[PoolBuffer | None], None]) -> MemoryRequest:
@@ -246,44 +270,53 @@ class BufferPool:
         `granted` gets the buffer (None for size 0, or when the system has no memory), in a later turn of the loop.
         """
         request = MemoryRequest(size, granted)
-        self._queues[capacity_for(size) > _TYPICAL_REQUEST_BYTES if size else 2].append(request)
+        if size == 0:
+            self._read_queue.append(request)
+        elif capacity_for(size) > _TYPICAL_REQUEST_BYTES:
+            self._huge_queue.append(request)
+        else:
+            self._typical_queue.append(request)
         return request
 
     def _grant(self) -> None:
-        self._granting = False
-        typical, huge, gate = self._queues
-        self._grant_buffers(typical)
-        self._grant_buffers(huge)
-        for _ in range(len(gate)):
+        self._is_grant_scheduled = False
+        self._grant_buffers(self._typical_queue)
+        self._grant_buffers(self._huge_queue)
+        self._grant_reads()
+
+    def _grant_buffers(self, queue: deque[MemoryRequest]) -> None:
+        """Grant buffers in arrival order, until a request does not fit."""
+        while queue:
+            request = queue[0]
+            if request.granted is None:
+                queue.popleft()  # cancelled
+                continue
+            try:
+                buffer = self._acquire_if_room(request.size)
+            except OSError:
+                buffer = None  # tells the waiter that the system has no memory
+            else:
+                if buffer is None:
+                    return
+            queue.popleft()
+            request.granted(buffer)
+
+    def _grant_reads(self) -> None:
+        """Let the waiting connections read again, until the pool is `full`."""
+        for _ in range(len(self._read_queue)):
             if self.full:
-                break
-            request = gate.popleft()
+                return
+            request = self._read_queue.popleft()
             if request.granted is not None:
                 request.granted(None)
 
-    def _grant_buffers(self, large: deque[MemoryRequest]) -> None:
-        while large:
-            request = large[0]
-            buffer = None
-            if request.granted is not None:
-                try:
-                    buffer = self._take(request.size)
-                except OSError:
-                    pass  # out of memory, which the waiter recognizes by receiving None
-                else:
-                    if buffer is None:
-                        break
-            large.popleft()
-            if request.granted is not None:
-                request.granted(buffer)
-
     def trim(self) -> None:
         """Free the cached buffers that were not needed since the last call."""
-        for capacity, unused in self._low.items():
+        for capacity, unused in self._fewest_free.items():
             free = self._free[capacity]
             del free[:unused]
             self._cached -= unused * capacity
-            self._low[capacity] = len(free)
+            self._fewest_free[capacity] = len(free)
 
 
 def _has_waiters(queue: deque[MemoryRequest]) -> bool:
@@ -301,7 +334,9 @@ class ReceiveBuffer:
     def __init__(self, size: int) -> None:
         self.whole = memoryview(bytearray(size))
         self.first = self.whole[:_FIRST_RECV_BYTES]
+        """The part to read into if another large frame is expected (`Inbox.expects_large`)."""
         self.short = self.whole[:_SHORT_RECV_BYTES]
+        """The part to read into while request memory is scarce (`BufferPool.short`)."""
 
 
 class Inbox:
@@ -317,7 +352,9 @@ class Inbox:
         self.end = 0
         self.need = 0
         """Size of the incomplete frame at `start`, prefix included; 0 when unknown."""
+        # The bytes charged to the pool for the private copy. Not 0 only in state KEPT.
         self._charged = 0
+        # The frame's own buffer. Set only in state LARGE.
         self._large: PoolBuffer | None = None
         self.expects_large = False
         """Whether the last frame was so large that the next recv should be short."""
@@ -362,6 +399,7 @@ class Inbox:
                 received = stream.recv_into(self._shared.first if self.expects_large else whole)
             self.adopt_shared(received)
             return received
+        # Receive after a gap of `kept` bytes, and fill the gap only then. If recv raises, the inbox is thus unchanged.
         assert kept < len(whole), "a complete frame was kept"
         stop = len(whole)
         if self.need and self._pool.full:
@@ -387,7 +425,7 @@ class Inbox:
         """Keep the bytes from `position` on after a burst. `need` is the size of the frame that starts there."""
         self.need = need
         if self._large is not None:
-            if position:
+            if position:  # the large frame was handled
                 self._large.release()
                 self._large = None
                 self._clear()
@@ -397,8 +435,9 @@ class Inbox:
             self.expects_large = False
             self._clear()
         elif self._charged:
-            self.start = position
+            self.start = position  # the bytes are already in a private copy
         else:
+            # The next recv of any connection overwrites the shared buffer.
             data = bytearray(self.view[position : self.end])
             self._charged = rest
             self._pool.charge(rest)
@@ -412,14 +451,14 @@ class Inbox:
 
     def begin_large(self, buffer: PoolBuffer, position: int, need: int) -> None:
         """Move the start of a large frame from `position` into `buffer`."""
-        have = self.end - position
-        buffer.view[:have] = self.view[position : self.end]
+        received = self.end - position
+        buffer.view[:received] = self.view[position : self.end]
         self._refund()
         self._large = buffer
         self.expects_large = need > _GATHERED_FRAME_BYTES
         self.view = buffer.view
         self.start = 0
-        self.end = have
+        self.end = received
         self.need = need
 
     def clear(self) -> None:
@@ -486,6 +525,7 @@ class SendQueue:
 
     def next_ranges(self, quantum: int) -> list[FileSlice]:
         """Return the file ranges that the next `send` may read."""
+        # `send` checks its quantum only between system calls, so it can exceed it by one call's gathered bytes.
         ranges = []
         for part in self.parts:
             if type(part) is FileSlice:
@@ -501,8 +541,9 @@ class SendQueue:
         Raises OSError if the connection is broken, and BrokenSliceError if a response cannot be completed.
         """
         parts = self.parts
-        left = quantum
+        quantum_left = quantum
         try:
+            # The usual case: all parts are in memory, and one system call sends them.
             if not self.in_files and 0 < len(parts) <= _MAX_PARTS:
                 sent = stream.send(parts)  # type: ignore[arg-type]  # no file ranges among them
                 if sent == self.size:
@@ -510,9 +551,9 @@ class SendQueue:
                     self.size = 0
                 else:
                     self._drop(sent)
-                    left -= sent
-            while parts and left > 0:
-                left -= self._send_some(stream)
+                    quantum_left -= sent
+            while parts and quantum_left > 0:
+                quantum_left -= self._send_some(stream)
         except BlockingIOError:
             return False
         return not parts and not stream.unsent
@@ -522,19 +563,19 @@ class SendQueue:
         parts = self.parts
         head = parts[0]
         if type(head) is FileSlice and head.length > COPIED_SLICE_BYTES:
-            size, sent = head.length, _send_file(stream, head)
+            size = head.length
+            sent = _send_file(stream, head)
             if sent == size:
                 self.in_files -= size
         elif (
             type(head) is bytes
             and len(parts) > 1
-            and type(after := parts[1]) is FileSlice
-            and after.length > COPIED_SLICE_BYTES
+            and type(second := parts[1]) is FileSlice
+            and second.length > COPIED_SLICE_BYTES
         ):
-            size, sent = (
-                len(head),
-                stream.send((head,), more=True),
-            )  # the fields that precede a partition's records
+            # The fields that precede a partition's records. There is nothing to gather them with.
+            size = len(head)
+            sent = stream.send((head,), more=True)
         else:
             buffers, more = self._gather()
             sent = stream.send(buffers, more=more)
@@ -568,17 +609,17 @@ class SendQueue:
         """Remove `sent` bytes from the front."""
         parts = self.parts
         self.size -= sent
-        done = 0
+        sent_parts = 0
         for part in parts:
             length = len(part)
             if sent < length:
                 break
             sent -= length
-            done += 1
+            sent_parts += 1
             if type(part) is FileSlice:
                 self.in_files -= length
-        del parts[:done]
-        if sent:
+        del parts[:sent_parts]
+        if sent:  # the next part was sent partly
             head = parts[0]
             if type(head) is FileSlice:
                 self.in_files -= sent

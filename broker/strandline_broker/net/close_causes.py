@@ -20,18 +20,19 @@ class Stage(Enum):
     NONE = auto()
     """The connection ended normally, or the client's own behaviour ended it."""
     ADMISSION = auto()
-    """The client was not let in. That concerns the cluster only while the listener lets no other client in."""
+    """The client was not admitted. That concerns the cluster only while the listener admits no other client."""
     SERVICE = auto()
     """The broker failed to serve a client. Such a client reconnects successfully, so new clients prove nothing."""
 
 
 class CloseCause(NamedTuple):
-    """An entry of the table."""
+    """What a reason for closing a connection means for the cluster's status."""
 
     stage: Stage
     cause: str = ""
     """A clause for the status."""
     next_step: str = ""
+    """A sentence that tells the administrator what to do."""
 
 
 _CLIENTS_OWN: Final = CloseCause(Stage.NONE)
@@ -124,7 +125,7 @@ class ListenerOutcomes:
         self.details: dict[ListenerReason, str] = {}
         """What is known about the last failure, such as OpenSSL's reason. It never contains a client's input."""
         self.admitted_at: dict[str, float] = {}
-        """By listener, the loop time at which the newest connection began that was served and is closed by now."""
+        """By listener, the loop time at which its newest served connection was opened. Only closed connections count."""
 
     def record_failure(self, listener: str, reason: CloseReason, detail: str = "") -> None:
         """Count a closed or rejected connection, unless its reason is the client's own."""

@@ -95,7 +95,8 @@ HELD = 256
 _LINGER_S = 0.5
 # After this time, the kernel may have evicted the records of a response that is still unsent.
 _RELOAD_AFTER_S = 1.0
-_LINGERING = frozenset((CloseReason.SHUTDOWN, CloseReason.AUTHENTICATION_FAILED))
+# For these reasons, the broker waits for the client to close the connection. See `Connection._linger`.
+_LINGERING_REASONS = frozenset((CloseReason.SHUTDOWN, CloseReason.AUTHENTICATION_FAILED))
 # A connection that never sends a request ends for one of these reasons.
 _WAITING_FOR_LOGIN = frozenset((CloseReason.AUTHENTICATION_TIMEOUT, CloseReason.LOGIN_LIMIT))
 
@@ -153,8 +154,9 @@ class Pending:
         self.mute = mute
         self.response: Response | None = None
         self.durations: Durations | None = None
+        """The histogram for this response's latency, or None if the latency is not measured."""
         self.request_count = 0
-        """The histogram for this response's latency (None if not measured), and the number of requests it represents."""
+        """The number of requests for which the latency is recorded."""
         self.since = 0.0
         """Loop time at which the measurement starts. A handler resets it to exclude time spent waiting for an event."""
         self._owner: Connection | None = None
@@ -236,11 +238,11 @@ class Connection:
         "_bursting",
         "_closed",
         "_closing_reason",
-        "_collected",
         "_drain_deadline",
         "_failure",
         "_hub",
         "_inbox",
+        "_is_flush_pending",
         "_last_active",
         "_lingering",
         "_memory_request",
@@ -281,13 +283,17 @@ class Connection:
         self._queued_bytes = 0
         # Unsent memory last reported to the hub. Zero while responses are sent immediately.
         self._reported_unsent_bytes = 0
+        # The reasons for which the connection is paused. See the table at the top of this module.
         self._blocked = 0
+        # Whether the socket is watched for reading, and whether sending waits for the socket to accept more bytes.
         self._reading = False
         self._writing = False
         self._writing_since = 0.0
-        self._collected = False
+        # Whether the hub will call `flush_collected`.
+        self._is_flush_pending = False
         self._closed = False
         self._lingering = False
+        # The reason and the log message with which a CLOSING or DRAINING connection will close.
         self._closing_reason: tuple[CloseReason, str] = (CloseReason.HANDLER, "")
         self._drain_deadline = 0.0
         # The reason and the detail from `note_failure`.
@@ -310,6 +316,7 @@ class Connection:
         """Requests handled so far."""
         self._pool = hub.broker_pool if listener.internal else hub.pool
         self._inbox = Inbox(hub.receive_buffer, self._pool)
+        # Whether this connection's burst is running, in which case `close` must wait for its end.
         self._bursting = False
         self._memory_request: MemoryRequest | None = None
         self.turns = hub.turns
@@ -348,7 +355,7 @@ class Connection:
         """Apply the limits for unauthenticated connections until `mark_authenticated` is called."""
         hub = self._hub
         self.max_frame_bytes = min(self.max_frame_bytes, hub.limits.max_broker_frame_bytes)
-        self._use(hub.login_pool)
+        self._move_to_pool(hub.login_pool)
         unauthenticated = hub.unauthenticated[self.listener.internal]
         evict = partial(self.close, kind=CloseReason.LOGIN_LIMIT)
         unauthenticated.add(self, self.peer[0], hub.now(), evict, self._idle_s)
@@ -361,10 +368,10 @@ class Connection:
         """Move the connection to its regular memory pool, because it has authenticated."""
         hub = self._hub
         internal = self.listener.internal
-        self._use(hub.broker_pool if internal else hub.pool)
+        self._move_to_pool(hub.broker_pool if internal else hub.pool)
         hub.unauthenticated[internal].forget(self)
 
-    def _use(self, pool: BufferPool) -> None:
+    def _move_to_pool(self, pool: BufferPool) -> None:
         self._pool = pool
         self._inbox.move_to(pool)
 
@@ -402,9 +409,10 @@ class Connection:
 
     async def run_in_turn(self, work: Callable[[], None]) -> None:
         """Call `work` in this connection's part of the event loop's time, even if the connection has closed."""
-        await self.turns.run(self._find_share(), work)
+        await self.turns.run(self._get_or_create_share(), work)
 
-    def _find_share(self) -> Share:
+    def _get_or_create_share(self) -> Share:
+        """Return the share of the event loop's time that pays for this connection's work."""
         if self._share is None:
             # The principal and the client id are unknown until the authentication and the first request.
             if self._pool is self._hub.login_pool or not self.requests:
@@ -416,7 +424,7 @@ class Connection:
 
     def _wait_for_turn(self, work: Callable[[], None]) -> None:
         self._blocked |= YIELDED
-        self.turns.wait(self._find_share(), partial(self._take_turn, work))
+        self.turns.wait(self._get_or_create_share(), partial(self._take_turn, work))
 
     def _take_turn(self, work: Callable[[], None]) -> None:
         """Call `work` and watch the socket again. While YIELDED is set, exactly one such call is outstanding."""
@@ -433,6 +441,7 @@ class Connection:
     # --- reading --------------------------------------------------------------------------------------------
 
     def _on_readable(self) -> None:
+        """Read and handle requests. The usual case, an empty inbox and enough memory, is inlined for speed."""
         try:
             if self.turns.is_contended and not self._blocked:
                 self._wait_for_turn(self._read)
@@ -447,7 +456,9 @@ class Connection:
             except OSError as error:
                 self._on_receive_error(error)
                 return
-            if received > 5 and received - 4 == _unpack_length(buffer)[0] <= self.max_frame_bytes:
+            # Most reads return exactly one frame: a length prefix of 4 bytes, and then at least the 2 bytes of an API key.
+            size = received - 4
+            if size >= 2 and size == _unpack_length(buffer)[0] and size <= self.max_frame_bytes:
                 self._burst_of_one(buffer[4:received], received)
             else:
                 inbox.adopt_shared(received)
@@ -497,14 +508,15 @@ class Connection:
                 self._blocked |= HELD
                 self._inbox.adopt_shared(received)
                 self._end_burst(0, arrived)
-                self._settle(0, 0, fresh=False)
+                self._settle(0, 0, is_new_frame=False)
                 return
             if response is not None:
                 self._enqueue(response)
-                self._measure(response, frame[1], 1, arrived)
+                self._measure(response, frame[1], 1, arrived)  # frame[1] is the low byte of the API key
         except Exception as error:  # noqa: BLE001  # a failed request closes only its own connection
             self._reject_request(error)
         self._end_burst(1, arrived)
+        # MUTED is the lowest bit, so the comparison tests for any other reason to pause.
         if self._outbox.size or self._queued_bytes or self._blocked > MUTED:
             self._flush()
         if hub.unflushed:
@@ -523,8 +535,9 @@ class Connection:
         max_unsent = hub.max_unsent
         arrived = now()
         turn_end = arrived + self.turns.turn_s
-        measured: Response | Pending | None = None
-        measured_key = -1
+        # The first response of the current run, and the run's API key.
+        run_response: Response | Pending | None = None
+        run_api_key = -1
         view, position, end = inbox.view, inbox.start, inbox.end
         run_length = need = handled = 0
         hub.in_burst = self._bursting = True
@@ -534,49 +547,53 @@ class Connection:
                     break
                 (size,) = _unpack_length(view, position)
                 if not 0 < size <= max_frame_bytes:
-                    if not self._is_http(view, position, end):
+                    is_http = self._try_serve_http(view, position, end)
+                    if not is_http:
                         self._reject_length(size, view, position, end)
                     break
-                stop = position + 4 + size
-                if stop > end:
-                    need = stop - position
+                frame_end = position + 4 + size
+                if frame_end > end:
+                    need = frame_end - position
                     break
-                if handled and now() > turn_end:
+                if handled and now() > turn_end:  # every turn handles at least one frame
                     self._wait_for_turn(self._handle_inbox)
                     break
-                response = handle(self, view[position + 4 : stop])
+                response = handle(self, view[position + 4 : frame_end])
                 # The low byte is enough to tell APIs apart.
                 api_key = view[position + 5] if size > 1 else 0
-                position = stop
+                position = frame_end
+                # The usual case is `SendQueue.add`, inlined.
                 if type(response) is bytes and not queue:
                     outbox.parts.append(response)
                     outbox.size += len(response)
                     if outbox.size > max_unsent:
                         self._block_backlog()
                 elif response is HOLD:
-                    position = stop - 4 - size
+                    position = frame_end - 4 - size  # the frame stays in the inbox
                     self._blocked |= HELD
                     break
                 elif response is not None:
                     self._enqueue(response)
                 if response is not None:
-                    if api_key != measured_key:
-                        self._measure(measured, measured_key, run_length, arrived)
-                        measured, measured_key, run_length = response, api_key, 0
+                    if api_key != run_api_key:
+                        self._measure(run_response, run_api_key, run_length, arrived)
+                        run_response, run_api_key, run_length = response, api_key, 0
                     run_length += 1
                 if self._blocked:
                     handled += 1
                     break
             else:
+                # The burst has reached `max_requests_per_burst`.
                 handled = len(hub.burst_range)
                 self._wait_for_turn(self._handle_inbox)
         except Exception as error:  # noqa: BLE001  # a failed request closes only its own connection
             handled += 1
             self._reject_request(error)
         finally:
-            self._measure(measured, measured_key, run_length, arrived)
+            self._measure(run_response, run_api_key, run_length, arrived)
             self._end_burst(handled, arrived)
-        if self._settle(position, need, fresh=handled > 0) and not self._blocked:
+        has_begun_large_frame = self._settle(position, need, is_new_frame=handled > 0)
+        if has_begun_large_frame and not self._blocked:
             self._read()  # the rest of a large frame has probably arrived already
 
     def _measure(
@@ -611,28 +628,31 @@ class Connection:
         self._last_active = now = hub.now()
         self.turns.spend(now - arrived)
 
-    def _settle(self, position: int, need: int, *, fresh: bool) -> bool:
+    def _settle(self, position: int, need: int, *, is_new_frame: bool) -> bool:
         """Move unhandled bytes out of the shared buffer, send responses, and close the connection if requested.
+
+        The unhandled bytes start at `position`, and `need` is the size of their frame, or 0 if unknown. `is_new_frame`
+        restarts the time limit for that frame's arrival.
 
         Returns whether a large frame was started, in which case the caller should read again immediately.
         """
         hub = self._hub
         inbox = self._inbox
-        begun = False
+        has_begun_large_frame = False
         if self._blocked & CLOSING:
             inbox.clear()
         elif need and inbox.wants_large(need):
             buffer = self._pool.try_acquire(need)
             if buffer is not None:
                 inbox.begin_large(buffer, position, need)
-                begun = True
+                has_begun_large_frame = True
             else:
                 inbox.settle(position, need)
                 self._wait_for_memory(need)
         else:
             inbox.settle(position, need)
         if inbox.holding and not self._blocked:
-            if fresh or self not in hub.frame_started:
+            if is_new_frame or self not in hub.frame_started:
                 hub.frame_started.pop(self, None)
                 hub.frame_started[self] = self._last_active
         elif hub.frame_started:
@@ -641,10 +661,10 @@ class Connection:
         hub.flush()
         if self._blocked & CLOSING:
             self._tear_down(*self._closing_reason)
-        return begun
+        return has_begun_large_frame
 
-    def _is_http(self, view: memoryview, position: int, end: int) -> bool:
-        """Return whether this is an HTTP request that the listener serves. If it is complete, respond and close."""
+    def _try_serve_http(self, view: memoryview, position: int, end: int) -> bool:
+        """Respond to a complete HTTP request and close. Return False if the bytes are not HTTP that the listener serves."""
         if self.http is None or self.requests or bytes(view[position : position + 4]) not in _HTTP_METHODS:
             return False
         if end - position > LOGIN_FRAME_BYTES:
@@ -727,9 +747,12 @@ class Connection:
             pending.durations.add(self._hub.now() - pending.since, pending.request_count)
         if pending.mute:
             self._unblock(MUTED)
-        if send_now and type(response) is bytes and len(queue) == 1 and self._send_directly(response):
-            return
+        if send_now and type(response) is bytes and len(queue) == 1:
+            is_handled = self._send_directly(response)
+            if is_handled:
+                return
         if first is not pending:
+            # An earlier response is incomplete, so this one stays in the queue.
             pending.response = response
             if response is not None:
                 self._queued_bytes += response_size(response)
@@ -741,7 +764,7 @@ class Connection:
         if response is not None:
             outbox.add(response)
         # The first response was never added to `_queued_bytes`, so only the responses after it are subtracted.
-        before = outbox.size
+        size_before = outbox.size
         while queue:
             head = queue[0]
             if isinstance(head, Pending):
@@ -752,11 +775,11 @@ class Connection:
             else:
                 outbox.add(head)
             queue.popleft()
-        self._queued_bytes -= outbox.size - before
+        self._queued_bytes -= outbox.size - size_before
         assert self._queued_bytes >= 0, "queued bytes are counted when queued"
         if self._blocked & IN_FLIGHT and len(queue) <= self._hub.limits.max_in_flight_requests // 2:
             self._unblock(IN_FLIGHT)
-        if self._collected:
+        if self._is_flush_pending:
             return
         if send_now:
             try:
@@ -764,7 +787,7 @@ class Connection:
             except Exception as error:  # noqa: BLE001  # only this connection fails
                 self.fail(error)
         else:
-            self._collected = True
+            self._is_flush_pending = True
             self._hub.flush_later(self)
 
     def _send_directly(self, response: bytes) -> bool:
@@ -794,15 +817,17 @@ class Connection:
 
     def flush_collected(self) -> None:
         """Send the responses that `completed` moved to the outbox. The hub calls this."""
-        self._collected = False
+        self._is_flush_pending = False
         self._last_active = self._hub.now()
         self._flush()
 
     def _flush(self) -> None:
+        """Send what the socket accepts now, and register the writer callback for the rest."""
         if self._closed:
             return
         if not self._writing:
-            if self._send():
+            is_all_sent = self._send()
+            if is_all_sent:
                 if self._queued_bytes or self._reported_unsent_bytes:
                     self._count_unsent()
                 return
@@ -813,16 +838,19 @@ class Connection:
     def _count_unsent(self) -> None:
         """Report the change in unsent memory to the hub. Queued responses count in full, including their file ranges."""
         outbox = self._outbox
-        held = outbox.size - outbox.in_files + self._queued_bytes
-        if held != self._reported_unsent_bytes:
-            self._hub.count_unsent(held - self._reported_unsent_bytes)
-            self._reported_unsent_bytes = held
+        unsent_bytes = outbox.size - outbox.in_files + self._queued_bytes
+        if unsent_bytes != self._reported_unsent_bytes:
+            self._hub.count_unsent(unsent_bytes - self._reported_unsent_bytes)
+            self._reported_unsent_bytes = unsent_bytes
 
     def _on_writable(self) -> None:
         try:
-            if self._outbox.in_files and self._pause_if_evicted():
-                return
-            if self._send() and not self._closed:
+            if self._outbox.in_files:
+                is_paused = self._pause_if_evicted()
+                if is_paused:
+                    return
+            is_all_sent = self._send()
+            if is_all_sent and not self._closed:
                 self._writing = False
                 self._stream.set_writer(None)
             if self._reported_unsent_bytes:
@@ -854,31 +882,33 @@ class Connection:
         """Send from the outbox. Return True if everything was sent or the connection has closed."""
         hub = self._hub
         outbox = self._outbox
-        before = outbox.size
-        done = True
-        if before or self._writing:
+        size_before = outbox.size
+        is_all_sent = True
+        if size_before or self._writing:
             try:
-                done = outbox.send(self._stream, hub.limits.send_quantum_bytes)
+                is_all_sent = outbox.send(self._stream, hub.limits.send_quantum_bytes)
             except OSError as error:
                 self._tear_down(CloseReason.BROKEN, str(error))
                 return True
             except BrokenSliceError as error:
                 self._tear_down(CloseReason.SEND_FAILED, str(error))
                 return True
-            sent = before - outbox.size
+            sent = size_before - outbox.size
             if sent:
                 hub.metrics.bytes_out += sent
-                self._last_active = hub.now() if self._writing else self._last_active
+                if self._writing:
+                    self._last_active = hub.now()
         if self._blocked:
-            self._check_backlog(done=done)
-        return done
+            self._resume_or_close_after_send(is_all_sent=is_all_sent)
+        return is_all_sent
 
-    def _check_backlog(self, *, done: bool) -> None:
+    def _resume_or_close_after_send(self, *, is_all_sent: bool) -> None:
+        """End a BACKLOG pause if enough bytes were sent, and close a DRAINING connection that has sent everything."""
         unsent = self._outbox.size + self._queued_bytes
         if self._blocked & BACKLOG and unsent <= self._hub.max_unsent // 2:
             self._unblock(BACKLOG)
-        if self._blocked & DRAINING and done and not self._queue and not self._lingering:
-            if self._closing_reason[0] in _LINGERING:
+        if self._blocked & DRAINING and is_all_sent and not self._queue and not self._lingering:
+            if self._closing_reason[0] in _LINGERING_REASONS:
                 self._linger()
             else:
                 self._tear_down(*self._closing_reason)
@@ -888,9 +918,10 @@ class Connection:
         if self._closed or self._blocked & CLOSING:
             return
         deadline = self._hub.now() + timeout_s
-        if not self._blocked & DRAINING or deadline < self._drain_deadline:
+        if self._blocked & DRAINING:
+            self._drain_deadline = min(self._drain_deadline, deadline)
+        else:
             self._drain_deadline = deadline
-        if not self._blocked & DRAINING:
             self._closing_reason = (kind, reason)
         self._blocked |= DRAINING
         if self._reading:
@@ -913,6 +944,7 @@ class Connection:
         self._stream.set_reader(self._on_discard)
 
     def _on_discard(self) -> None:
+        """Discard what the client of a lingering connection sends, and close at the end of the stream."""
         try:
             if self._stream.recv_into(self._hub.receive_buffer.whole):
                 return
@@ -925,6 +957,7 @@ class Connection:
     # --- pausing and resuming -------------------------------------------------------------------------------
 
     def _wait_for_memory(self, size: int) -> None:
+        """Pause until the pool grants a buffer of `size` bytes, or permission to read if `size` is 0."""
         if self._blocked & MEMORY:
             return
         self._blocked |= MEMORY
@@ -943,6 +976,7 @@ class Connection:
         self._unblock(MEMORY)
 
     def _unblock(self, flag: int) -> None:
+        """Clear one reason to pause. After the last one, schedule `wake` if bytes are kept or the reader was removed."""
         if self._blocked & flag:
             self._blocked &= ~flag
             if not self._blocked and (self._inbox.end or not self._reading):
@@ -1001,14 +1035,15 @@ class Connection:
         if self._blocked:
             self._hub.frame_started[self] = now  # the client is not to blame for time spent paused
             return
-        elapsed = now - started
-        allowed = limits.frame_timeout_ms / 1000 + inbox.need / limits.frame_min_bytes_per_s
-        text = f"{inbox.end - inbox.start} of {inbox.need} bytes of a request in {elapsed:.0f} s"
-        if elapsed > allowed:
+        elapsed_s = now - started
+        allowed_s = limits.frame_timeout_ms / 1000 + inbox.need / limits.frame_min_bytes_per_s
+        text = f"{inbox.end - inbox.start} of {inbox.need} bytes of a request in {elapsed_s:.0f} s"
+        if elapsed_s > allowed_s:
             self.close(text, CloseReason.SLOW_FRAME)
         elif self._pool in contended:
             grace_ms = limits.slow_frame_grace_ms if inbox.large else limits.small_frame_grace_ms
-            if elapsed > grace_ms / 1000 and inbox.end < elapsed * limits.frame_min_bytes_per_s:
+            is_too_slow = inbox.end < elapsed_s * limits.frame_min_bytes_per_s
+            if elapsed_s > grace_ms / 1000 and is_too_slow:
                 self.close(f"{text} while others wait for its memory", CloseReason.SLOW_FRAME)
 
     def fail(self, error: Exception) -> None:
@@ -1017,6 +1052,7 @@ class Connection:
         self._tear_down(CloseReason.INTERNAL_ERROR, f"{type(error).__name__}: {error}")
 
     def _record_outcome(self, kind: CloseReason) -> None:
+        """Count a closed client connection as failed or as served, for the listener's status."""
         outcomes, name = self._hub.outcomes, self.listener.name
         if self._failure is not None:
             outcomes.record_failure(name, *self._failure)
@@ -1024,9 +1060,11 @@ class Connection:
             if self.is_served:
                 outcomes.record_served(name, self.opened_at)
         elif self.requests or kind not in _WAITING_FOR_LOGIN:
+            # A login that timed out or was evicted counts only if the client has sent a request.
             outcomes.record_failure(name, kind)
 
     def _tear_down(self, kind: CloseReason, reason: str) -> None:
+        """Close the socket now, drop unsent responses and release all memory. Idempotent."""
         if self._closed:
             return
         self._closed = True
@@ -1118,9 +1156,9 @@ class Hub:
         # Clients, brokers and unauthenticated connections have separate pools. The last is sized for its connection limit.
         self.pool = BufferPool(limits.request_memory_bytes, limits.request_memory_cache_bytes, loop.call_soon)
         self.broker_pool = BufferPool(limits.broker_memory_bytes, 0, loop.call_soon)
-        before_login = 2 * limits.max_connections_before_login * LOGIN_FRAME_BYTES
+        login_frames_bytes = 2 * limits.max_connections_before_login * LOGIN_FRAME_BYTES
         self.login_pool = BufferPool(
-            before_login + limits.broker_memory_bytes, 0, loop.call_soon, small_bytes=before_login
+            login_frames_bytes + limits.broker_memory_bytes, 0, loop.call_soon, small_bytes=login_frames_bytes
         )
         self.unauthenticated = {
             internal: UnauthenticatedConnections(limits.max_connections_before_login)
@@ -1132,7 +1170,7 @@ class Hub:
         """Unsent bytes above which a connection pauses. It is 0 while response memory is exhausted."""
         # Half of a pool's limit for kept bytes lies between `short` and `full`. The receive buffer must not exceed that
         # headroom, or one read could fill the pool and pause all of its connections.
-        headroom = max(min(limits.request_memory_bytes // 16, before_login // 2), 4 * SMALL_FRAME_BYTES)
+        headroom = max(min(limits.request_memory_bytes // 16, login_frames_bytes // 2), 4 * SMALL_FRAME_BYTES)
         self.receive_buffer = ReceiveBuffer(min(limits.receive_buffer_bytes, headroom))
         # Used as an ordered set.
         self.connections: dict[Connection, None] = {}
@@ -1140,6 +1178,7 @@ class Hub:
         self.frame_started: dict[Connection, float] = {}
         self.in_burst = False
         self.unflushed: list[Connection] = []
+        """The connections that were passed to `flush_later`."""
         self._waking: list[Connection] = []
         self._scheduled = False
 

@@ -33,7 +33,8 @@ class Deadline:
         if at < self._timer_at:
             if self._timer is not None:
                 self._timer.cancel()
-            self._timer, self._timer_at = self._loop.call_at(at, self._on_timer), at
+            self._timer = self._loop.call_at(at, self._on_timer)
+            self._timer_at = at
 
     def clear(self) -> None:
         """Remove the deadline."""
@@ -43,7 +44,9 @@ class Deadline:
         """Remove the deadline and the timer, so that the loop no longer references `expired`."""
         if self._timer is not None:
             self._timer.cancel()
-        self._timer, self._timer_at, self.at = None, inf, inf
+        self._timer = None
+        self._timer_at = inf
+        self.at = inf
 
     def _on_timer(self) -> None:
         # Compare with the timer's own time, because the loop may run a timer slightly before its clock reaches that time.

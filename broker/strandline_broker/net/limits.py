@@ -1,6 +1,9 @@
 """All limits of the network layer.
 
 Reaching a limit applies back-pressure or closes a connection with a logged reason.
+
+`Limits` holds the values. The other classes enforce the limit on connections that have not authenticated yet:
+`UnauthenticatedConnections` has a fixed number of *slots* for them, and new connections wait for a slot in a `LoginQueue`.
 """
 
 from __future__ import annotations
@@ -85,6 +88,7 @@ class Limits:
             raise ValueError(f"max_frame_bytes must be at most {MAX_FRAME_BYTES_CEILING}")
         if self.receive_buffer_bytes < 2 * SMALL_FRAME_BYTES:
             raise ValueError(f"receive_buffer_bytes must be at least {2 * SMALL_FRAME_BYTES}")
+        # A pool uses 7/8 of its memory for buffers. One buffer must hold the largest frame and its length prefix.
         needed = capacity_for(self.max_frame_bytes + 4) * 8 // 7 + 8
         if self.request_memory_bytes < needed:
             raise ValueError(
@@ -102,10 +106,15 @@ _ADMISSIONS_PER_INTERVAL: Final = 16
 
 
 class _Unauthenticated(NamedTuple):
+    """A connection that occupies a slot."""
+
     address: str
     since: float
+    """The loop time at which the connection got its slot."""
     close: Callable[[str], None]
+    """Evicts the connection, with a reason for the log."""
     idle_s: Callable[[], float]
+    """Returns how long the broker has been waiting for the client."""
 
 
 class UnauthenticatedConnections:
@@ -132,7 +141,8 @@ class UnauthenticatedConnections:
 
     def make_room(self, address: str, now: float) -> bool:
         """Evict a connection if necessary. Return whether a new connection from `address` can be admitted."""
-        count, is_address_full = len(self), self.is_address_full(address)
+        count = len(self)
+        is_address_full = self.is_address_full(address)
         if count < self.limit and not is_address_full:
             return True
         for connection, entry in self._entries.items():
@@ -140,7 +150,7 @@ class UnauthenticatedConnections:
             if age_s < EVICTION_GRACE_S:
                 break  # all further entries are younger
             if is_address_full and entry.address != address:
-                continue
+                continue  # only the eviction of one of its own connections makes room for this address
             if age_s >= MAX_PROTECTION_S or entry.idle_s() >= EVICTION_GRACE_S:
                 self.forget(connection)
                 entry.close(
@@ -165,10 +175,11 @@ class UnauthenticatedConnections:
     def forget(self, connection: object) -> None:
         """Stop tracking a connection that has authenticated or closed."""
         entry = self._entries.pop(connection, None)
-        if entry is not None:
-            self._address_counts[entry.address] -= 1
-            if not self._address_counts[entry.address]:
-                del self._address_counts[entry.address]
+        if entry is None:
+            return
+        self._address_counts[entry.address] -= 1
+        if self._address_counts[entry.address] == 0:
+            del self._address_counts[entry.address]
 
 
 class LoginQueue:
@@ -183,16 +194,20 @@ class LoginQueue:
         self._loop = loop
         self._slots = slots
         self._capacity = capacity
+        # The `start` callbacks of the waiting connections. The first address has the next turn.
         self._by_address: dict[str, deque[Callable[[], None]]] = {}
         self._count = 0
         self._timer: asyncio.TimerHandle | None = None
 
     def admit(self, address: str, start: Callable[[], None]) -> bool:
         """Call `start` as soon as a slot is free. Return False if the queue is full."""
-        if not self._count and self._slots.make_room(address, self._loop.time()):
-            start()
-            return True
-        if self._count >= self._capacity or len(self._by_address.get(address, ())) >= self._capacity // 2:
+        if self._count == 0:
+            has_slot = self._slots.make_room(address, self._loop.time())
+            if has_slot:
+                start()
+                return True
+        queued_from_address = len(self._by_address.get(address, ()))
+        if self._count >= self._capacity or queued_from_address >= self._capacity // 2:
             return False
         self._by_address.setdefault(address, deque()).append(start)
         self._count += 1
@@ -201,24 +216,27 @@ class LoginQueue:
         return True
 
     def _admit_waiting(self) -> None:
-        self._timer = (
-            self._loop.call_later(_ADMISSION_INTERVAL_S, self._admit_waiting) if self._count else None
-        )
+        """Start some of the waiting connections. This runs periodically until the queue is empty."""
+        if self._count:
+            self._timer = self._loop.call_later(_ADMISSION_INTERVAL_S, self._admit_waiting)
+        else:
+            self._timer = None
         for _ in range(_ADMISSIONS_PER_INTERVAL):
-            address = self._make_room()
+            address = self._make_room_for_next_address()
             if address is None:
                 break
             waiting = self._by_address.pop(address)
             start = waiting.popleft()
             self._count -= 1
             if waiting:
-                self._by_address[address] = waiting
+                self._by_address[address] = waiting  # now last in the rotation
             start()
 
-    def _make_room(self) -> str | None:
-        """Return the next address for which a slot is free or could be freed."""
+    def _make_room_for_next_address(self) -> str | None:
+        """Return the next address that can get a slot, or None. This may evict a stalled connection."""
         for address in self._by_address:
-            if self._slots.make_room(address, self._loop.time()):
+            has_slot = self._slots.make_room(address, self._loop.time())
+            if has_slot:
                 return address
             if not self._slots.is_address_full(address):
                 break  # there is no slot for any address

@@ -67,8 +67,8 @@ _HEADER_BYTES = 8  # of the frame: key, version, correlation id
 _BODY_WITHOUT_TAGS = 8  # a response body starts after the length and the correlation id
 _unpack_int32 = INT32.unpack_from
 # A large response gets several recv calls per loop iteration, but not so many that other connections starve.
-_RECVS_OF_WAKEUP = range(8)
-_CORRELATION_IDS = 0x7FFFFFFF
+_RECVS_PER_WAKEUP = range(8)
+_CORRELATION_ID_MASK = 0x7FFFFFFF
 
 # Applies until the server is authenticated.
 _MAX_AUTH_RESPONSE_BYTES = 16 * 1024
@@ -178,22 +178,20 @@ class SocketPeers:
         except TimeoutError:
             raise PeerError(f"{name}: not connected within {self._connect_timeout_s:g} s") from None
         except OSError as error:
-            # asyncio reports "Connect call failed" for every cause. Name resolution errors have negative numbers.
-            number = error.errno or 0
-            reason = os.strerror(number) if number > 0 else error.strerror or error
-            raise PeerError(f"{name}: {reason}") from error
+            raise PeerError(f"{name}: {_connect_failure(error)}") from error
 
     async def _connect(self, name: str, host: str, port: int, certificate: str) -> SocketPeerConnection:
+        """Connect with the newest token. If the peer rejects it, retry with the previous one."""
         newest, *former = self._tokens()
         try:
-            return await self._connect_by(newest, name, host, port, certificate)
+            return await self._connect_with_token(newest, name, host, port, certificate)
         except PeerTokenRejected:
             if not former:
                 raise
             # The new token has not reached that broker yet.
-            return await self._connect_by(former[0], name, host, port, certificate)
+            return await self._connect_with_token(former[0], name, host, port, certificate)
 
-    async def _connect_by(
+    async def _connect_with_token(
         self, token: str, name: str, host: str, port: int, certificate: str
     ) -> SocketPeerConnection:
         stream: Stream = await self._network.connect(host, port)
@@ -237,12 +235,18 @@ class SocketPeers:
             self._scratch = TlsScratch()
         stream = TlsStream(raw, tls.client_context, self._scratch, loop, server_hostname=host)
         done: asyncio.Future[OSError | None] = loop.create_future()
+
+        def on_handshake_done(error: OSError | None) -> None:
+            if not done.cancelled():
+                done.set_result(error)
+
         try:
-            stream.handshake(lambda error: None if done.cancelled() else done.set_result(error))
+            stream.handshake(on_handshake_done)
             error = await done
             if error is not None:
                 raise PeerError(f"{name}: no TLS: {error}")
-            if base64.b64encode(stream.peer_certificate_bytes).decode() != certificate:
+            presented_certificate = base64.b64encode(stream.peer_certificate_bytes).decode()
+            if presented_certificate != certificate:
                 tls.refresh_leases()
                 raise PeerError(
                     f"{name}: its certificate does not match its Lease; either it is another process, or the Lease has "
@@ -263,56 +267,67 @@ class SocketPeers:
             raise PeerError(f"{name}: {error}") from error
 
     async def _log_in(self, name: str, connection: SocketPeerConnection, token: str) -> None:
+        """Run the SASL handshake and both SCRAM round trips, and schedule the next reauthentication."""
         from strandline_broker.security.scram import ScramClient
         from strandline_broker.security.users import BROKER_MECHANISM, BROKER_USER
 
         login = ScramClient(BROKER_MECHANISM, BROKER_USER, self._rng, max_iterations=_MAX_ITERATIONS)
-        error_code, _ = decode_sasl_handshake_response(
-            await connection.request(
-                ApiKey.SASL_HANDSHAKE, HANDSHAKE_VERSION, encode_sasl_handshake_request(BROKER_MECHANISM)
-            )
+        handshake_body = await connection.request(
+            ApiKey.SASL_HANDSHAKE, HANDSHAKE_VERSION, encode_sasl_handshake_request(BROKER_MECHANISM)
         )
+        error_code, _ = decode_sasl_handshake_response(handshake_body)
         if error_code:
-            raise PeerError(f"{name}: not a listener between brokers ({_name_of(error_code)})")
-        salt, iterations = login.challenged((await _exchange(name, connection, login.first())).token)
-        keys = await self._keys_of(token, salt, iterations)
-        response = await _exchange(name, connection, login.final(keys))
+            raise PeerError(f"{name}: not a listener between brokers ({_error_name(error_code)})")
+        challenge = await _exchange_sasl_message(name, connection, login.first())
+        salt, iterations = login.challenged(challenge.token)
+        keys = await self._get_or_derive_keys(token, salt, iterations)
+        response = await _exchange_sasl_message(name, connection, login.final(keys))
         login.verify(response.token)
         if response.session_lifetime_ms > 0:
             # Jitter spreads the reauthentications, and all of them happen before the session expires.
-            share = self._rng.uniform(*_REAUTHENTICATE_AFTER)
+            fraction = self._rng.uniform(*_REAUTHENTICATE_AFTER)
             now = asyncio.get_running_loop().time()
-            connection.reauthenticate_at = now + share * response.session_lifetime_ms / 1000
+            connection.reauthenticate_at = now + fraction * response.session_lifetime_ms / 1000
 
-    async def _keys_of(self, token: str, salt: bytes, iterations: int) -> ClientKeys:
+    async def _get_or_derive_keys(self, token: str, salt: bytes, iterations: int) -> ClientKeys:
         from strandline_broker.security.scram import derive_client_keys
         from strandline_broker.security.users import BROKER_MECHANISM
 
-        keys = self._keys.get((token, salt, iterations))
-        if keys is None:
-            keys = await asyncio.get_running_loop().run_in_executor(
-                self._executor, derive_client_keys, BROKER_MECHANISM, token, salt, iterations
-            )
-            if len(self._keys) >= _MAX_CACHED_KEYS:
-                del self._keys[next(iter(self._keys))]
-            self._keys[token, salt, iterations] = keys
+        cache_key = (token, salt, iterations)
+        if cache_key in self._keys:
+            return self._keys[cache_key]
+        keys = await asyncio.get_running_loop().run_in_executor(
+            self._executor, derive_client_keys, BROKER_MECHANISM, token, salt, iterations
+        )
+        if len(self._keys) >= _MAX_CACHED_KEYS:
+            oldest = next(iter(self._keys))
+            del self._keys[oldest]
+        self._keys[cache_key] = keys
         return keys
 
 
-async def _exchange(name: str, connection: SocketPeerConnection, token: bytes) -> AuthenticateResponse:
+async def _exchange_sasl_message(
+    name: str, connection: SocketPeerConnection, sasl_message: bytes
+) -> AuthenticateResponse:
     """Send a SASL message and return the response."""
-    response = decode_sasl_authenticate_response(
-        await connection.request(
-            ApiKey.SASL_AUTHENTICATE, AUTHENTICATE_VERSION, encode_sasl_authenticate_request(token)
-        )
+    body = await connection.request(
+        ApiKey.SASL_AUTHENTICATE, AUTHENTICATE_VERSION, encode_sasl_authenticate_request(sasl_message)
     )
+    response = decode_sasl_authenticate_response(body)
     if response.error_code:
-        message = (response.error_message or _name_of(response.error_code))[:_MAX_MESSAGE_CHARACTERS]
+        message = (response.error_message or _error_name(response.error_code))[:_MAX_MESSAGE_CHARACTERS]
         raise PeerTokenRejected(f"{name}: it does not accept our token: {message!r}")
     return response
 
 
-def _name_of(error_code: int) -> str:
+def _connect_failure(error: OSError) -> str:
+    # asyncio reports "Connect call failed" for every cause. Name resolution errors have negative numbers.
+    if error.errno is not None and error.errno > 0:
+        return os.strerror(error.errno)
+    return error.strerror or str(error)
+
+
+def _error_name(error_code: int) -> str:
     try:
         return ErrorCode(error_code).name
     except ValueError:
@@ -329,11 +344,11 @@ class SocketPeerConnection:
         "_deadline",
         "_failure",
         "_header_tail",
-        "_header_version",
         "_loop",
         "_name",
         "_request_timeout_s",
         "_response",
+        "_response_header_version",
         "_stream",
         "_unsent",
         "_waiter",
@@ -366,10 +381,13 @@ class SocketPeerConnection:
         # The key and version of the last request, the end of its header, and the header version of its response.
         self._api = (-1, -1)
         self._header_tail = b""
-        self._header_version = 0
+        self._response_header_version = 0
+        # The response to the request in flight, or None while the connection is idle.
         self._waiter: asyncio.Future[memoryview] | None = None
+        # The rest of the request, and whether the writer callback is registered to send it.
         self._unsent: Buffer = b""
         self._writing = False
+        # Why the connection closed, or None while it is open.
         self._failure: PeerError | None = None
         self.reauthenticate_at = float("inf")
         """The loop time from which the next request must call `reauthenticate` first."""
@@ -391,7 +409,7 @@ class SocketPeerConnection:
         if self._waiter is not None:
             raise RuntimeError(f"{self._name}: a request is already in flight")
         self._response.begin()
-        self._correlation_id = correlation_id = (self._correlation_id + 1) & _CORRELATION_IDS
+        self._correlation_id = correlation_id = (self._correlation_id + 1) & _CORRELATION_ID_MASK
         if (api_key, version) != self._api:
             self._select_api(api_key, version)
         tail = self._header_tail
@@ -411,9 +429,12 @@ class SocketPeerConnection:
             self._waiter = None
 
     def _select_api(self, api_key: int, version: int) -> None:
+        """Prepare the parts of the headers that stay the same while the API and version do."""
         self._api = (api_key, version)
-        self._header_version = response_header_version(api_key, version)
-        self._header_tail = self._client_id + b"\0" * (request_header_version(api_key, version) >= 2)
+        self._response_header_version = response_header_version(api_key, version)
+        self._header_tail = self._client_id
+        if request_header_version(api_key, version) >= 2:
+            self._header_tail += b"\0"  # no tagged fields
 
     def close(self) -> None:
         """See `PeerConnection.close`."""
@@ -438,10 +459,10 @@ class SocketPeerConnection:
         except OSError as error:
             self._fail(f"sending failed: {error}")
             return
-        waiting = bool(self._unsent)
-        if waiting != self._writing:
-            self._writing = waiting
-            self._stream.set_writer(self._on_writable if waiting else None)
+        has_unsent = bool(self._unsent)
+        if has_unsent != self._writing:
+            self._writing = has_unsent
+            self._stream.set_writer(self._on_writable if has_unsent else None)
 
     # --- receiving ----------------------------------------------------------------------------------------------------
 
@@ -459,6 +480,7 @@ class SocketPeerConnection:
         response = self._response
         waiter = self._waiter
         if waiter is None or waiter.done():
+            # No response is expected, so the peer has either closed the connection or violated the protocol.
             # Use a separate buffer, because a view of the last response may still be in use.
             try:
                 count = self._stream.recv_into(memoryview(bytearray(1)))
@@ -466,7 +488,7 @@ class SocketPeerConnection:
                 return
             self._fail("received data without a request" if count else "closed by the other side")
             return
-        for _ in _RECVS_OF_WAKEUP:
+        for _ in _RECVS_PER_WAKEUP:
             room = response.room() if response.end else response.view
             try:
                 count = self._stream.recv_into(room)
@@ -491,11 +513,11 @@ class SocketPeerConnection:
             raise DecodeError(
                 f"received a response to request {correlation_id}, expected {self._correlation_id}"
             )
-        if not self._header_version:
+        if not self._response_header_version:
             return frame[_BODY_WITHOUT_TAGS:]
         if len(frame) == _BODY_WITHOUT_TAGS:
             raise DecodeError("received a response with a truncated header")
-        if frame[_BODY_WITHOUT_TAGS] == 0:
+        if frame[_BODY_WITHOUT_TAGS] == 0:  # no tagged fields
             return frame[_BODY_WITHOUT_TAGS + 1 :]
         try:
             return frame[skip_tagged_fields(frame, _BODY_WITHOUT_TAGS) :]
@@ -539,6 +561,7 @@ class ResponseBuffer:
 
     def __init__(self, max_response_bytes: int) -> None:
         self._limit = max_response_bytes
+        # The number of responses since the buffer last had a chance to shrink, and the size of the largest of them.
         self._responses = 0
         self._largest = 0
         self.view = _allocate(SMALLEST_BYTES)
@@ -562,10 +585,14 @@ class ResponseBuffer:
                 self._largest = self.need
             self._responses += 1
             if self._responses >= RESPONSES_TO_SHRINK:
-                if len(self.view) > SMALLEST_BYTES and self._largest * 4 <= len(self.view):
-                    self.view = _allocate(_capacity_for(self._largest))
-                self._responses = self._largest = 0
+                self._shrink_if_oversized()
         self.end = self.need = 0
+
+    def _shrink_if_oversized(self) -> None:
+        """Shrink the buffer if the recent responses needed at most a quarter of it, and start counting again."""
+        if len(self.view) > SMALLEST_BYTES and self._largest * 4 <= len(self.view):
+            self.view = _allocate(_capacity_for(self._largest))
+        self._responses = self._largest = 0
 
     def room(self) -> memoryview:
         """Return the view to receive into. It is never empty while the response is incomplete."""

@@ -3,6 +3,13 @@
 One `Server` accepts the connections of all listeners, completes their TLS handshakes and passes them to one request
 handler. Connections have no timers of their own. Periodic checks find the idle, slow and drained ones, so timeouts cost
 nothing per request.
+
+An accepted stream passes these stages before it becomes a `Connection`, and skips those that do not apply:
+
+1. The connection limits reject it or count it (`_accepted`).
+2. It waits in `_delayed` if connections arrive faster than the connection creation rate.
+3. On a listener with TLS or SASL, it waits in `_queued` for one of the slots for unauthenticated connections.
+4. It is in `_handshakes` during its TLS handshake.
 """
 
 from __future__ import annotations
@@ -13,6 +20,7 @@ import logging
 import math
 from collections.abc import Callable
 from dataclasses import dataclass, replace
+from typing import NamedTuple
 
 from strandline_broker.audit import Actor, AuditLog
 from strandline_broker.net.connection import Connection, Hub, Listener, Reload, RequestHandler
@@ -54,13 +62,21 @@ class ListenerConfig:
 
 
 @dataclass(slots=True)
-class _Open:
+class _OpenListener:
     """An open listener."""
 
     listener: Listener
     tls: TlsSource | None
     connected: Callable[[Connection], None] | None
     socket: ListenSocket | None = None
+    """None until the address is bound."""
+
+
+class _TimedStream(NamedTuple):
+    """The listener of a stream that is not a connection yet, and the timer that ends the stream's current stage."""
+
+    listener: Listener
+    timer: asyncio.TimerHandle
 
 
 class Server:
@@ -83,11 +99,12 @@ class Server:
         self._hub = Hub(self._loop, handler, self.limits, self.metrics, self._removed, audit, reload)
         self.turns = self._hub.turns
         self.outcomes = self._hub.outcomes
-        self._open: dict[str, _Open] = {}
+        self._listeners: dict[str, _OpenListener] = {}
         # Streams that are not connections yet: in their TLS handshake, or delayed by the connection rate limit.
-        self._handshakes: dict[TlsStream, tuple[Listener, asyncio.TimerHandle]] = {}
-        self._waiting: dict[Stream, tuple[Listener, asyncio.TimerHandle]] = {}
-        self._next_begin = 0.0
+        self._handshakes: dict[TlsStream, _TimedStream] = {}
+        self._delayed: dict[Stream, _TimedStream] = {}
+        # The loop time from which the connection creation rate allows the next connection.
+        self._next_rate_slot_at = 0.0
         # The streams in `_login_queues`. No file descriptors are reserved for a queue on the inter-broker listener.
         self._queued: dict[Stream, Listener] = {}
         self._login_queues = {
@@ -96,17 +113,21 @@ class Server:
         }
         self._scratch: TlsScratch | None = None
         # Open client connections including handshakes, in total and per address.
-        self._clients = 0
+        self._client_count = 0
         self._address_counts: dict[str, int] = {}
         self._stopping = False
         self._all_closed = asyncio.Event()
-        limit = self.limits
-        frames_s = min(limit.frame_timeout_ms, limit.slow_frame_grace_ms) / 4000
-        times_s = min(limit.idle_timeout_ms, limit.half_close_timeout_ms) / 4000
-        self._tickers = [
-            self._ticker(min(1.0, frames_s), self._check_frames),
-            self._ticker(min(5.0, times_s), self._check_times),
-            self._ticker(limit.certificate_check_interval_ms / 1000, self.reload_certificates),
+        self._tickers = self._start_periodic_checks()
+
+    def _start_periodic_checks(self) -> list[Ticker]:
+        limits = self.limits
+        # Each interval is a quarter of a timeout, in seconds, so that the timeout is not enforced much too late.
+        frame_check_s = min(limits.frame_timeout_ms, limits.slow_frame_grace_ms) / 4000
+        time_check_s = min(limits.idle_timeout_ms, limits.half_close_timeout_ms) / 4000
+        return [
+            self._ticker(min(1.0, frame_check_s), self._check_frames),
+            self._ticker(min(5.0, time_check_s), self._check_times),
+            self._ticker(limits.certificate_check_interval_ms / 1000, self.reload_certificates),
             self._ticker(_TRIM_INTERVAL_S, self._trim),
         ]
 
@@ -119,7 +140,7 @@ class Server:
         return frozenset(self._hub.connections)
 
     def newest_client_at(self, name: str) -> float:
-        """Return the loop time at which the newest connection began that a listener has served, or minus infinity."""
+        """Return the loop time at which a listener's newest served connection was opened, or minus infinity."""
         newest = self.outcomes.admitted_at.get(name, -math.inf)
         for connection in reversed(self._hub.connections):
             if connection.listener.name == name and connection.is_served:
@@ -128,12 +149,12 @@ class Server:
 
     async def open(self, config: ListenerConfig) -> Address:
         """Open a listener and return its bound address. Raises OSError (address or certificate files)."""
-        if config.name in self._open:
+        if config.name in self._listeners:
             raise ValueError(f"listener {config.name} is open already")
         tls = ReloadingContext(config.tls) if isinstance(config.tls, TlsConfig) else config.tls
         listener = Listener(config.name, config.internal, tls is not None)
-        entry = _Open(listener, tls, config.connected)
-        self._open[config.name] = entry
+        entry = _OpenListener(listener, tls, config.connected)
+        self._listeners[config.name] = entry
         self.metrics.open_by_listener[config.name] = 0
         try:
             entry.socket = await self._network.listen(
@@ -143,13 +164,13 @@ class Server:
                 failed=self._accept_failed,
             )
         except BaseException:
-            del self._open[config.name], self.metrics.open_by_listener[config.name]
+            del self._listeners[config.name], self.metrics.open_by_listener[config.name]
             raise
         return entry.socket.host, entry.socket.port
 
     def address(self, name: str) -> Address:
         """Return the bound address of a listener. Raises KeyError."""
-        socket = self._open[name].socket
+        socket = self._listeners[name].socket
         if socket is None:
             raise KeyError(name)
         return socket.host, socket.port
@@ -161,7 +182,7 @@ class Server:
         hint = "; raise the limit of open files (ulimit -n)" if error.errno == errno.EMFILE else ""
         self._hub.log.log(logging.ERROR, "accept", f"cannot accept connections: {error}{hint}")
 
-    def _accepted(self, entry: _Open, stream: Stream) -> None:
+    def _accepted(self, entry: _OpenListener, stream: Stream) -> None:
         listener = entry.listener
         self.metrics.connections_accepted += 1
         if self._stopping:
@@ -171,61 +192,60 @@ class Server:
         delay_s = 0.0
         if not listener.internal:
             at_address = self._address_counts.get(address, 0)
-            if self._clients >= self.limits.max_connections:
-                text = f"reached the limit of {self._clients} connections (max.connections)"
+            if self._client_count >= self.limits.max_connections:
+                text = f"reached the limit of {self._client_count} connections (max.connections)"
                 self._reject(listener, stream, CloseReason.CONNECTION_LIMIT, text, counted=False)
                 return
             if at_address >= self.limits.max_connections_per_address:
                 text = f"reached the limit of {at_address} connections from this address (max.connections.per.ip)"
                 self._reject(listener, stream, CloseReason.ADDRESS_LIMIT, text, counted=False)
                 return
-            self._clients += 1
+            self._client_count += 1
             self._address_counts[address] = at_address + 1
-            delay_s = self._delay_s()
+            delay_s = self._reserve_rate_slot()
         self.metrics.connections_open += 1
         self.metrics.open_by_listener[listener.name] += 1
         if delay_s:
-            self._waiting[stream] = (
-                listener,
-                self._loop.call_later(delay_s, self._begin_later, entry, stream),
-            )
+            timer = self._loop.call_later(delay_s, self._begin_later, entry, stream)
+            self._delayed[stream] = _TimedStream(listener, timer)
         else:
             self._begin(entry, stream)
 
-    def _delay_s(self) -> float:
+    def _reserve_rate_slot(self) -> float:
         """Reserve a slot under the connection rate limit and return how long the new connection must wait for it."""
         now = self._loop.time()
         # Unused slots of the last second allow a burst.
-        begin = max(now - 1.0, self._next_begin)
-        self._next_begin = begin + 1 / self.limits.max_connection_creation_rate
-        return max(0.0, begin - now)
+        slot_at = max(now - 1.0, self._next_rate_slot_at)
+        self._next_rate_slot_at = slot_at + 1 / self.limits.max_connection_creation_rate
+        return max(0.0, slot_at - now)
 
-    def _begin_later(self, entry: _Open, stream: Stream) -> None:
-        del self._waiting[stream]
+    def _begin_later(self, entry: _OpenListener, stream: Stream) -> None:
+        del self._delayed[stream]
         self._begin(entry, stream)
 
-    def _begin(self, entry: _Open, stream: Stream) -> None:
+    def _begin(self, entry: _OpenListener, stream: Stream) -> None:
+        """Serve a stream at once if its listener has neither TLS nor SASL. Otherwise, queue it for its login."""
         listener = entry.listener
         if entry.tls is None and entry.connected is None:
             self._serve(entry, Connection(self._hub, stream, listener))
             return
         self._queued[stream] = listener
-        if not self._login_queues[listener.internal].admit(
-            stream.peer[0], lambda: self._start_login(entry, stream)
-        ):
+        login_queue = self._login_queues[listener.internal]
+        is_admitted = login_queue.admit(stream.peer[0], lambda: self._start_login(entry, stream))
+        if not is_admitted:
             del self._queued[stream]
             count = len(self._hub.unauthenticated[listener.internal])
             text = f"too many unauthenticated connections: {count} (max_connections_before_login)"
             self._reject(listener, stream, CloseReason.LOGIN_LIMIT, text)
 
-    def _start_login(self, entry: _Open, stream: Stream) -> None:
+    def _start_login(self, entry: _OpenListener, stream: Stream) -> None:
         listener = self._queued.pop(stream)
         if entry.tls is None:
             self._serve(entry, Connection(self._hub, stream, listener))
         else:
             self._start_handshake(entry, entry.tls, stream)
 
-    def _serve(self, entry: _Open, connection: Connection) -> None:
+    def _serve(self, entry: _OpenListener, connection: Connection) -> None:
         self._hub.connections[connection] = None
         if entry.connected is not None:
             entry.connected(connection)
@@ -244,7 +264,10 @@ class Server:
         counted: bool = True,
         detail: str = "",
     ) -> None:
-        """Close a stream that never became a connection. `text` is for the log, and `detail` for the status."""
+        """Close a stream that never became a connection. `text` is for the log, and `detail` for the status.
+
+        `counted` is whether the stream was already added to the counts of open connections.
+        """
         stream.close()
         if counted:
             self._uncount(listener, stream.peer)
@@ -258,12 +281,11 @@ class Server:
 
     def _uncount(self, listener: Listener, peer: Address) -> None:
         if not listener.internal:
-            self._clients -= 1
-            left = self._address_counts[peer[0]] - 1
-            if left:
-                self._address_counts[peer[0]] = left
-            else:
-                del self._address_counts[peer[0]]
+            self._client_count -= 1
+            address = peer[0]
+            self._address_counts[address] -= 1
+            if self._address_counts[address] == 0:
+                del self._address_counts[address]
         self.metrics.connections_open -= 1
         self.metrics.open_by_listener[listener.name] -= 1
 
@@ -276,7 +298,7 @@ class Server:
 
     # --- TLS ------------------------------------------------------------------------------------------------
 
-    def _start_handshake(self, entry: _Open, tls: TlsSource, raw: Stream) -> None:
+    def _start_handshake(self, entry: _OpenListener, tls: TlsSource, raw: Stream) -> None:
         listener = entry.listener
         if self._scratch is None:
             self._scratch = TlsScratch()
@@ -288,49 +310,62 @@ class Server:
         timeout_ms = self.limits.tls_handshake_timeout_ms
         unauthenticated = self._hub.unauthenticated[listener.internal]
 
-        def give_up(text: str, kind: CloseReason = CloseReason.LOGIN_LIMIT) -> None:
-            self._handshakes.pop(stream)[1].cancel()
-            unauthenticated.forget(stream)
-            self._reject(listener, stream, kind, text)
+        def start_deadlines() -> None:
+            """Start or restart the handshake's timeout and its protection from eviction."""
+            if stream in self._handshakes:
+                self._handshakes[stream].timer.cancel()
+            timer = self._loop.call_later(timeout_ms / 1000, on_timeout)
+            self._handshakes[stream] = _TimedStream(listener, timer)
+            unauthenticated.add(
+                stream, stream.peer[0], self._loop.time(), on_eviction, stream.handshake_idle_s
+            )
 
-        def expired() -> None:
-            give_up(f"no TLS handshake within {timeout_ms} ms", CloseReason.TLS_TIMEOUT)
-
-        def done(error: OSError | None) -> None:
-            self._handshakes.pop(stream)[1].cancel()
+        def stop_deadlines() -> None:
+            self._handshakes.pop(stream).timer.cancel()
             unauthenticated.forget(stream)
+
+        def on_eviction(text: str) -> None:
+            stop_deadlines()
+            self._reject(listener, stream, CloseReason.LOGIN_LIMIT, text)
+
+        def on_timeout() -> None:
+            stop_deadlines()
+            self._reject(
+                listener, stream, CloseReason.TLS_TIMEOUT, f"no TLS handshake within {timeout_ms} ms"
+            )
+
+        def on_done(error: OSError | None) -> None:
+            stop_deadlines()
             if error is None:
-                try:
-                    principal = principal_of(stream.peer_certificate_bytes, stream.peer_certificate)
-                except (ValueError, OSError) as malformed:
-                    text = f"cannot read the subject of the client certificate: {malformed}"
-                    self._fail_handshake(listener, stream, text, "unreadable subject", is_authentication=True)
-                    return
-                self.metrics.tls_handshakes += 1
-                self._serve(entry, Connection(self._hub, stream, listener, principal))
-            elif isinstance(error, NotTlsError):
-                if tls.accepts_plain:
-                    self._serve(entry, Connection(self._hub, raw, replace(listener, tls=False)))
-                else:
-                    self._reject(listener, stream, CloseReason.PLAIN_ON_TLS, tls.handshake_failed(error))
-            else:
+                self._serve_encrypted(entry, stream)
+            elif not isinstance(error, NotTlsError):
                 text = tls.handshake_failed(error)
                 detail = getattr(error, "reason", None) or ""  # one of OpenSSL's constants
                 self._fail_handshake(
                     listener, stream, text, detail, is_authentication=is_certificate_failure(error)
                 )
-
-        def start_deadlines() -> None:
-            if stream in self._handshakes:
-                self._handshakes[stream][1].cancel()
-            self._handshakes[stream] = (listener, self._loop.call_later(timeout_ms / 1000, expired))
-            unauthenticated.add(stream, stream.peer[0], self._loop.time(), give_up, stream.handshake_idle_s)
+            elif tls.accepts_plain:
+                self._serve(entry, Connection(self._hub, raw, replace(listener, tls=False)))
+            else:
+                self._reject(listener, stream, CloseReason.PLAIN_ON_TLS, tls.handshake_failed(error))
 
         start_deadlines()
         try:
-            stream.handshake_in_turns(done, start_deadlines, self.turns, internal=listener.internal)
+            stream.handshake_in_turns(on_done, start_deadlines, self.turns, internal=listener.internal)
         except OSError as error:
-            done(error)
+            on_done(error)
+
+    def _serve_encrypted(self, entry: _OpenListener, stream: TlsStream) -> None:
+        """Serve a stream whose handshake has succeeded. The client's certificate, if any, determines the principal."""
+        listener = entry.listener
+        try:
+            principal = principal_of(stream.peer_certificate_bytes, stream.peer_certificate)
+        except (ValueError, OSError) as error:
+            text = f"cannot read the subject of the client certificate: {error}"
+            self._fail_handshake(listener, stream, text, "unreadable subject", is_authentication=True)
+            return
+        self.metrics.tls_handshakes += 1
+        self._serve(entry, Connection(self._hub, stream, listener, principal))
 
     def _fail_handshake(
         self, listener: Listener, stream: Stream, text: str, detail: str, *, is_authentication: bool
@@ -344,7 +379,7 @@ class Server:
         """Return the certificates that are in use, by listener name."""
         return {
             name: entry.tls.files
-            for name, entry in self._open.items()
+            for name, entry in self._listeners.items()
             if isinstance(entry.tls, ReloadingContext)
         }
 
@@ -353,11 +388,12 @@ class Server:
 
         If the new files are unusable, the error is logged and the current certificate stays in use.
         """
-        for name, entry in self._open.items():
+        for name, entry in self._listeners.items():
             if entry.tls is None:
                 continue
             try:
-                if entry.tls.check():
+                has_reloaded = entry.tls.check()
+                if has_reloaded:
                     self.metrics.certificate_reloads += 1
                     self._hub.log.log(
                         logging.INFO, "certificate", f"listener {name} uses a new certificate from now on"
@@ -373,6 +409,7 @@ class Server:
     # --- deadlines ------------------------------------------------------------------------------------------
 
     def _check_frames(self) -> None:
+        """Update the memory metrics, and close connections that hold memory because they send or read too slowly."""
         hub = self._hub
         now = self._loop.time()
         self.metrics.request_memory_in_use_bytes = sum(pool.in_use for pool in hub.pools)
@@ -381,7 +418,8 @@ class Server:
             contended = [pool for pool in hub.pools if pool.contended]
             for connection, started in list(hub.frame_started.items()):
                 connection.check_frame(now, started, contended)
-        if not hub.max_unsent:
+        is_response_memory_exhausted = hub.max_unsent == 0
+        if is_response_memory_exhausted:
             for connection in list(hub.connections):
                 connection.check_reader(now)
 
@@ -390,6 +428,7 @@ class Server:
             pool.trim()
 
     def _check_times(self) -> None:
+        """Close connections that are idle or have passed their drain deadline."""
         now = self._loop.time()
         idle_timeout_s = self.limits.idle_timeout_ms / 1000
         for connection in list(self._hub.connections):
@@ -403,12 +442,30 @@ class Server:
             await self._all_closed.wait()
             return
         self._stopping = True
-        for entry in self._open.values():
+        for entry in self._listeners.values():
             if entry.socket is not None:
                 entry.socket.close()
         for ticker in self._tickers:
             ticker.stop()
-        for stream, (listener, timer) in [*self._handshakes.items(), *self._waiting.items()]:
+        self._reject_unserved_streams()
+        for connection in list(self._hub.connections):
+            connection.drain(grace_ms / 1000, CloseReason.SHUTDOWN, "the broker is shutting down")
+        drain_check = Ticker(self._loop, _MIN_TICK_S, self._check_times)
+        try:
+            if self._hub.connections:
+                async with asyncio.timeout(grace_ms / 1000):
+                    await self._all_closed.wait()
+        except TimeoutError:
+            pass  # the grace period is over; the remaining connections are closed below
+        finally:
+            drain_check.stop()
+            for connection in list(self._hub.connections):
+                connection.close("the broker is shutting down", CloseReason.SHUTDOWN)
+            self._all_closed.set()
+
+    def _reject_unserved_streams(self) -> None:
+        """Close the streams that have not become connections yet."""
+        for stream, (listener, timer) in [*self._handshakes.items(), *self._delayed.items()]:
             timer.cancel()
             self._reject(listener, stream, CloseReason.SHUTDOWN, "the broker is shutting down")
         for queue in self._login_queues.values():
@@ -417,21 +474,7 @@ class Server:
             self._reject(listener, stream, CloseReason.SHUTDOWN, "the broker is shutting down")
         self._queued.clear()
         self._handshakes.clear()
-        self._waiting.clear()
-        for connection in list(self._hub.connections):
-            connection.drain(grace_ms / 1000, CloseReason.SHUTDOWN, "the broker is shutting down")
-        watch = Ticker(self._loop, _MIN_TICK_S, self._check_times)
-        try:
-            if self._hub.connections:
-                async with asyncio.timeout(grace_ms / 1000):
-                    await self._all_closed.wait()
-        except TimeoutError:
-            pass  # the grace period is over; the remaining connections are closed below
-        finally:
-            watch.stop()
-            for connection in list(self._hub.connections):
-                connection.close("the broker is shutting down", CloseReason.SHUTDOWN)
-            self._all_closed.set()
+        self._delayed.clear()
 
 
 class Ticker:

@@ -15,7 +15,7 @@ import ssl
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from strandline_broker.net.connection import is_tls
 from strandline_broker.net.turns import Turns
@@ -87,6 +87,14 @@ class TlsSource(Protocol):
         ...
 
 
+class _FileVersion(NamedTuple):
+    """The attributes that change when a file is rewritten or replaced."""
+
+    modified_ns: int
+    inode: int
+    size: int
+
+
 class ReloadingContext:
     """A `TlsSource` that replaces its context when the certificate files change and are usable.
 
@@ -97,18 +105,23 @@ class ReloadingContext:
 
     def __init__(self, config: TlsConfig) -> None:
         self.config = config
-        self._signature = self._read_signature()
+        self._file_versions = self._read_file_versions()
         self.current, self.files = self._load()
 
     def _load(self) -> tuple[ssl.SSLContext, LoadedFiles]:
-        context, ca_path = server_context(self.config), self.config.client_ca_path
+        context = server_context(self.config)
+        ca_path = self.config.client_ca_path
         client_cas = Path(ca_path).read_bytes() if ca_path is not None else b""
-        return context, LoadedFiles(Path(self.config.cert_path).read_bytes(), client_cas)
+        chain = Path(self.config.cert_path).read_bytes()
+        return context, LoadedFiles(chain, client_cas)
 
-    def _read_signature(self) -> tuple[tuple[int, int, int], ...]:
-        paths = (self.config.cert_path, self.config.key_path, self.config.client_ca_path)
-        found = [os.stat(path) for path in paths if path is not None]  # noqa: PTH116  # follows Kubernetes' symlinks
-        return tuple((status.st_mtime_ns, status.st_ino, status.st_size) for status in found)
+    def _read_file_versions(self) -> list[_FileVersion]:
+        versions = []
+        for path in (self.config.cert_path, self.config.key_path, self.config.client_ca_path):
+            if path is not None:
+                status = os.stat(path)  # noqa: PTH116  # follows Kubernetes' symlinks
+                versions.append(_FileVersion(status.st_mtime_ns, status.st_ino, status.st_size))
+        return versions
 
     def check(self) -> bool:
         """Reload if the files changed; return whether they did.
@@ -116,11 +129,11 @@ class ReloadingContext:
         Raises OSError if the files are unusable, for example partly written or mismatched. The old certificate then
         stays in use, and the next call retries.
         """
-        signature = self._read_signature()
-        if signature == self._signature:
+        versions = self._read_file_versions()
+        if versions == self._file_versions:
             return False
         self.current, self.files = self._load()
-        self._signature = signature
+        self._file_versions = versions
         return True
 
     def handshake_failed(self, error: OSError) -> str:
@@ -152,25 +165,31 @@ class TlsScratch:
 
 
 class TlsStream:
-    """See `Stream`. Call `handshake` first; reading and writing work from its completion on."""
+    """An encrypted `Stream`. Call `handshake` first, and read or write only after it has completed.
+
+    OpenSSL never touches the socket. It reads from and writes to two memory buffers (BIOs):
+
+        raw stream -> `_incoming` -> OpenSSL -> `recv_into`
+        `send` -> OpenSSL -> `_outgoing` -> `_unsent_ciphertext` -> raw stream
+    """
 
     __slots__ = (
-        "_again",
-        "_cipher",
         "_closed",
         "_handshake_done",
         "_idle_since",
         "_incoming",
         "_is_drained",
+        "_is_handshake_started",
+        "_is_watching_writable",
         "_loop",
         "_outgoing",
         "_raw",
         "_reader",
+        "_scheduled_read",
         "_scratch",
         "_server_side",
         "_ssl",
-        "_started",
-        "_watching",
+        "_unsent_ciphertext",
         "_writer",
         "has_received",
         "peer",
@@ -194,17 +213,18 @@ class TlsStream:
         self._ssl = context.wrap_bio(
             self._incoming, self._outgoing, server_side=self._server_side, server_hostname=server_hostname
         )
-        self._cipher = _NOTHING  # records that the socket has not accepted yet
+        self._unsent_ciphertext = _NOTHING  # records that the socket has not accepted yet
         self._reader: Callable[[], None] | None = None
         self._writer: Callable[[], None] | None = None
+        # The callback of a handshake in progress, or None before and after the handshake.
         self._handshake_done: Callable[[OSError | None], None] | None = None
-        self._again: asyncio.Handle | None = None
-        self._started = False
+        self._scheduled_read: asyncio.Handle | None = None
+        self._is_handshake_started = False
         # When the last step of the handshake ran, or None while the next one waits for its turn.
         self._idle_since: float | None = loop.time()
         # Whether `recv_into` has returned all that was received. OpenSSL would report that with a costly exception.
         self._is_drained = False
-        self._watching = False
+        self._is_watching_writable = False
         self._closed = False
         self.peer: Address = raw.peer
         self.has_received = False
@@ -213,7 +233,7 @@ class TlsStream:
     @property
     def unsent(self) -> int:
         """See `Stream.unsent`."""
-        return len(self._cipher)
+        return len(self._unsent_ciphertext)
 
     @property
     def peer_certificate(self) -> dict[str, Any] | None:
@@ -257,18 +277,20 @@ class TlsStream:
         self, restart_deadlines: Callable[[], None], turns: Turns, *, internal: bool
     ) -> None:
         def take_turn() -> None:
-            if not self._closed:
-                self._idle_since = self._loop.time()
-                if not self._started:
-                    restart_deadlines()
-                self._on_handshake()
-                if self._handshake_done is not None:
-                    self.handshake_in_turns(self._handshake_done, restart_deadlines, turns, internal=internal)
+            if self._closed:
+                return
+            self._idle_since = self._loop.time()
+            if not self._is_handshake_started:
+                restart_deadlines()
+            self._on_handshake()
+            if self._handshake_done is not None:
+                # The handshake needs more data, and the reader was removed while this step waited.
+                self.handshake_in_turns(self._handshake_done, restart_deadlines, turns, internal=internal)
 
         if turns.is_contended:
             self._idle_since = None
             self._raw.set_reader(None)
-            shares = turns.logins if self._started else turns.hellos
+            shares = turns.logins if self._is_handshake_started else turns.hellos
             turns.wait(shares[internal], take_turn)
         else:
             self._idle_since = self._loop.time()
@@ -279,39 +301,44 @@ class TlsStream:
         return 0.0 if self._idle_since is None else self._loop.time() - self._idle_since
 
     def _on_handshake(self) -> None:
+        """Run one step of the handshake, and report the outcome if the handshake has succeeded or failed."""
         error: OSError | None = None
         try:
-            if self._started or self._server_side:
-                self._pull()
-            self._started = True
+            # A client sends first, so it has nothing to receive in its first step.
+            if self._is_handshake_started or self._server_side:
+                self._receive_ciphertext()
+            self._is_handshake_started = True
             self._ssl.do_handshake()
         except (BlockingIOError, InterruptedError):
             return
         except ssl.SSLWantReadError:
-            error = self._try_push()
+            error = self._try_flush()
             if error is None:
-                return
+                return  # wait for the peer's next message
         except OSError as failure:
             error = failure
-        error = self._try_push() or error  # after a failure, this sends the TLS alert
+        send_error = self._try_flush()  # after a failure, this sends the TLS alert
+        if send_error is not None:
+            error = send_error
         done = self._handshake_done
         if done is not None:
             self._handshake_done = None
             self._raw.set_reader(None)
             done(error)
 
-    def _try_push(self) -> OSError | None:
+    def _try_flush(self) -> OSError | None:
+        """Like `_flush`, but return the error of a broken connection instead of raising it."""
         try:
-            self._push()
+            self._flush()
         except OSError as error:
             return error
         return None
 
     # --- reading --------------------------------------------------------------------------------------------
 
-    def _pull(self) -> None:
+    def _receive_ciphertext(self) -> None:
         """Move received ciphertext into the BIO. Raises BlockingIOError when there is none."""
-        if not self._started and self._server_side:
+        if not self._is_handshake_started and self._server_side:
             # Only peek, because a plaintext connection may continue on the raw stream.
             first = self._raw.peek()
             self.has_received = bool(first)
@@ -333,7 +360,7 @@ class TlsStream:
     def recv_into(self, buffer: memoryview, /) -> int:
         """See `Stream.recv_into`; fills `buffer` from several records."""
         if self._is_drained:
-            self._pull()
+            self._receive_ciphertext()
             self._is_drained = False
         room = len(buffer)
         filled = 0
@@ -341,35 +368,38 @@ class TlsStream:
             try:
                 received: int = self._ssl.read(room - filled, buffer[filled:])  # type: ignore[assignment]  # bytes when given no buffer
             except ssl.SSLWantReadError:
-                if self._outgoing.pending and not self._push() and self._outgoing.pending > _RECEIVE_BYTES:
-                    # The peer requests key updates without reading the replies.
-                    raise OSError("the peer sends TLS messages without reading the replies") from None
+                if self._outgoing.pending:
+                    # Reading produced a reply, for example to a key update. Unread replies must not pile up.
+                    is_flushed = self._flush()
+                    if not is_flushed and self._outgoing.pending > _RECEIVE_BYTES:
+                        raise OSError("the peer sends TLS messages without reading the replies") from None
                 if filled:
                     return filled
-                self._pull()
+                self._receive_ciphertext()
                 continue
             except (ssl.SSLZeroReturnError, ssl.SSLEOFError):
                 received = 0
             if not received:
                 if filled:
-                    self._read_again()  # the next call returns 0 for EOF
+                    self._schedule_read()  # the next call returns 0 for EOF
                 return filled
             filled += received
-            # A short read has consumed its whole record. A reply to a key update takes the path above.
+            # A read that leaves room has consumed its whole record, so OpenSSL holds no more plaintext. If a reply is
+            # pending, the loop continues, and the handler of SSLWantReadError sends it.
             if filled < room and not self._incoming.pending and not self._outgoing.pending:
                 self._is_drained = True
                 return filled
         if self._ssl.pending() or self._incoming.pending:
-            self._read_again()
+            self._schedule_read()
         return filled
 
-    def _read_again(self) -> None:
+    def _schedule_read(self) -> None:
         """Schedule the reader for data that is buffered here, because the socket may not become readable again."""
-        if self._again is None and self._reader is not None:
-            self._again = self._loop.call_soon(self._on_again)
+        if self._scheduled_read is None and self._reader is not None:
+            self._scheduled_read = self._loop.call_soon(self._on_scheduled_read)
 
-    def _on_again(self) -> None:
-        self._again = None
+    def _on_scheduled_read(self) -> None:
+        self._scheduled_read = None
         if self._reader is not None and not self._closed:
             self._reader()
 
@@ -378,14 +408,14 @@ class TlsStream:
         self._reader = callback
         self._raw.set_reader(callback)
         if callback is not None and (self._ssl.pending() or self._incoming.pending):
-            self._read_again()
+            self._schedule_read()
 
     # --- writing --------------------------------------------------------------------------------------------
 
     def send(self, parts: Sequence[Buffer], /, *, more: bool = False) -> int:
         """See `Stream.send`. Accepts at most 64 KiB, and joins small parts so that they share a TLS record."""
         del more  # a record is never delayed for later data
-        if len(self._cipher) and not self._push():
+        if len(self._unsent_ciphertext) and not self._flush():
             raise BlockingIOError
         room = _CHUNK_BYTES
         pieces: list[Buffer] = []
@@ -402,7 +432,7 @@ class TlsStream:
 
     def sendfile(self, file: File, offset: int, count: int, /) -> int:
         """See `Stream.sendfile`. Reads and encrypts at most one chunk."""
-        if len(self._cipher) and not self._push():
+        if len(self._unsent_ciphertext) and not self._flush():
             raise BlockingIOError
         buffer = self._scratch.sending[: min(count, _CHUNK_BYTES)]
         length = file.pread_into(buffer, offset)
@@ -413,40 +443,40 @@ class TlsStream:
     def _encrypt(self, data: Buffer) -> None:
         written = self._ssl.write(data)
         assert written == len(data), "a memory BIO takes everything"
-        self._push()
+        self._flush()
 
-    def _push(self) -> bool:
+    def _flush(self) -> bool:
         """Write ciphertext to the socket and return whether all was accepted. The rest is sent once it is writable."""
         while True:
-            if not len(self._cipher):
+            if not len(self._unsent_ciphertext):
                 if not self._outgoing.pending:
                     break
-                self._cipher = memoryview(self._outgoing.read())
+                self._unsent_ciphertext = memoryview(self._outgoing.read())
             try:
-                sent = self._raw.send((self._cipher,))
+                sent = self._raw.send((self._unsent_ciphertext,))
             except (BlockingIOError, InterruptedError):
                 self._watch(writable=True)
                 return False
-            self._cipher = self._cipher[sent:]
+            self._unsent_ciphertext = self._unsent_ciphertext[sent:]
         if self._writer is None:
             self._watch(writable=False)
         return True
 
     def _watch(self, *, writable: bool) -> None:
         """Register or remove the writer callback of the raw stream. Idempotent."""
-        if writable != self._watching:
-            self._watching = writable
+        if writable != self._is_watching_writable:
+            self._is_watching_writable = writable
             self._raw.set_writer(self._on_writable if writable else None)
 
     def _on_writable(self) -> None:
         try:
-            done = self._push()
+            is_flushed = self._flush()
         except OSError:
             # The connection is broken. The next read or write gets the error from the socket.
-            self._cipher = _NOTHING
+            self._unsent_ciphertext = _NOTHING
             self._watch(writable=False)
-            done = True
-        if done and self._writer is not None:
+            is_flushed = True
+        if is_flushed and self._writer is not None:
             self._writer()
 
     def set_writer(self, callback: Callable[[], None] | None, /) -> None:
@@ -454,7 +484,7 @@ class TlsStream:
         self._writer = callback
         if callback is not None:
             self._watch(writable=True)
-        elif not len(self._cipher):
+        elif not len(self._unsent_ciphertext):
             self._watch(writable=False)
 
     # --- closing --------------------------------------------------------------------------------------------
@@ -464,12 +494,12 @@ class TlsStream:
             self._ssl.unwrap()
         except OSError:
             pass  # do not wait for the peer's close_notify
-        self._try_push()
+        self._try_flush()
 
     def shutdown_write(self) -> None:
         """See `Stream.shutdown_write`."""
         self._send_close_notify()
-        if not len(self._cipher):
+        if not len(self._unsent_ciphertext):
             self._raw.shutdown_write()
 
     def close(self) -> None:
@@ -477,8 +507,8 @@ class TlsStream:
         if self._closed:
             return
         self._closed = True
-        if self._again is not None:
-            self._again.cancel()
+        if self._scheduled_read is not None:
+            self._scheduled_read.cancel()
         self._handshake_done = None
         self._send_close_notify()
         self._raw.close()

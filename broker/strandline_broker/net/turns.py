@@ -12,6 +12,8 @@ waiting children of a share get equal parts of its time:
           ├─ new connections of client listeners ── hellos, logins
           └─ clients ── one share per client ── one share per connection
 
+A *hello* is the costly first step of a TLS handshake. *Logins* are the later steps of TLS and SASL.
+
 The only inputs are the loop's clock and the order of calls, so a simulated run is deterministic.
 """
 
@@ -62,7 +64,7 @@ class Share:
         self._children: list[tuple[float, int, Share]] = []
         # The time that this share has used. It is comparable only with that of its siblings.
         self._used_s = -CREDIT_S
-        # The used time of a child that always has work. It never decreases.
+        # The used time of a child that always has work (the virtual time of fair queueing). It never decreases.
         self._level_s = 0.0
         # Whether this share is in its parent's heap or has the current turn.
         self._is_queued = False
@@ -71,23 +73,27 @@ class Share:
         """Queue work in this leaf."""
         self._work.append(work)
         share = self
-        while not share._is_queued and (parent := share._parent) is not None:
+        parent = share._parent
+        while parent is not None and not share._is_queued:
             share._is_queued = True
+            # A share that was idle keeps at most `CREDIT_S` of the time that it did not use.
             share._used_s = max(share._used_s, parent._level_s - CREDIT_S)
             heappush(parent._children, (share._used_s, next(_arrivals), share))
             share = parent
+            parent = share._parent
 
     def take(self) -> tuple[Share, Callable[[], None]]:
         """Remove the next work below this share, and return it with its leaf. The caller must then `charge` the leaf."""
         share = self
         while share._children:
-            share = heappop(share._children)[2]
+            _, _, share = heappop(share._children)
         return share, share._work.popleft()
 
     def charge(self, duration_s: float) -> None:
         """End the turn of this leaf, and queue it and its ancestors again if they have more work."""
         share = self
-        while (parent := share._parent) is not None:
+        parent = share._parent
+        while parent is not None:
             # The level also rises with every turn, or an endless series of new shares would starve the old ones. It
             # rises at half the rate of a busy share, so that busy shares save no credit.
             rise_s = duration_s / (2 * (len(parent._children) + 1))
@@ -98,6 +104,7 @@ class Share:
             else:
                 share._is_queued = False
             share = parent
+            parent = share._parent
 
 
 class Turns:
@@ -119,15 +126,19 @@ class Turns:
         self.turn_s = LONE_TURN_S
         """The current length of a turn."""
         self._waiting_count = 0
+        # How much longer work may run without waiting. See `spend`.
         self._budget_s = PASS_S
+        # Whether a call of `_serve` is pending or running.
         self._is_scheduled = False
-        # The last share that waited, except for that of the brokers, and when it followed a different one.
+        # The last share that waited, other than `brokers`. If a different share waits next, the two compete.
         self._last_waiter: Share | None = None
+        # The loop time at which two shares last competed.
         self._competed_at = 0.0
 
     def new_share(self, client: ClientKey) -> Share:
         """Return a share for one connection of a client."""
-        return Share(self._clients.setdefault(client, Share(self._all_clients)))
+        client_share = self._clients.setdefault(client, Share(self._all_clients))
+        return Share(client_share)
 
     def spend(self, duration_s: float) -> None:
         """Count work that ran without waiting.
@@ -150,7 +161,8 @@ class Turns:
         self.is_contended = True
         if share is not self._last_waiter and share is not self.brokers:
             if self._last_waiter is not None:
-                self.turn_s, self._competed_at = TURN_S, self._loop.time()
+                self.turn_s = TURN_S
+                self._competed_at = self._loop.time()
             self._last_waiter = share
         if not self._is_scheduled:
             self._schedule()
@@ -170,11 +182,12 @@ class Turns:
         outcome: asyncio.Future[_Result] = self._loop.create_future()
 
         def take_turn() -> None:
-            if not outcome.cancelled():
-                try:
-                    outcome.set_result(work())
-                except Exception as error:  # noqa: BLE001  # raised in the caller
-                    outcome.set_exception(error)
+            if outcome.cancelled():
+                return
+            try:
+                outcome.set_result(work())
+            except Exception as error:  # noqa: BLE001  # raised in the caller
+                outcome.set_exception(error)
 
         self.wait(share, take_turn)
         return await outcome
@@ -196,7 +209,8 @@ class Turns:
                 work()
             except Exception as error:  # noqa: BLE001  # reported like the failure of any other callback
                 self._loop.call_exception_handler({"message": f"{work!r} failed", "exception": error})
-            started_at, now = now, self._loop.time()
+            started_at = now
+            now = self._loop.time()
             share.charge(min(now - started_at, CREDIT_S))
             if now >= pass_end:
                 break
