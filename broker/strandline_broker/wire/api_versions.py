@@ -17,6 +17,7 @@ from typing import Final, NamedTuple
 from strandline_broker.errors import DecodeError, EncodeError, ErrorCode
 from strandline_broker.wire.apis import ApiRange
 from strandline_broker.wire.primitives import (
+    INT16,
     INT32,
     INT64,
     MALFORMED,
@@ -30,9 +31,12 @@ MAX_VERSION: Final = 4
 FIRST_FLEXIBLE: Final = 3
 UNKNOWN_EPOCH: Final = -1
 _SOFTWARE: Final = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9\-.]*[a-zA-Z0-9])?")
-_PREFIX = struct.Struct(">iih").pack
-_RANGE = struct.Struct(">hhh").pack
-_LEVELS = struct.Struct(">hhB").pack
+_pack_prefix = struct.Struct(">iih").pack  # frame length, correlation id, error code
+_pack_range = struct.Struct(">hhh").pack  # API key, lowest version, highest version
+_pack_levels = struct.Struct(">hhB").pack  # two levels of a feature, number of tagged fields
+_SUPPORTED_FEATURES_TAG: Final = 0
+_FINALIZED_EPOCH_TAG: Final = 1
+_FINALIZED_FEATURES_TAG: Final = 2
 
 
 class Features(NamedTuple):
@@ -117,33 +121,38 @@ def encode_api_versions_response(
     try:
         if FIRST_FLEXIBLE <= version <= MAX_VERSION:
             body = encode_uvarint(len(entries) + 1)
-            body += b"".join(_RANGE(*entry) + b"\x00" for entry in entries)
+            body += b"".join(_pack_range(*entry) + b"\x00" for entry in entries)
             body += INT32.pack(throttle_time_ms) + _encode_features(version, features)
         else:
-            body = INT32.pack(len(entries)) + b"".join(_RANGE(*entry) for entry in entries)
+            body = INT32.pack(len(entries)) + b"".join(_pack_range(*entry) for entry in entries)
             if version in (1, 2):
                 body += INT32.pack(throttle_time_ms)
-        return _PREFIX(len(body) + 6, correlation_id, error_code) + body
+        frame_length = INT32.size + INT16.size + len(body)
+        return _pack_prefix(frame_length, correlation_id, error_code) + body
     except struct.error as error:
         raise EncodeError(f"ApiVersions response: {error}") from error
 
 
 def _encode_features(version: int, features: Features) -> bytes:
     """Encode the tagged fields: supported features, epoch, finalized features."""
-    supported = [entry for entry in features.supported if version >= 4 or entry[1] != 0]
-    finalized = [entry for entry in features.finalized if entry[1] != 0]
+    supported = [(name, low, high) for name, low, high in features.supported if version >= 4 or low != 0]
+    finalized = [(name, level, level) for name, level in features.finalized if level != 0]
     fields: list[tuple[int, bytes]] = []
     if supported:
-        data = encode_uvarint(len(supported) + 1)
-        data += b"".join(encode_compact_string(name) + _LEVELS(low, high, 0) for name, low, high in supported)
-        fields.append((0, data))
+        fields.append((_SUPPORTED_FEATURES_TAG, _encode_feature_array(supported)))
     if features.finalized_epoch != UNKNOWN_EPOCH:
-        fields.append((1, INT64.pack(features.finalized_epoch)))
+        fields.append((_FINALIZED_EPOCH_TAG, INT64.pack(features.finalized_epoch)))
     if finalized:
-        data = encode_uvarint(len(finalized) + 1)
-        data += b"".join(encode_compact_string(name) + _LEVELS(level, level, 0) for name, level in finalized)
-        fields.append((2, data))
+        fields.append((_FINALIZED_FEATURES_TAG, _encode_feature_array(finalized)))
     parts = [encode_uvarint(len(fields))]
     for tag, data in fields:
         parts += (encode_uvarint(tag), encode_uvarint(len(data)), data)
+    return b"".join(parts)
+
+
+def _encode_feature_array(features: Sequence[tuple[str, int, int]]) -> bytes:
+    """Encode a compact array of features, each with its name and the two ends of its range of levels."""
+    parts = [encode_uvarint(len(features) + 1)]
+    for name, low, high in features:
+        parts += (encode_compact_string(name), _pack_levels(low, high, 0))
     return b"".join(parts)

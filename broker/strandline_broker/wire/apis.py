@@ -29,7 +29,7 @@ RESTORE_POINT_KEY: Final = 10_000
 """Strandline's own request for restore points. Only the inter-broker listener serves it, and it is not advertised."""
 _FIXED_HEADER_BYTES: Final = 10
 _unpack_header = struct.Struct(">hhih").unpack_from
-_new = tuple.__new__
+_new = tuple.__new__  # creates a NamedTuple without the Python call of its constructor
 
 
 class ApiKey(IntEnum):
@@ -299,7 +299,10 @@ class Registry:
 
     def range_of(self, api_key: int) -> ApiRange | None:
         """Return the served versions of an API, or None."""
-        return next((entry for entry in self.ranges if entry.key == api_key), None)
+        for entry in self.ranges:
+            if entry.key == api_key:
+                return entry
+        return None
 
 
 _first_flexible = FIRST_FLEXIBLE.get
@@ -322,20 +325,20 @@ def decode_request_header(frame: memoryview) -> RequestHeader:
     invalid UTF-8 in it becomes replacement characters, as in Kafka. Raises DecodeError.
     """
     try:
-        api_key, api_version, correlation_id, length = _unpack_header(frame, 0)
+        api_key, api_version, correlation_id, client_id_length = _unpack_header(frame, 0)
         client_id: str | None = None
         end = _FIXED_HEADER_BYTES
-        if length > 0:
-            end += length
+        if client_id_length > 0:
+            end += client_id_length
             if end > len(frame):
-                raise DecodeError(f"client id of {length} bytes exceeds the request")
+                raise DecodeError(f"client id of {client_id_length} bytes exceeds the request")
             client_id = str(frame[_FIXED_HEADER_BYTES:end], "utf-8", "replace")
-        elif length == 0:
+        elif client_id_length == 0:
             client_id = ""
-        elif length != -1:
-            raise DecodeError(f"client id of {length} bytes")
+        elif client_id_length != -1:  # -1 is null
+            raise DecodeError(f"client id of {client_id_length} bytes")
         if api_version >= _first_flexible(api_key, NEVER_FLEXIBLE):
-            if frame[end] == 0:
+            if frame[end] == 0:  # no tagged fields
                 end += 1
             else:
                 end = skip_tagged_fields(frame, end)

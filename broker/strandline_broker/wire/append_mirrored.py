@@ -1,4 +1,4 @@
-"""The codec for AppendMirrored, Strandline's own request that copies batches with their offsets into a following topic.
+"""The codec for AppendMirrored, Strandline's own request that copies batches with their offsets into a mirror's topic.
 
 The request is not advertised. It has version 0, request header version 1 and response header version 0. Its layout and its
 error codes are in docs/formats.md, and its rules are in design section 6.8. The broker decodes requests and encodes
@@ -38,7 +38,9 @@ A log on its way to a distant first offset ends at a multiple of this.
 """
 
 _TWO_INT32: Final = struct.Struct(">ii")
+# Topic id, partition, expected end, source log start, size of the records.
 _APPEND: Final = struct.Struct(">16siqqi")
+# The fields of `MirroredResult` in their order, except for the error message.
 _RESULT: Final = struct.Struct(">16sihqqqqi")
 _MAX_MESSAGE_CHARACTERS: Final = 1_000
 
@@ -112,7 +114,8 @@ def decode_request(frame: memoryview, body_offset: int) -> AppendMirroredRequest
             source, pos = read_string(frame, pos + _APPEND.size)
             if not 0 <= size <= len(frame) - pos:
                 raise DecodeError(f"{size} bytes of records where {len(frame) - pos} are left")
-            records, pos = frame[pos : pos + size], pos + size
+            records = frame[pos : pos + size]
+            pos += size
             appends.append(
                 MirroredAppend(topic_id, partition, source, expected_end, source_log_start, records)
             )
@@ -125,8 +128,11 @@ def encode_response(correlation_id: int, response: AppendMirroredResponse) -> by
     """Encode a whole response frame, length prefix and header included."""
     parts = [_TWO_INT32.pack(response.throttle_time_ms, len(response.results))]
     for result in response.results:
-        message = result.error_message and result.error_message[:_MAX_MESSAGE_CHARACTERS]
-        parts += (_RESULT.pack(*result[:-1]), encode_nullable_string(message))
+        *fixed_fields, _ = result
+        message = result.error_message
+        if message is not None:
+            message = message[:_MAX_MESSAGE_CHARACTERS]
+        parts += (_RESULT.pack(*fixed_fields), encode_nullable_string(message))
     body = b"".join(parts)
     return _TWO_INT32.pack(len(body) + INT32.size, correlation_id) + body
 
@@ -138,11 +144,21 @@ def decode_response_body(body: Buffer) -> AppendMirroredResponse:
         (throttle_time_ms,) = INT32.unpack_from(body, 0)
         count, pos = read_array_length(body, INT32.size, _RESULT.size)
         for _ in range(count):
-            topic_id, partition, code, end, committed, stable, start, epoch = _RESULT.unpack_from(body, pos)
+            topic_id, partition, code, log_end, high_watermark, last_stable, log_start, epoch = (
+                _RESULT.unpack_from(body, pos)
+            )
             message, pos = read_nullable_string(body, pos + _RESULT.size)
             results.append(
                 MirroredResult(
-                    topic_id, partition, _error_code(code), end, committed, stable, start, epoch, message
+                    topic_id,
+                    partition,
+                    _error_code(code),
+                    log_end,
+                    high_watermark,
+                    last_stable,
+                    log_start,
+                    epoch,
+                    message,
                 )
             )
     except MALFORMED as error:

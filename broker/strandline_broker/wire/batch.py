@@ -30,6 +30,7 @@ from strandline_broker.wire.primitives import (
 )
 from strandline_broker.wire.scanner import Scanner
 
+# The byte position of each field in the header.
 BASE_OFFSET_OFFSET: Final = 0
 LENGTH_OFFSET: Final = 8
 LEADER_EPOCH_OFFSET: Final = 12
@@ -48,31 +49,39 @@ HEADER_SIZE: Final = 61
 LOG_OVERHEAD: Final = 12
 """Base offset and length, which the length field does not count."""
 MAGIC: Final = 2
+
+# The bits of the attributes field.
 COMPRESSION_MASK: Final = 0x07
 LOG_APPEND_TIME_FLAG: Final = 0x08
 TRANSACTIONAL_FLAG: Final = 0x10
 CONTROL_FLAG: Final = 0x20
 DELETE_HORIZON_FLAG: Final = 0x40
 _DEFINED_ATTRIBUTES: Final = 0x7F
+
 NO_TIMESTAMP: Final = -1
 NO_PRODUCER_ID: Final = -1
 NO_PRODUCER_EPOCH: Final = -1
 NO_SEQUENCE: Final = -1
 MAX_SEQUENCE: Final = 0x7FFFFFFF
+
 HEADER: Final = struct.Struct(">qiibIhiqqqhii")
+"""The fields of `BatchHeader`."""
 LOG_PREFIX: Final = struct.Struct(">qi")
+"""Base offset and length."""
 _UINT32 = struct.Struct(">I")
 _INT16 = struct.Struct(">h")
 _INT32 = struct.Struct(">i")
 _INT64 = struct.Struct(">q")
 _unpack_header = HEADER.unpack_from
 _unpack_crc = _UINT32.unpack_from
-_new = tuple.__new__
+_new = tuple.__new__  # creates a NamedTuple without the Python call of its constructor
+
 NEXT_OFFSET: Final = -1
 """A `Record.offset` that makes `build_batch` use the previous record's offset plus one."""
-_ABORT_MARKER, _COMMIT_MARKER = 0, 1
-_CONTROL_KEY = struct.Struct(">hh")
-_CONTROL_VALUE = struct.Struct(">hi")
+_ABORT_MARKER = 0
+_COMMIT_MARKER = 1
+_CONTROL_KEY = struct.Struct(">hh")  # version, type of the control record
+_CONTROL_VALUE = struct.Struct(">hi")  # version, coordinator epoch
 
 
 class BatchHeader(NamedTuple):
@@ -138,10 +147,12 @@ class BatchHeader(NamedTuple):
     @property
     def lacks_max_timestamp(self) -> bool:
         """Whether `max_timestamp` is missing, or is older than the first record."""
-        base_is_first = not self.attributes & (LOG_APPEND_TIME_FLAG | DELETE_HORIZON_FLAG)
-        return self.record_count > 0 and self.max_timestamp < max(
-            self.base_timestamp if base_is_first else 0, 0
-        )
+        if self.record_count <= 0:
+            return False
+        if self.max_timestamp < 0:
+            return True
+        base_is_first_timestamp = not self.attributes & (LOG_APPEND_TIME_FLAG | DELETE_HORIZON_FLAG)
+        return base_is_first_timestamp and self.max_timestamp < self.base_timestamp
 
     @property
     def has_delete_horizon(self) -> bool:
@@ -254,18 +265,21 @@ def build_batch(
     body = bytearray()
     offset = base_offset - 1
     for record in entries:
-        following = offset + 1 if record.offset == NEXT_OFFSET else record.offset
-        if following <= offset:
-            raise ValueError(f"offset {following} after {offset}")
-        offset = following
+        next_offset = offset + 1 if record.offset == NEXT_OFFSET else record.offset
+        if next_offset <= offset:
+            raise ValueError(f"offset {next_offset} after {offset}")
+        offset = next_offset
         data = _encode_record(record, record.timestamp - base_timestamp, offset - base_offset)
-        body += encode_uvarint(len(data) << 1)
+        body += encode_uvarint(len(data) << 1)  # the zigzag encoding of a length is twice the length
         body += data
     end = offset if last_offset is None else last_offset
     if end < offset or end < base_offset:
         raise ValueError(f"a batch from {base_offset} with records up to {offset} cannot end at {end}")
     attributes = int(compression)
-    attributes |= TRANSACTIONAL_FLAG * transactional | CONTROL_FLAG * control
+    if transactional:
+        attributes |= TRANSACTIONAL_FLAG
+    if control:
+        attributes |= CONTROL_FLAG
     if delete_horizon_ms is not None:
         attributes |= DELETE_HORIZON_FLAG
     if log_append_time_ms is not None:
@@ -281,7 +295,7 @@ def build_batch(
         len(batch) - LOG_OVERHEAD,
         leader_epoch,
         MAGIC,
-        0,
+        0,  # the checksum, which is computed below
         attributes,
         end - base_offset,
         base_timestamp,
@@ -381,6 +395,7 @@ def read_end_txn_marker(record: Record) -> tuple[bool, int] | None:
 
 
 def _encode_record(record: Record, timestamp_delta: int, offset_delta: int) -> bytes:
+    # The first byte holds the record's attributes, which are unused.
     parts = [b"\x00", encode_varint(timestamp_delta), encode_varint(offset_delta)]
     for data in (record.key, record.value):
         _append_bytes(parts, data)
@@ -392,6 +407,7 @@ def _encode_record(record: Record, timestamp_delta: int, offset_delta: int) -> b
 
 
 def _append_bytes(parts: list[bytes], data: bytes | None) -> None:
+    """Append a field with its length as a zigzag varint. Null has the length -1, which is encoded as 1."""
     if data is None:
         parts.append(b"\x01")
     else:
@@ -401,21 +417,21 @@ def _append_bytes(parts: list[bytes], data: bytes | None) -> None:
 
 def _decode_record(data: Buffer, pos: int, end: int, base_offset: int, base_timestamp: int) -> Record:
     """Decode the record in `data[pos:end]`. `pos` points just after the record's length field."""
-    timestamp_delta, pos = read_varlong(data, pos + 1)
+    timestamp_delta, pos = read_varlong(data, pos + 1)  # skip the unused attributes
     offset_delta, pos = read_varint(data, pos)
     key, pos = _read_bytes(data, pos, end)
     value, pos = _read_bytes(data, pos, end)
-    count, pos = read_varint(data, pos)
-    if count < 0 or count > end - pos:
-        raise DecodeError(f"record with {count} headers in {end - pos} bytes")
+    header_count, pos = read_varint(data, pos)
+    if header_count < 0 or header_count > end - pos:
+        raise DecodeError(f"record with {header_count} headers in {end - pos} bytes")
     headers: list[tuple[str, bytes | None]] = []
-    for _ in range(count):
+    for _ in range(header_count):
         name, pos = _read_bytes(data, pos, end)
         if name is None:
             raise DecodeError("record header without a name")
-        content, pos = _read_bytes(data, pos, end)
+        header_value, pos = _read_bytes(data, pos, end)
         # Kafka accepts any bytes as a name.
-        headers.append((str(name, "utf-8", "surrogateescape"), content))
+        headers.append((str(name, "utf-8", "surrogateescape"), header_value))
     if pos != end:
         raise DecodeError("record does not match its length field")
     return Record(base_offset + offset_delta, base_timestamp + timestamp_delta, key, value, tuple(headers))
@@ -427,5 +443,5 @@ def _read_bytes(data: Buffer, pos: int, end: int) -> tuple[bytes | None, int]:
         return None, pos
     if size > end - pos:
         raise DecodeError(f"field of {size} bytes where {end - pos} are left")
-    following = pos + size
-    return bytes(data[pos:following]), following
+    field_end = pos + size
+    return bytes(data[pos:field_end]), field_end

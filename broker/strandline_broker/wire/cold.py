@@ -29,7 +29,7 @@ from strandline_broker.wire.primitives import (
 if TYPE_CHECKING:
     from strandline_broker.wire.schema import Struct
 
-_REQUEST_PREFIX = struct.Struct(">hhi").pack
+_pack_request_header = struct.Struct(">hhi").pack  # API key, version, correlation id
 
 
 @functools.cache
@@ -88,10 +88,10 @@ def encode_response(
     schema's default. Raises EncodeError with the field's path for a field that no version has, an illegal null or a value
     out of range. `on_error` receives every error code in the response, at any depth.
     """
-    out = _new_buffer(4, on_error)
+    out = _new_buffer(4, on_error)  # the length prefix is filled in last
     out += INT32.pack(correlation_id)
     if response_header_version(api_key, version) >= 1:
-        out.append(0)
+        out.append(0)  # no tagged fields
     _response(api_key, version).write(out, body)
     INT32.pack_into(out, 0, len(out) - 4)
     return bytes(out)
@@ -112,26 +112,27 @@ def encode_row(
 
 @functools.cache
 def _row_struct(api_key: int, version: int, path: str) -> Struct:
-    found = _response(api_key, version)
+    """Return the structure of the array elements at a dotted path, such as `topics.partitions`."""
+    current = _response(api_key, version)
     for name in path.split("."):
-        inner = found.struct_at(name)
-        assert inner is not None, f"{found} has no structure {name}"
-        found = inner
-    return found
+        nested = current.struct_at(name)
+        assert nested is not None, f"{current} has no structure {name}"
+        current = nested
+    return current
 
 
 def encode_request(
     api_key: int, version: int, correlation_id: int, client_id: str | None, body: Mapping[str, Any]
 ) -> bytes:
     """Encode a whole request frame, length prefix and header included; `body` as in `encode_response`."""
-    out = bytearray(4)
+    out = bytearray(4)  # the length prefix is filled in last
     try:
-        out += _REQUEST_PREFIX(api_key, version, correlation_id)
+        out += _pack_request_header(api_key, version, correlation_id)
     except struct.error as error:
         raise EncodeError(f"request header: {error}") from error
     out += encode_nullable_string(client_id)
     if request_header_version(api_key, version) >= 2:
-        out.append(0)
+        out.append(0)  # no tagged fields
     out += encode_request_body(api_key, version, body)
     INT32.pack_into(out, 0, len(out) - 4)
     return bytes(out)

@@ -31,13 +31,17 @@ from strandline_broker.wire.primitives import Buffer
 
 MAX_DECOMPRESSED_BYTES: Final = 256 << 20
 """Default limit for one batch. It is well above any sensible `max.message.bytes` but still protects memory."""
-_GZIP_WBITS: Final = 31
+
+_GZIP_WBITS: Final = 31  # zlib's code for the gzip framing with the largest window
 _GZIP_MAGIC: Final = b"\x1f\x8b\x08"
 _GZIP_INPUT_BYTES: Final = 32 << 10
+
+# Xerial is the publisher of snappy-java. The header ends with the version and the oldest compatible version.
 _XERIAL_MAGIC: Final = b"\x82SNAPPY\x00"
 _XERIAL_HEADER: Final = _XERIAL_MAGIC + struct.pack(">ii", 1, 1)
-_XERIAL_BLOCK: Final = 32 << 10
+_XERIAL_BLOCK_BYTES: Final = 32 << 10
 _SNAPPY_MAX_RATIO: Final = 64
+
 # Magic number, version 1 with independent blocks, 64 KiB block size, and the checksum of those two bytes.
 _LZ4_HEADER: Final = b"\x04\x22\x4d\x18\x60\x40\x82"
 _LZ4_MAGIC: Final = _LZ4_HEADER[:4]
@@ -47,9 +51,11 @@ _LZ4_BLOCK_CHECKSUMS: Final = 0x10
 _LZ4_CONTENT_SIZE: Final = 0x08
 _LZ4_CONTENT_CHECKSUM: Final = 0x04
 _LZ4_DICTIONARY: Final = 0x01
-_LZ4_BLOCK: Final = 64 << 10
-_LZ4_STORED: Final = 0x80000000
+_LZ4_BLOCK_BYTES: Final = 64 << 10
+_LZ4_STORED: Final = 0x80000000  # set in the size of a block that is not compressed
+
 _SCRATCH_BYTES: Final = 1 << 20
+# A batch may have this many blocks, plus one for every `_LIMIT_BYTES_PER_BLOCK` of its size limit.
 _MIN_BLOCKS: Final = 16
 _LIMIT_BYTES_PER_BLOCK: Final = 256
 _INT32 = struct.Struct(">i")
@@ -116,21 +122,23 @@ def _block_allowance(limit: int) -> Iterator[int]:
 
 def _decompress_gzip(data: Buffer, limit: int) -> bytes:
     parts: list[bytes] = []
-    left, pos = limit, 0
+    room = limit
+    pos = 0
     decompressor = zlib.decompressobj(_GZIP_WBITS)
     for _ in _block_allowance(limit):
         # zlib copies the input that follows a member, so it gets the input in pieces.
         piece = data[pos : pos + _GZIP_INPUT_BYTES]
         if not piece:
             raise DecodeError("gzip records are truncated")
-        parts.append(decompressor.decompress(piece, left + 1))
-        left -= len(parts[-1])
-        if left < 0:
+        part = decompressor.decompress(piece, room + 1)  # the extra byte reveals that the limit is exceeded
+        parts.append(part)
+        room -= len(part)
+        if room < 0:
             raise TooLargeError(f"gzip records expand beyond {limit} bytes")
         pos += len(piece) - len(decompressor.unused_data)
         if decompressor.eof:
             if data[pos : pos + len(_GZIP_MAGIC)] != _GZIP_MAGIC:
-                break
+                break  # no further member follows
             decompressor = zlib.decompressobj(_GZIP_WBITS)
     return b"".join(parts)
 
@@ -138,8 +146,8 @@ def _decompress_gzip(data: Buffer, limit: int) -> bytes:
 def _compress_snappy(data: bytes) -> bytes:
     parts = [_XERIAL_HEADER]
     view = memoryview(data)
-    for start in range(0, len(data), _XERIAL_BLOCK):
-        block = bytes(cramjam.snappy.compress_raw(view[start : start + _XERIAL_BLOCK]))
+    for start in range(0, len(data), _XERIAL_BLOCK_BYTES):
+        block = bytes(cramjam.snappy.compress_raw(view[start : start + _XERIAL_BLOCK_BYTES]))
         parts += (_INT32.pack(len(block)), block)
     return b"".join(parts)
 
@@ -179,14 +187,14 @@ def _decompress_snappy_block(block: Buffer, limit: int) -> bytes:
 def _compress_lz4(data: bytes) -> bytes:
     parts = [_LZ4_HEADER]
     view = memoryview(data)
-    for start in range(0, len(data), _LZ4_BLOCK):
-        raw = view[start : start + _LZ4_BLOCK]
+    for start in range(0, len(data), _LZ4_BLOCK_BYTES):
+        raw = view[start : start + _LZ4_BLOCK_BYTES]
         block = bytes(cramjam.lz4.compress_block(raw, store_size=False))
         if len(block) < len(raw):
             parts += (_UINT32_LE.pack(len(block)), block)
         else:
             parts += (_UINT32_LE.pack(len(raw) | _LZ4_STORED), bytes(raw))
-    parts.append(bytes(4))
+    parts.append(bytes(4))  # a block size of 0 ends the frame
     return b"".join(parts)
 
 
@@ -195,7 +203,9 @@ def _decompress_lz4(data: Buffer, limit: int, *, strict: bool) -> Buffer:
         raise DecodeError("lz4 records do not begin with a frame")
     allowance = _block_allowance(limit)
     end = _lz4_frame_end(data, 0, allowance)
-    if strict and data[4] & (_LZ4_INDEPENDENT_BLOCKS | _LZ4_DICTIONARY) != _LZ4_INDEPENDENT_BLOCKS:
+    flags = data[4]
+    has_linked_blocks = not flags & _LZ4_INDEPENDENT_BLOCKS
+    if strict and (has_linked_blocks or flags & _LZ4_DICTIONARY):
         raise DecodeError(
             "Java clients cannot read linked LZ4 blocks or dictionaries; write independent blocks"
         )
@@ -209,14 +219,21 @@ def _decompress_lz4(data: Buffer, limit: int, *, strict: bool) -> Buffer:
 def _lz4_frame_end(data: Buffer, pos: int, allowance: Iterator[int]) -> int:
     """Return the position after the frame that begins at `pos`."""
     flags = data[pos + 4]
-    pos += len(_LZ4_HEADER) + (8 if flags & _LZ4_CONTENT_SIZE else 0) + (4 if flags & _LZ4_DICTIONARY else 0)
+    pos += len(_LZ4_HEADER)
+    if flags & _LZ4_CONTENT_SIZE:
+        pos += 8
+    if flags & _LZ4_DICTIONARY:
+        pos += 4
+    # Each block has 4 bytes for its size, and optionally 4 for its checksum.
     block_overhead = 8 if flags & _LZ4_BLOCK_CHECKSUMS else 4
     for _ in allowance:
         size = _UINT32_LE.unpack_from(data, pos)[0] & ~_LZ4_STORED
         if not size:
             break
         pos += block_overhead + size
-    pos += 8 if flags & _LZ4_CONTENT_CHECKSUM else 4
+    pos += 4  # the block size of 0 that ends the frame
+    if flags & _LZ4_CONTENT_CHECKSUM:
+        pos += 4
     if pos > len(data):
         raise DecodeError("lz4 records are truncated")
     return pos
@@ -230,16 +247,23 @@ def _decompress_growing(decompress_into: Callable[..., int], data: Buffer, limit
         scratch = memoryview(bytearray(_SCRATCH_BYTES))
     try:
         target = scratch[:limit]
-        while (written := _decompress_if_fits(decompress_into, data, target)) is None:
+        while True:
+            written = _decompress_if_fits(decompress_into, data, target)
+            if written is not None:
+                break
             if len(target) >= limit:
                 raise TooLargeError(f"records expand beyond {limit} bytes")
-            target = memoryview(bytearray(min(limit, 4 * max(len(target), len(data)))))
-        return bytes(target[:written]) if target.obj is scratch.obj else target[:written]
+            larger_size = 4 * max(len(target), len(data))
+            target = memoryview(bytearray(min(limit, larger_size)))
+        if target.obj is scratch.obj:
+            return bytes(target[:written])  # a copy, because the scratch buffer is reused
+        return target[:written]
     finally:
         _scratch_buffers.append(scratch)
 
 
 def _decompress_if_fits(decompress_into: Callable[..., int], data: Buffer, target: memoryview) -> int | None:
+    """Decompress into `target`. Return the number of bytes written, or None if `target` is too small."""
     try:
         return decompress_into(data, target)
     except cramjam.DecompressionError as error:

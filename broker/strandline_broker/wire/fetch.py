@@ -14,6 +14,10 @@ Versions: 5 adds the log start offset, 7 fetch sessions (KIP-227), 9 the leader 
 and reports divergence (KIP-595), 13 carries topic ids (KIP-516), 15 moves the replica id into a tagged field (KIP-903), 16
 names the current leader (KIP-951).
 
+The code inlines the usual cases of `wire.primitives`, which explains varints, compact types and tagged fields. A compact
+length is stored plus one, so the flexible decoders subtract one from each count and length. A zero byte at the end of a
+structure is an empty block of tagged fields. Partitions are plain tuples, because named ones cost more to create.
+
 Source: Apache Kafka, `FetchRequest.json`, `FetchResponse.json`.
 """
 
@@ -64,22 +68,22 @@ SealRequest = tuple[bytes, int, int]
 Part = bytes | memoryview | FileSlice
 
 _TOPIC_ID_BYTES: Final = 16
-_DEFAULT_PAIR: Final = (-1, -1)
+_DEFAULT_PAIR: Final = (-1, -1)  # the default of each tagged field that has two numbers
 _NULL_ARRAY: Final = b"\xff\xff\xff\xff"
-_ONE_BYTE: Final = (b"\x00", b"\x01", b"\x02", b"\x03", b"\x04", b"\x05")
-_INT32_AT = INT32.unpack_from
+_SMALL_VARINTS: Final = (b"\x00", b"\x01", b"\x02", b"\x03", b"\x04", b"\x05")
+_unpack_int32 = INT32.unpack_from
 _pack_int32 = INT32.pack
-_new = tuple.__new__
+_new = tuple.__new__  # creates a NamedTuple without the Python call of its constructor
 
 # Requests. The limits are the replica id (up to version 14), max wait, min bytes, max bytes and isolation level, followed
 # from version 7 on by the session id and session epoch.
-_LIMITS_V4 = struct.Struct(">iiiib").unpack_from
-_LIMITS_V7 = struct.Struct(">iiiibii").unpack_from
-_LIMITS_V15 = struct.Struct(">iiibii").unpack_from
+_unpack_limits_v4 = struct.Struct(">iiiib").unpack_from
+_unpack_limits_v7 = struct.Struct(">iiiibii").unpack_from
+_unpack_limits_v15 = struct.Struct(">iiibii").unpack_from
 _PARTITION_V4 = struct.Struct(">iqi")
 _PARTITION_V5 = struct.Struct(">iqqi")
 _PARTITION_V9 = struct.Struct(">iiqqi")
-_PARTITION_V12 = struct.Struct(">iiqiqi").unpack_from
+_unpack_partition_v12 = struct.Struct(">iiqiqi").unpack_from
 _REPLICA_STATE_TAG: Final = 1
 _ONLY_REPLICA_STATE: Final = bytes((1, _REPLICA_STATE_TAG, 13))
 """How a follower's tagged fields begin: their count, then the tag and the size of the only field."""
@@ -87,7 +91,7 @@ _ONLY_REPLICA_STATE: Final = bytes((1, _REPLICA_STATE_TAG, 13))
 # partitions, and the five bytes after the partition. Those are two empty blocks of tagged fields, no forgotten topics, no
 # rack, and the number of the request's tagged fields.
 _ONE_PARTITION = struct.Struct(">iiibiiB16sB32x5s")
-_ONE_PARTITION_AT: Final = 39
+_ONE_PARTITION_AT: Final = 39  # the position of the partition's 32 bytes, which the layout skips
 _CONSUMER_END: Final = b"\x00\x00\x01\x01\x00"
 _FOLLOWER_END: Final = b"\x00\x00\x01\x01\x01"
 _REPLICA_STATE = struct.Struct(">2siqB")
@@ -104,17 +108,18 @@ _pack_replica_state = struct.Struct(">BBBiqB").pack
 # Responses. The records are preceded by the index, error, high watermark, last stable offset, log start offset, aborted
 # transactions, preferred replica and records length. In flexible versions both lengths are varints, and there is one struct
 # for each varint size of the records length.
-_FIXED_V12 = struct.Struct(">ihqqq").pack
-_ONE_BYTE_V12 = struct.Struct(">ihqqqBiB").pack
-_NO_RECORDS_V12 = struct.Struct(">ihqqqBiBx").pack
-_TWO_BYTES_V12 = struct.Struct(">ihqqqBiBB").pack
-_THREE_BYTES_V12 = struct.Struct(">ihqqqBiBBB").pack
-_FIXED_V4 = struct.Struct(">ihqq").pack
-_ABORTED_FLEXIBLE = struct.Struct(">qqB").pack
-_ABORTED_LEGACY = struct.Struct(">qq").pack
-_PREFIX_FLEXIBLE = struct.Struct(">iiBihi").pack
-_PREFIX_V7 = struct.Struct(">iiihi").pack
-_PREFIX_V4 = struct.Struct(">iii").pack
+_pack_offsets_v5 = struct.Struct(">ihqqq").pack
+_pack_with_1_byte_length = struct.Struct(">ihqqqBiB").pack
+_pack_without_records = struct.Struct(">ihqqqBiBx").pack
+_pack_with_2_byte_length = struct.Struct(">ihqqqBiBB").pack
+_pack_with_3_byte_length = struct.Struct(">ihqqqBiBBB").pack
+_pack_offsets_v4 = struct.Struct(">ihqq").pack
+_pack_aborted_flexible = struct.Struct(">qqB").pack
+_pack_aborted_legacy = struct.Struct(">qq").pack
+# Frame length, correlation id, the header's tagged fields (flexible only), throttle time, then error and session id (v7).
+_pack_prefix_flexible = struct.Struct(">iiBihi").pack
+_pack_prefix_v7 = struct.Struct(">iiihi").pack
+_pack_prefix_v4 = struct.Struct(">iii").pack
 # Responses to a follower: throttle time, error and session id, then a partition up to the first byte of its records length.
 _unpack_response = struct.Struct(">ihi").unpack_from
 _unpack_fetched = struct.Struct(">ihqqqBiB").unpack_from
@@ -133,6 +138,11 @@ _pack_diverging = struct.Struct(">BBiqB").pack
 _pack_leader = struct.Struct(">BBiiB").pack
 _pack_snapshot = struct.Struct(">BBqiB").pack
 _pack_tier_offsets = struct.Struct(">qq").pack
+_unpack_tier_offsets = struct.Struct(">qq").unpack_from
+_DIVERGING = struct.Struct(">iq")  # epoch, end offset
+_LEADER = struct.Struct(">ii")  # broker id, epoch
+
+# The tagged fields within a `TierUpdate`.
 _START_TAG: Final = 0
 _AGES_TAG: Final = 1
 _GUARD_TAG: Final = 2
@@ -142,9 +152,6 @@ _PARTITION_OFFSET = struct.Struct(">16siq")
 _AGE = struct.Struct(">qq?")
 _START = struct.Struct(">qi")
 _START_EPOCH = struct.Struct(">iq")
-_unpack_diverging = struct.Struct(">iq").unpack_from
-_unpack_leader = struct.Struct(">ii").unpack_from
-_unpack_tier_offsets = struct.Struct(">qq").unpack_from
 
 
 class TierStart(NamedTuple):
@@ -205,6 +212,9 @@ class CompactionOffsets(NamedTuple):
 
 
 NEVER_COMPACTED: Final = CompactionOffsets(0, 0, 0)
+
+
+# --- the leader decodes requests ---
 
 
 class FetchRequest:
@@ -273,10 +283,19 @@ def decode_fetch(frame: memoryview, body_offset: int, version: int) -> FetchRequ
 
 def _decode_one_partition(frame: memoryview, pos: int) -> FetchRequest | None:
     """Decode a request that names exactly one partition, as most incremental fetches do. Return None for any other."""
-    max_wait_ms, min_bytes, max_bytes, isolation, session_id, epoch, topics, topic_id, partitions, end = (
-        _ONE_PARTITION.unpack_from(frame, pos)
-    )
-    if topics != 2 or partitions != 2:  # a compact array stores its length plus one
+    (
+        max_wait_ms,
+        min_bytes,
+        max_bytes,
+        isolation,
+        session_id,
+        epoch,
+        topic_count,
+        topic_id,
+        partition_count,
+        end,
+    ) = _ONE_PARTITION.unpack_from(frame, pos)
+    if topic_count != 2 or partition_count != 2:  # a compact array stores its length plus one
         return None
     if end == _CONSUMER_END:
         replica_id = replica_epoch = -1
@@ -288,7 +307,7 @@ def _decode_one_partition(frame: memoryview, pos: int) -> FetchRequest | None:
         return None
     return FetchRequest(
         replica_id, replica_epoch, max_wait_ms, min_bytes, max_bytes, isolation, session_id, epoch,
-        [(topic_id, [_PARTITION_V12(frame, pos + _ONE_PARTITION_AT)])], [], "",
+        [(topic_id, [_unpack_partition_v12(frame, pos + _ONE_PARTITION_AT)])], [], "",
     )  # fmt: skip
 
 
@@ -298,33 +317,33 @@ def _decode_flexible_request(frame: memoryview, pos: int, version: int) -> Fetch
     seals: Sequence[SealRequest] = ()
     limits: tuple[int, int, int, int, int, int]
     if version >= FIRST_WITH_REPLICA_STATE:
-        limits = _LIMITS_V15(frame, pos)
+        limits = _unpack_limits_v15(frame, pos)
         pos += 21
     else:
-        (replica_id,) = _INT32_AT(frame, pos)
-        limits = _LIMITS_V15(frame, pos + 4)
+        (replica_id,) = _unpack_int32(frame, pos)
+        limits = _unpack_limits_v15(frame, pos + 4)
         pos += 25
     topic_count, pos = read_uvarint(frame, pos)
-    budget = MAX_PARTITIONS
-    if not 0 < topic_count <= budget:
+    partitions_left = MAX_PARTITIONS
+    if not 0 < topic_count <= partitions_left:
         raise _bad_count(topic_count - 1)
     topics: list[tuple[TopicKey, list[FetchPartition]]] = []
     for _ in range(topic_count - 1):
-        key, pos = _read_key(frame, pos, version)
+        key, pos = _read_topic_key(frame, pos, version)
         count, pos = read_uvarint(frame, pos)
-        if not 0 < count <= budget:
+        if not 0 < count <= partitions_left:
             raise _bad_count(count - 1)
-        budget -= count
+        partitions_left -= count
         partitions: list[FetchPartition] = []
         for _ in range(count - 1):
-            partitions.append(_PARTITION_V12(frame, pos))
+            partitions.append(_unpack_partition_v12(frame, pos))
             pos += 32
             # From version 17 on, a partition may carry a directory id and a high watermark, which only KRaft uses.
             pos = pos + 1 if frame[pos] == 0 else skip_tagged_fields(frame, pos)
         topics.append((key, partitions))
         pos = pos + 1 if frame[pos] == 0 else skip_tagged_fields(frame, pos)
-    forgotten, pos = _read_forgotten_flexible(frame, pos, version, budget)
-    if frame[pos] == 1:
+    forgotten, pos = _read_forgotten_flexible(frame, pos, version, partitions_left)
+    if frame[pos] == 1:  # an empty string
         rack_id = ""
         pos += 1
     else:
@@ -335,6 +354,7 @@ def _decode_flexible_request(frame: memoryview, pos: int, version: int) -> Fetch
         and frame[pos : pos + 3] == _ONLY_REPLICA_STATE
         and frame[-1] == 0
     ):
+        # The usual request of a follower: the replica state is the only tagged field.
         replica_id, replica_epoch = _unpack_replica_state(frame, pos + 3)
     elif frame[pos] != 0:
         tags, pos = read_tagged_fields(frame, pos)
@@ -354,24 +374,24 @@ def _read_partition_offsets(field: Buffer) -> tuple[tuple[bytes, int, int], ...]
 
 
 def _read_forgotten_flexible(
-    frame: memoryview, pos: int, version: int, budget: int
+    frame: memoryview, pos: int, version: int, partitions_left: int
 ) -> tuple[list[tuple[TopicKey, list[int]]], int]:
     forgotten: list[tuple[TopicKey, list[int]]] = []
-    if frame[pos] == 1:
+    if frame[pos] == 1:  # an empty array
         return forgotten, pos + 1
     topic_count, pos = read_uvarint(frame, pos)
-    _check_count(topic_count - 1, budget)
+    _check_count(topic_count - 1, partitions_left)
     for _ in range(topic_count - 1):
-        key, pos = _read_key(frame, pos, version)
+        key, pos = _read_topic_key(frame, pos, version)
         count, pos = read_uvarint(frame, pos)
-        _check_count(count - 1, min(budget, (len(frame) - pos) // 4))
-        budget -= count
+        _check_count(count - 1, min(partitions_left, (len(frame) - pos) // 4))
+        partitions_left -= count
         forgotten.append((key, list(struct.unpack_from(f">{count - 1}i", frame, pos))))
         pos = skip_tagged_fields(frame, pos + 4 * (count - 1))
     return forgotten, pos
 
 
-def _read_key(frame: memoryview, pos: int, version: int) -> tuple[TopicKey, int]:
+def _read_topic_key(frame: memoryview, pos: int, version: int) -> tuple[TopicKey, int]:
     if version >= FIRST_WITH_TOPIC_IDS:
         end = pos + 16
         if end > len(frame):
@@ -385,34 +405,34 @@ def _decode_legacy_request(frame: memoryview, pos: int, version: int) -> FetchRe
     if version >= 7:
         (
             replica_id, max_wait_ms, min_bytes, max_bytes, isolation_level, session_id, session_epoch
-        ) = _LIMITS_V7(frame, pos)  # fmt: skip
+        ) = _unpack_limits_v7(frame, pos)  # fmt: skip
         pos += 25
     else:
-        replica_id, max_wait_ms, min_bytes, max_bytes, isolation_level = _LIMITS_V4(frame, pos)
+        replica_id, max_wait_ms, min_bytes, max_bytes, isolation_level = _unpack_limits_v4(frame, pos)
         pos += 17
-    (topic_count,) = _INT32_AT(frame, pos)
+    (topic_count,) = _unpack_int32(frame, pos)
     pos += 4
-    budget = MAX_PARTITIONS
-    _check_count(topic_count, budget)
+    partitions_left = MAX_PARTITIONS
+    _check_count(topic_count, partitions_left)
     topics: list[tuple[TopicKey, list[FetchPartition]]] = []
     for _ in range(topic_count):
         name, pos = read_string(frame, pos)
-        (count,) = _INT32_AT(frame, pos)
-        _check_count(count, budget)
-        budget -= count
+        (count,) = _unpack_int32(frame, pos)
+        _check_count(count, partitions_left)
+        partitions_left -= count
         partitions, pos = _read_partitions_legacy(frame, pos + 4, version, count)
         topics.append((name, partitions))
     forgotten: list[tuple[TopicKey, list[int]]] = []
     if version >= 7:
-        (topic_count,) = _INT32_AT(frame, pos)
+        (topic_count,) = _unpack_int32(frame, pos)
         pos += 4
-        _check_count(topic_count, budget)
+        _check_count(topic_count, partitions_left)
         for _ in range(topic_count):
             name, pos = read_string(frame, pos)
-            (count,) = _INT32_AT(frame, pos)
+            (count,) = _unpack_int32(frame, pos)
             pos += 4
-            _check_count(count, min(budget, (len(frame) - pos) // 4))
-            budget -= count
+            _check_count(count, min(partitions_left, (len(frame) - pos) // 4))
+            partitions_left -= count
             forgotten.append((name, list(struct.unpack_from(f">{count}i", frame, pos))))
             pos += 4 * count
     rack_id = ""
@@ -437,7 +457,12 @@ def _read_partitions_legacy(
     frame: memoryview, pos: int, version: int, count: int
 ) -> tuple[list[FetchPartition], int]:
     partitions: list[FetchPartition] = []
-    layout = _PARTITION_V9 if version >= 9 else _PARTITION_V5 if version >= 5 else _PARTITION_V4
+    if version >= 9:
+        layout = _PARTITION_V9
+    elif version >= 5:
+        layout = _PARTITION_V5
+    else:
+        layout = _PARTITION_V4
     step = layout.size
     unpack = layout.unpack_from
     epoch = log_start = -1
@@ -453,8 +478,8 @@ def _read_partitions_legacy(
     return partitions, pos
 
 
-def _check_count(count: int, budget: int) -> None:
-    if not 0 <= count <= budget:
+def _check_count(count: int, partitions_left: int) -> None:
+    if not 0 <= count <= partitions_left:
         raise _bad_count(count)
 
 
@@ -462,6 +487,9 @@ def _bad_count(count: int) -> DecodeError:
     if count < 0:
         return DecodeError("null or negative array")
     return DecodeError(f"{count} entries are more than the message holds or {MAX_PARTITIONS}")
+
+
+# --- the leader encodes responses ---
 
 
 def encode_fetch_response(
@@ -483,17 +511,19 @@ def encode_fetch_response(
     As in Kafka, records that are None are sent as empty, never as null. Empty records get no part of their own.
     """
     try:
+        # The encoders return the size of the records. The other parts are at the even positions of the list.
+        # The numbers 15, 14 and 8 are the sizes of the prefixes, without the length field itself.
         if version >= FIRST_FLEXIBLE:
             parts, size = _encode_flexible_response(version, topics, node_endpoints)
             size += sum(map(len, parts[::2])) + 15
-            prefix = _PREFIX_FLEXIBLE(size, correlation_id, 0, throttle_time_ms, error_code, session_id)
+            prefix = _pack_prefix_flexible(size, correlation_id, 0, throttle_time_ms, error_code, session_id)
         else:
             parts, size = _encode_legacy_response(version, topics)
             size += sum(map(len, parts[::2]))
             if version >= 7:
-                prefix = _PREFIX_V7(size + 14, correlation_id, throttle_time_ms, error_code, session_id)
+                prefix = _pack_prefix_v7(size + 14, correlation_id, throttle_time_ms, error_code, session_id)
             else:
-                prefix = _PREFIX_V4(size + 8, correlation_id, throttle_time_ms)
+                prefix = _pack_prefix_v4(size + 8, correlation_id, throttle_time_ms)
     except (struct.error, IndexError, TypeError, ValueError, AttributeError) as error:
         raise EncodeError(f"Fetch response, version {version}: {error}") from error
     parts[0] = prefix + parts[0]  # type: ignore[operator]
@@ -512,31 +542,45 @@ def encode_small_fetch_response(
     for topic_id, rows in topics.items():
         parts += (topic_id, encode_uvarint(len(rows) + 1))  # type: ignore[arg-type]  # these versions use ids
         for row in rows:
-            if len(row) != 8 or row[5]:
-                return None
+            if len(row) != 8:
+                return None  # the partition has tagged fields
             index, error, high, stable, start, aborted, preferred, records = row
+            if aborted:
+                return None
             if type(records) is FileSlice:
                 data = records.data or records.try_read()
                 if data is None:
                     return None
-                size = records.length + 1
-                count = aborted is not None
-                if size < 0x80:
-                    fixed = _ONE_BYTE_V12(index, error, high, stable, start, count, preferred, size)
+                compact_length = records.length + 1
+                aborted_length = aborted is not None  # packed as 0 for a null array, or 1 for an empty one
+                if compact_length < 0x80:
+                    fixed = _pack_with_1_byte_length(
+                        index, error, high, stable, start, aborted_length, preferred, compact_length
+                    )
                 else:
-                    fixed = _TWO_BYTES_V12(
-                        index, error, high, stable, start, count, preferred, size & 0x7F | 0x80, size >> 7
+                    fixed = _pack_with_2_byte_length(
+                        index,
+                        error,
+                        high,
+                        stable,
+                        start,
+                        aborted_length,
+                        preferred,
+                        compact_length & 0x7F | 0x80,
+                        compact_length >> 7,
                     )
                 parts += (fixed, data, b"\x00")
             elif records:
                 return None
             else:
                 parts.append(
-                    _NO_RECORDS_V12(index, error, high, stable, start, aborted is not None, preferred, 1)
+                    _pack_without_records(
+                        index, error, high, stable, start, aborted is not None, preferred, 1
+                    )
                 )
         parts.append(b"\x00")
     body = b"".join(parts)
-    return _PREFIX_FLEXIBLE(len(body) + 16, correlation_id, 0, 0, 0, session_id) + body + b"\x00"
+    return _pack_prefix_flexible(len(body) + 16, correlation_id, 0, 0, 0, session_id) + body + b"\x00"
 
 
 def _encode_flexible_response(
@@ -547,7 +591,9 @@ def _encode_flexible_response(
     """Return the parts, alternating between bytes and records, and the total length of the records."""
     parts: list[Part] = []
     records_size = 0
-    small: list[bytes] = []  # the bytes encoded since the last records, excluding `tail`
+    # The fields since the last records are `pending`, followed by `tail`. Partitions without records go to the list, so
+    # that many of them are joined only once.
+    pending: list[bytes] = []
     tail = encode_uvarint(len(topics) + 1)
     for key, partitions in topics:
         if version < FIRST_WITH_TOPIC_IDS:
@@ -564,56 +610,67 @@ def _encode_flexible_response(
             else:
                 index, error, high, stable, start, aborted, preferred, records = partition[:8]
                 tags = _encode_partition_tags(partition)
-            size = 1 + (records.length if type(records) is FileSlice else len(records or b""))
+            compact_length = 1 + (records.length if type(records) is FileSlice else len(records or b""))
             if aborted:
-                fixed = _FIXED_V12(index, error, high, stable, start) + _encode_aborted_flexible(aborted)
-                fixed += _pack_int32(preferred) + encode_uvarint(size)
+                fixed = _pack_offsets_v5(index, error, high, stable, start)
+                fixed += _encode_aborted_flexible(aborted)
+                fixed += _pack_int32(preferred) + encode_uvarint(compact_length)
             else:
-                count = 0 if aborted is None else 1
-                if size < 0x80:
-                    fixed = _ONE_BYTE_V12(index, error, high, stable, start, count, preferred, size)
-                elif size < 0x200000:
-                    low, middle, top = size & 0x7F | 0x80, size >> 7 & 0x7F, size >> 14
+                aborted_length = 0 if aborted is None else 1  # a null array or an empty one
+                if compact_length < 0x80:
+                    fixed = _pack_with_1_byte_length(
+                        index, error, high, stable, start, aborted_length, preferred, compact_length
+                    )
+                elif compact_length < 0x200000:
+                    # A varint of two or three bytes, inlined.
+                    low = compact_length & 0x7F | 0x80
+                    middle = compact_length >> 7 & 0x7F
+                    top = compact_length >> 14
                     if top:
                         middle |= 0x80
-                        fixed = _THREE_BYTES_V12(
-                            index, error, high, stable, start, count, preferred, low, middle, top
+                        fixed = _pack_with_3_byte_length(
+                            index, error, high, stable, start, aborted_length, preferred, low, middle, top
                         )
                     else:
-                        fixed = _TWO_BYTES_V12(
-                            index, error, high, stable, start, count, preferred, low, middle
+                        fixed = _pack_with_2_byte_length(
+                            index, error, high, stable, start, aborted_length, preferred, low, middle
                         )
                 else:
-                    fixed = _FIXED_V12(index, error, high, stable, start)
-                    fixed += _ONE_BYTE[count] + _pack_int32(preferred) + encode_uvarint(size)
-            if size == 1:
-                small.append(tail + fixed)
+                    fixed = _pack_offsets_v5(index, error, high, stable, start)
+                    fixed += (
+                        _SMALL_VARINTS[aborted_length]
+                        + _pack_int32(preferred)
+                        + encode_uvarint(compact_length)
+                    )
+            if compact_length == 1:  # no records
+                pending.append(tail + fixed)
             else:
-                if small:
-                    small.append(tail)
-                    tail = b"".join(small)
-                    small.clear()
+                if pending:
+                    pending.append(tail)
+                    tail = b"".join(pending)
+                    pending.clear()
                 parts.append(tail + fixed)
                 parts.append(records)
-                records_size += size - 1
+                records_size += compact_length - 1
             tail = tags
         tail += b"\x00"
-    small.append(tail)
-    small.append(encode_node_endpoints(node_endpoints) if node_endpoints and version >= 16 else b"\x00")
-    parts.append(b"".join(small))
+    pending.append(tail)
+    pending.append(encode_node_endpoints(node_endpoints) if node_endpoints and version >= 16 else b"\x00")
+    parts.append(b"".join(pending))
     return parts, records_size
 
 
 def _encode_aborted_flexible(aborted: Sequence[tuple[int, int]]) -> bytes:
     parts = [encode_uvarint(len(aborted) + 1)]
     for producer_id, first_offset in aborted:
-        parts.append(_ABORTED_FLEXIBLE(producer_id, first_offset, 0))
+        parts.append(_pack_aborted_flexible(producer_id, first_offset, 0))
     return b"".join(parts)
 
 
 def _encode_partition_tags(partition: tuple[Any, ...]) -> bytes:
     """Encode the tagged fields of a partition, omitting those that equal the schema's default."""
-    diverging, leader, snapshot, tier, compaction = (partition + _NO_DETAILS[len(partition) - 8 :])[8:]
+    details = partition[8:]
+    diverging, leader, snapshot, tier, compaction = details + _NO_DETAILS[len(details) :]  # pad with None
     parts = []
     if diverging is not None and diverging != _DEFAULT_PAIR:
         parts.append(_pack_diverging(_DIVERGING_TAG, 13, *diverging, 0))
@@ -622,27 +679,30 @@ def _encode_partition_tags(partition: tuple[Any, ...]) -> bytes:
     if snapshot is not None and snapshot != _DEFAULT_PAIR:
         parts.append(_pack_snapshot(_SNAPSHOT_TAG, 13, *snapshot, 0))
     if tier is not None:
-        body = _pack_tier_offsets(tier[0], tier[1]) + encode_compact_string(tier[2]) + _encode_tier_tags(tier)
+        body = _pack_tier_offsets(tier.tiered_through, tier.local_log_start)
+        body += encode_compact_string(tier.segment_key) + _encode_tier_tags(tier)
         parts.append(_ENCODED_TIER_TAG + encode_uvarint(len(body)) + body)
     if compaction is not None:
         body = _COMPACTION.pack(*compaction) + b"\x00"
         parts.append(_ENCODED_COMPACTION_TAG + encode_uvarint(len(body)) + body)
-    return _ONE_BYTE[len(parts)] + b"".join(parts)
+    return _SMALL_VARINTS[len(parts)] + b"".join(parts)
 
 
 def _encode_tier_tags(tier: TierUpdate) -> bytes:
     """Encode the tagged fields of `TierUpdate`."""
     fields: dict[int, bytes] = {}
-    if (start := tier.start) is not None:
+    start = tier.start
+    if start is not None:
         epochs = b"".join(_START_EPOCH.pack(*entry) for entry in start.epochs)
         fields[_START_TAG] = _START.pack(start.offset, len(start.epochs)) + epochs + start.producers
     if tier.ages:
         fields[_AGES_TAG] = b"".join(_AGE.pack(*age) for age in tier.ages)
-    if (guard := tier.guard) != NO_GUARD:
+    guard = tier.guard
+    if guard != NO_GUARD:
         holds = b"".join(_HOLD.pack(*hold) for hold in guard.holds)
         fields[_GUARD_TAG] = _OFFSET.pack(guard.checked_through) + holds
     encoded = (encode_uvarint(tag) + encode_uvarint(len(body)) + body for tag, body in fields.items())
-    return _ONE_BYTE[len(fields)] + b"".join(encoded)
+    return _SMALL_VARINTS[len(fields)] + b"".join(encoded)
 
 
 def _encode_legacy_response(
@@ -659,15 +719,15 @@ def _encode_legacy_response(
             index, error, high, stable, start, aborted, preferred, records = partition[:8]
             size = 0 if records is None else len(records)
             if version >= 5:
-                append(_FIXED_V12(index, error, high, stable, start))
+                append(_pack_offsets_v5(index, error, high, stable, start))
             else:
-                append(_FIXED_V4(index, error, high, stable))
+                append(_pack_offsets_v4(index, error, high, stable))
             if aborted is None:
                 append(_NULL_ARRAY)
             else:
                 append(_pack_int32(len(aborted)))
                 for entry in aborted:
-                    append(_ABORTED_LEGACY(*entry))
+                    append(_pack_aborted_legacy(*entry))
             if version >= 11:
                 append(_pack_int32(preferred))
             append(_pack_int32(size))
@@ -679,6 +739,9 @@ def _encode_legacy_response(
     if pending:
         parts.append(b"".join(pending))
     return parts, records_size
+
+
+# --- a follower encodes requests and decodes responses ---
 
 
 class FetchedPartition(NamedTuple):
@@ -736,6 +799,7 @@ def encode_fetch_request(
             and replica_id >= 0
             and not (forgotten or rack_id or local_starts or seals)
         ):
+            # Most incremental fetches name one partition, and one call packs them. Each 2 is a compact length of one.
             topic_id, (partition,) = topics[0]
             return _pack_one_partition(
                 max_wait_ms, min_bytes, max_bytes, session_id, session_epoch, 2, _checked_id(topic_id), 2, *partition,
@@ -761,13 +825,19 @@ def encode_fetch_request(
         if (replica_id, replica_epoch) == _DEFAULT_PAIR:
             append(b"\x00")
         elif local_starts or seals:
-            fields = [
-                (tag, entries) for tag, entries in ((TIER_TAG, local_starts), (SEAL_TAG, seals)) if entries
-            ]
-            append(_pack_replica_state(1 + len(fields), 1, 13, replica_id, replica_epoch, 0))
-            parts += [_encode_partition_offsets(tag, entries) for tag, entries in fields]
+            extra_fields = []
+            if local_starts:
+                extra_fields.append(_encode_partition_offsets(TIER_TAG, local_starts))
+            if seals:
+                extra_fields.append(_encode_partition_offsets(SEAL_TAG, seals))
+            append(
+                _pack_replica_state(
+                    1 + len(extra_fields), _REPLICA_STATE_TAG, 13, replica_id, replica_epoch, 0
+                )
+            )
+            parts += extra_fields
         else:
-            append(_pack_replica_state(1, 1, 13, replica_id, replica_epoch, 0))
+            append(_pack_replica_state(1, _REPLICA_STATE_TAG, 13, replica_id, replica_epoch, 0))
     except (struct.error, TypeError, ValueError) as error:
         raise EncodeError(f"Fetch request, version {version}: {error}") from error
     return b"".join(parts)
@@ -804,8 +874,8 @@ def _decode_response(body: memoryview) -> FetchResponse:
     size = len(body)
     _, error_code, session_id = _unpack_response(body, 0)
     topic_count, pos = read_uvarint(body, 10)
-    budget = MAX_PARTITIONS
-    if not 0 < topic_count <= budget:
+    partitions_left = MAX_PARTITIONS
+    if not 0 < topic_count <= partitions_left:
         raise _bad_count(topic_count - 1)
     topics: list[tuple[bytes, list[FetchedPartition]]] = []
     for _ in range(topic_count - 1):
@@ -814,17 +884,18 @@ def _decode_response(body: memoryview) -> FetchResponse:
             raise DecodeError("topic id exceeds the response")
         topic_id = bytes(body[pos:end])
         count, pos = read_uvarint(body, end)
-        if not 0 < count <= budget:
+        if not 0 < count <= partitions_left:
             raise _bad_count(count - 1)
-        budget -= count
+        partitions_left -= count
         partitions: list[FetchedPartition] = []
         for _ in range(count - 1):
+            # The layout assumes no aborted transactions and a length of one byte. The branches below correct that.
             index, error, high, _, start, aborted, _, length = _unpack_fetched(body, pos)
             pos += 36
             if aborted > 1:
-                length, pos = _skip_aborted(body, pos - 6)
+                length, pos = _skip_aborted(body, pos - 6)  # back to the start of that array
             elif length > 0x7F:
-                if body[pos] <= 0x7F:
+                if body[pos] <= 0x7F:  # a varint of two bytes
                     length = length & 0x7F | body[pos] << 7
                     pos += 1
                 else:
@@ -865,19 +936,20 @@ def _read_partition_tags(
 ) -> tuple[tuple[int, int] | None, tuple[int, int] | None, TierUpdate | None, CompactionOffsets | None, int]:
     """Return (diverging, leader, tier, compaction, position after the tagged fields). Default pairs become None."""
     tags, pos = read_tagged_fields(body, pos)
-    pairs: list[tuple[int, int] | None] = []
-    for tag, unpack, fixed in ((_DIVERGING_TAG, _unpack_diverging, 12), (_LEADER_TAG, _unpack_leader, 8)):
-        field = tags.get(tag)
-        if field is None:
-            pairs.append(None)
-            continue
-        pair = unpack(field)
-        if skip_tagged_fields(field, fixed) != len(field):
-            raise DecodeError(f"bytes are left in tagged field {tag} of a partition")
-        pairs.append(None if pair == _DEFAULT_PAIR else pair)
+    diverging = _read_pair(tags, _DIVERGING_TAG, _DIVERGING) if _DIVERGING_TAG in tags else None
+    leader = _read_pair(tags, _LEADER_TAG, _LEADER) if _LEADER_TAG in tags else None
     tier = _read_tier(tags[TIER_TAG]) if TIER_TAG in tags else None
     compaction = _read_compaction(tags[COMPACTION_TAG]) if COMPACTION_TAG in tags else None
-    return pairs[0], pairs[1], tier, compaction, pos
+    return diverging, leader, tier, compaction, pos
+
+
+def _read_pair(tags: Mapping[int, Buffer], tag: int, layout: struct.Struct) -> tuple[int, int] | None:
+    """Decode a tagged field that has two numbers. Return None if they are the schema's default."""
+    field = tags[tag]
+    pair: tuple[int, int] = layout.unpack_from(field)
+    if skip_tagged_fields(field, layout.size) != len(field):
+        raise DecodeError(f"bytes are left in tagged field {tag} of a partition")
+    return None if pair == _DEFAULT_PAIR else pair
 
 
 def _read_compaction(field: Buffer) -> CompactionOffsets:
@@ -893,19 +965,22 @@ def _read_tier(field: Buffer) -> TierUpdate:
     tags, end = read_tagged_fields(memoryview(field), end)
     if end != len(field):
         raise DecodeError(f"bytes are left in tagged field {TIER_TAG} of a partition")
-    start = _read_start(tags[_START_TAG]) if _START_TAG in tags else None
+    start = _read_tier_start(tags[_START_TAG]) if _START_TAG in tags else None
     ages = tuple(AppendAge(*fields) for fields in _AGE.iter_unpack(tags.get(_AGES_TAG, b"")))
     guard = NO_GUARD
-    if (body := tags.get(_GUARD_TAG)) is not None:
-        guard = DeletionGuard(_OFFSET.unpack_from(body)[0], tuple(_HOLD.iter_unpack(body[_OFFSET.size :])))
+    if _GUARD_TAG in tags:
+        guard_field = tags[_GUARD_TAG]
+        (checked_through,) = _OFFSET.unpack_from(guard_field)
+        holds = tuple(_HOLD.iter_unpack(guard_field[_OFFSET.size :]))
+        guard = DeletionGuard(checked_through, holds)
     return TierUpdate(tiered_through, local_log_start, segment_key, start, ages, guard)
 
 
-def _read_start(field: Buffer) -> TierStart:
+def _read_tier_start(field: Buffer) -> TierStart:
     try:
         offset, count = _START.unpack_from(field)
         end = _START.size + count * _START_EPOCH.size
-        if not count >= 0 or end > len(field):
+        if count < 0 or end > len(field):
             raise DecodeError(f"{count} leader epochs in {len(field)} bytes")
         epochs = tuple(_START_EPOCH.iter_unpack(field[_START.size : end]))
     except struct.error as error:

@@ -43,9 +43,10 @@ MAX_TOPICS: Final = 200_000
 AUTHORIZED_OPERATIONS_OMITTED: Final = -(1 << 31)
 """The value of the authorized operations if the client did not request them."""
 _ID_SIZE: Final = 16
-_FLAG = struct.Struct(">?").pack
-_PARTITION_V7 = struct.Struct(">hiii").pack
-_PARTITION_V0 = struct.Struct(">hii").pack
+_pack_bool = struct.Struct(">?").pack
+_pack_partition_v7 = struct.Struct(">hiii").pack  # error code, index, leader id, leader epoch
+_pack_partition_v0 = struct.Struct(">hii").pack  # the same without the leader epoch
+_NO_TAGS: Final = b"\x00"
 _Topics = list[tuple[bytes, str | None]]
 
 
@@ -104,8 +105,10 @@ def decode_metadata(frame: memoryview, body_offset: int, version: int) -> Metada
             topics, pos = _read_topics_flexible(frame, body_offset, version)
         else:
             topics, pos = _read_topics_legacy(frame, body_offset, version)
-        allow = frame[pos] != 0 if version >= 4 else True
-        pos += version >= 4
+        allow_auto_creation = True
+        if version >= 4:
+            allow_auto_creation = frame[pos] != 0
+            pos += 1
         cluster_operations = topic_operations = False
         if 8 <= version <= 10:
             cluster_operations = frame[pos] != 0
@@ -117,13 +120,13 @@ def decode_metadata(frame: memoryview, body_offset: int, version: int) -> Metada
             skip_tagged_fields(frame, pos)
     except MALFORMED as error:
         raise DecodeError(f"malformed Metadata request: {error}") from error
-    return MetadataRequest(topics, allow, cluster_operations, topic_operations)
+    return MetadataRequest(topics, allow_auto_creation, cluster_operations, topic_operations)
 
 
 def _read_topics_flexible(frame: memoryview, pos: int, version: int) -> tuple[_Topics | None, int]:
     count, pos = read_compact_length(frame, pos)
     if count < 0:
-        return None, pos
+        return None, pos  # all topics
     if count > MAX_TOPICS:
         raise DecodeError(f"{count} topics in one request")
     topics: _Topics = []
@@ -145,7 +148,7 @@ def _read_topics_legacy(frame: memoryview, pos: int, version: int) -> tuple[_Top
     if count < 0 and version == 0:
         raise DecodeError("null array")
     if count < 0 or (count == 0 and version == 0):
-        return None, pos
+        return None, pos  # all topics
     if count > MAX_TOPICS:
         raise DecodeError(f"{count} topics in one request")
     topics: _Topics = []
@@ -172,30 +175,32 @@ def encode_metadata_response(
     `topics` may contain results of `encode_topic` for the same version. Raises EncodeError.
     """
     try:
-        broker_list = [_encode_broker(version, broker) for broker in brokers]
-        topic_list = [topic if isinstance(topic, bytes) else encode_topic(version, topic) for topic in topics]
+        encoded_brokers = [_encode_broker(version, broker) for broker in brokers]
+        encoded_topics = [
+            topic if isinstance(topic, bytes) else encode_topic(version, topic) for topic in topics
+        ]
         flexible = version >= FIRST_FLEXIBLE
         parts = [INT32.pack(correlation_id)]
         if flexible:
-            parts.append(b"\x00")
+            parts.append(_NO_TAGS)
         if version >= 3:
             parts.append(INT32.pack(throttle_time_ms))
-        parts.append(_count(version, len(broker_list)))
-        parts += broker_list
+        parts.append(_encode_array_length(version, len(encoded_brokers)))
+        parts += encoded_brokers
         if version >= 2:
             parts.append(
                 encode_compact_nullable_string(cluster_id) if flexible else encode_nullable_string(cluster_id)
             )
         if version >= 1:
             parts.append(INT32.pack(controller_id))
-        parts.append(_count(version, len(topic_list)))
-        parts += topic_list
+        parts.append(_encode_array_length(version, len(encoded_topics)))
+        parts += encoded_topics
         if 8 <= version <= 10:
             parts.append(INT32.pack(cluster_authorized_operations))
         if version >= 13:
             parts.append(INT16.pack(error_code))
         if flexible:
-            parts.append(b"\x00")
+            parts.append(_NO_TAGS)
         return INT32.pack(sum(map(len, parts))) + b"".join(parts)
     except struct.error as error:
         raise EncodeError(f"Metadata response, version {version}: {error}") from error
@@ -217,15 +222,15 @@ def encode_topic(version: int, topic: MetadataTopic) -> bytes:
                 raise EncodeError(f"topic id of {len(topic.topic_id)} bytes")
             parts.append(topic.topic_id)
         if version >= 1:
-            parts.append(_FLAG(topic.is_internal))
-        parts.append(_count(version, len(topic.partitions)))
+            parts.append(_pack_bool(topic.is_internal))
+        parts.append(_encode_array_length(version, len(topic.partitions)))
         parts += [
             row if isinstance(row, bytes) else encode_partition(version, row) for row in topic.partitions
         ]
         if version >= 8:
             parts.append(INT32.pack(topic.authorized_operations))
         if flexible:
-            parts.append(b"\x00")
+            parts.append(_NO_TAGS)
         return b"".join(parts)
     except struct.error as error:
         raise EncodeError(f"Metadata topic, version {version}: {error}") from error
@@ -235,18 +240,20 @@ def _encode_broker(version: int, broker: MetadataBroker) -> bytes:
     node_id, host, port, rack = broker
     if version >= FIRST_FLEXIBLE:
         data = INT32.pack(node_id) + encode_compact_string(host) + INT32.pack(port)
-        return data + encode_compact_nullable_string(rack) + b"\x00"
+        return data + encode_compact_nullable_string(rack) + _NO_TAGS
     data = INT32.pack(node_id) + encode_string(host) + INT32.pack(port)
-    return data + encode_nullable_string(rack) if version >= 1 else data
+    if version >= 1:
+        data += encode_nullable_string(rack)
+    return data
 
 
 def encode_partition(version: int, partition: MetadataPartition) -> bytes:
     """Encode one partition for `encode_topic`."""
     error_code, index, leader_id, leader_epoch, replicas, isr, offline = partition
     if version >= 7:
-        head = _PARTITION_V7(error_code, index, leader_id, leader_epoch)
+        head = _pack_partition_v7(error_code, index, leader_id, leader_epoch)
     else:
-        head = _PARTITION_V0(error_code, index, leader_id)
+        head = _pack_partition_v0(error_code, index, leader_id)
     return head + _encode_nodes(version, tuple(replicas), tuple(isr), tuple(offline))
 
 
@@ -255,10 +262,15 @@ def _encode_nodes(
     version: int, replicas: tuple[int, ...], isr: tuple[int, ...], offline: tuple[int, ...]
 ) -> bytes:
     """Encode the end of a partition: its lists of broker ids and its tagged fields."""
-    lists = (replicas, isr, offline) if version >= 5 else (replicas, isr)
-    data = b"".join(_count(version, len(nodes)) + struct.pack(f">{len(nodes)}i", *nodes) for nodes in lists)
-    return data + b"\x00" if version >= FIRST_FLEXIBLE else data
+    node_lists = (replicas, isr, offline) if version >= 5 else (replicas, isr)
+    data = b""
+    for nodes in node_lists:
+        data += _encode_array_length(version, len(nodes))
+        data += struct.pack(f">{len(nodes)}i", *nodes)
+    if version >= FIRST_FLEXIBLE:
+        data += _NO_TAGS
+    return data
 
 
-def _count(version: int, count: int) -> bytes:
+def _encode_array_length(version: int, count: int) -> bytes:
     return encode_uvarint(count + 1) if version >= FIRST_FLEXIBLE else INT32.pack(count)

@@ -4,6 +4,11 @@ Readers take `(buffer, position)` and return `(value, next position)`. They rais
 exceptions, which each codec catches once for the whole message. Every length is checked against the remaining bytes before
 anything is sliced or allocated. The hot codecs inline the one-byte cases and call these functions for the rest.
 
+A *varint* has seven bits in each byte, lowest first, and the high bit marks that another byte follows. A signed varint is
+*zigzag* encoded: 0, -1, 1, -2 become 0, 1, 2, 3. The *flexible* versions of an API use *compact* strings and arrays, which
+start with a varint of their length plus one, so that 0 means null. In these versions, each structure ends with a block of
+optional *tagged fields*: their count, and then the tag, size and bytes of each.
+
 Source: https://kafka.apache.org/protocol#protocol_types, KIP-482 (compact types and tagged fields).
 """
 
@@ -24,10 +29,10 @@ NO_UUID: Final = bytes(16)
 """The zero UUID stands for "none" on the wire."""
 Buffer = bytes | bytearray | memoryview
 _MAX_VARINT_SHIFT = 28
-_MAX_STRING = 0x7FFF
+_MAX_STRING_BYTES = 0x7FFF
 _MAX_CACHED_STRINGS = 4096
 _MAX_CACHED_STRING_BYTES = 256
-_ONE_BYTE: Final = tuple(bytes((value,)) for value in range(0x80))
+_ONE_BYTE_VARINTS: Final = tuple(bytes((value,)) for value in range(0x80))
 
 
 def read_uvarint(buf: Buffer, pos: int) -> tuple[int, int]:
@@ -97,10 +102,10 @@ def read_array_length(buf: Buffer, pos: int, element_size: int) -> tuple[int, in
     return length, pos
 
 
-def _with_replacements(data: Buffer) -> str:
+def _decode_invalid_utf8(data: Buffer) -> str:
     """Decode invalid UTF-8 with U+FFFD, as Kafka does. The result must still fit into a response or a stored record."""
-    text = str(data[: _MAX_STRING + 1], "utf-8", "replace")
-    if len(text.encode()) > _MAX_STRING:
+    text = str(data[: _MAX_STRING_BYTES + 1], "utf-8", "replace")
+    if len(text.encode()) > _MAX_STRING_BYTES:
         raise DecodeError(f"string of {len(data)} bytes that are not UTF-8")
     return text
 
@@ -114,7 +119,7 @@ def read_compact_nullable_string(buf: Buffer, pos: int) -> tuple[str | None, int
     try:
         return str(buf[pos:end], "utf-8"), end
     except UnicodeDecodeError:
-        return _with_replacements(buf[pos:end]), end
+        return _decode_invalid_utf8(buf[pos:end]), end
 
 
 def read_compact_string(buf: Buffer, pos: int) -> tuple[str, int]:
@@ -139,7 +144,7 @@ def read_nullable_string(buf: Buffer, pos: int) -> tuple[str | None, int]:
     try:
         return str(buf[pos:end], "utf-8"), end
     except UnicodeDecodeError:
-        return _with_replacements(buf[pos:end]), end
+        return _decode_invalid_utf8(buf[pos:end]), end
 
 
 def read_string(buf: Buffer, pos: int) -> tuple[str, int]:
@@ -156,7 +161,7 @@ def skip_tagged_fields(buf: Buffer, pos: int) -> int:
     if count > len(buf) - pos:
         raise DecodeError(f"{count} tagged fields in {len(buf) - pos} bytes")
     for _ in range(count):
-        _, pos = read_uvarint(buf, pos)
+        _tag, pos = read_uvarint(buf, pos)
         size, pos = read_uvarint(buf, pos)
         pos += size
         if pos > len(buf):
@@ -186,7 +191,8 @@ def read_tagged_fields(buf: Buffer, pos: int) -> tuple[dict[int, Buffer], int]:
 def encode_uvarint(value: int) -> bytes:
     """Encode an unsigned varint; `value` must not be negative."""
     if value < 0x80:
-        return _ONE_BYTE[value]
+        return _ONE_BYTE_VARINTS[value]
+    # Two and three bytes are unrolled for speed.
     if value < 0x4000:
         return bytes((value & 0x7F | 0x80, value >> 7))
     if value < 0x200000:
@@ -225,21 +231,22 @@ class _EncodedStrings(dict[str, bytes]):
 
 def _encode_string(value: str) -> bytes:
     data = value.encode()
-    if len(data) > _MAX_STRING:
-        raise EncodeError(f"string of {len(data)} bytes exceeds {_MAX_STRING}")
+    if len(data) > _MAX_STRING_BYTES:
+        raise EncodeError(f"string of {len(data)} bytes exceeds {_MAX_STRING_BYTES}")
     return INT16.pack(len(data)) + data
 
 
 def _encode_compact_string(value: str) -> bytes:
     data = value.encode()
-    if len(data) > _MAX_STRING:
-        raise EncodeError(f"string of {len(data)} bytes exceeds {_MAX_STRING}")
+    if len(data) > _MAX_STRING_BYTES:
+        raise EncodeError(f"string of {len(data)} bytes exceeds {_MAX_STRING_BYTES}")
     return encode_uvarint(len(data) + 1) + data
 
 
 _strings = _EncodedStrings(_encode_string)
 _compact_strings = _EncodedStrings(_encode_compact_string)
 
+# With `__getitem__` as the function, a cache hit runs no Python code.
 encode_string: Callable[[str], bytes] = _strings.__getitem__
 """Encode a string with an int16 length."""
 encode_compact_string: Callable[[str], bytes] = _compact_strings.__getitem__

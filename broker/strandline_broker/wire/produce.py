@@ -6,6 +6,10 @@ slices are valid as long as the frame is.
 Version 5 adds the log start offset to responses, and 8 adds record errors and an error message. Version 9 is flexible, 10
 reports the current leader (KIP-951), and 13 replaces topic names with ids (KIP-516).
 
+The decoders inline the usual cases of `wire.primitives`, which explains varints, compact types and tagged fields. A compact
+length is stored plus one, so the flexible decoder subtracts one from each count and length. A zero byte at the end of a
+structure is an empty block of tagged fields.
+
 Source: Apache Kafka, `ProduceRequest.json`, `ProduceResponse.json`.
 """
 
@@ -38,20 +42,26 @@ MAX_PARTITIONS: Final = 200_000
 TopicKey = str | bytes
 """A topic name, or from version 13 on a topic id of 16 bytes."""
 ProducePartition = tuple[int, memoryview | None]
+"""(partition index, records or None for null)"""
 NodeEndpoint = tuple[int, str, int, str | None]
 """(node id, host, port, rack or None)"""
 _NO_LEADER: Final = (-1, -1)
-_ACKS_TIMEOUT = struct.Struct(">hi").unpack_from
-_INDEX_AND_LENGTH = struct.Struct(">iBBB").unpack_from
-_INT16_AT = struct.Struct(">h").unpack_from
-_INT32_AT = INT32.unpack_from
-_PARTITION_V3 = struct.Struct(">ihqq").pack
-_PARTITION_V5 = struct.Struct(">ihqqq").pack
+
+# Requests.
+_unpack_acks_and_timeout = struct.Struct(">hi").unpack_from
+_unpack_index_and_three_bytes = struct.Struct(">iBBB").unpack_from
+_unpack_int16 = struct.Struct(">h").unpack_from
+_unpack_int32 = INT32.unpack_from
+
+# Responses. A partition has its index, error code, base offset, append time and, from version 5 on, log start offset.
+_pack_partition_v3 = struct.Struct(">ihqq").pack
+_pack_partition_v5 = struct.Struct(">ihqqq").pack
 _NOT_REJECTED: Final = b"\x01\x00\x00"
 """No record errors, a null message and no tagged fields, in flexible versions."""
-_PREFIX = struct.Struct(">ii").pack
-_PREFIX_FLEXIBLE = struct.Struct(">iiB").pack
-_LEADER_TAG = struct.Struct(">BBBiiB").pack
+_pack_prefix = struct.Struct(">ii").pack  # frame length, correlation id
+_pack_flexible_prefix = struct.Struct(">iiB").pack  # the same, and the number of tagged fields
+# A block with one tagged field: the count, the tag and the size, then the leader's id, epoch and own tagged fields.
+_pack_leader_tag = struct.Struct(">BBBiiB").pack
 _pack_int32 = INT32.pack
 
 
@@ -110,7 +120,9 @@ class ProduceResult:
 def new_result(index: int) -> ProduceResult:
     """Return the result for a partition to which nothing has been appended yet."""
     result = ProduceResult()
-    result.index, result.error_code, result.rejection = index, 0, None
+    result.index = index
+    result.error_code = 0
+    result.rejection = None
     result.base_offset = result.append_time_ms = result.log_start_offset = -1
     return result
 
@@ -126,16 +138,16 @@ def decode_produce(frame: memoryview, body_offset: int, version: int) -> Produce
 
 
 def _decode_flexible(frame: memoryview, pos: int, version: int) -> ProduceRequest:
-    size = len(frame)
+    frame_size = len(frame)
     if frame[pos] == 0:
         transactional_id = None
         pos += 1
     else:
         transactional_id, pos = read_compact_nullable_string(frame, pos)
-    acks, timeout_ms = _ACKS_TIMEOUT(frame, pos)
+    acks, timeout_ms = _unpack_acks_and_timeout(frame, pos)
     topic_count, pos = read_uvarint(frame, pos + 6)
-    budget = MAX_PARTITIONS
-    if not 0 < topic_count <= budget:
+    partitions_left = MAX_PARTITIONS
+    if not 0 < topic_count <= partitions_left:
         raise _bad_count(topic_count - 1)
     topics: list[tuple[TopicKey, list[ProducePartition]]] = []
     key: TopicKey
@@ -146,24 +158,25 @@ def _decode_flexible(frame: memoryview, pos: int, version: int) -> ProduceReques
         else:
             length = frame[pos]
             pos += 1
-            if length > 0x7F:
+            if length > 0x7F:  # the varint has more than one byte
                 length, pos = read_uvarint(frame, pos - 1)
             if length == 0:
                 raise DecodeError("null topic name")
             end = pos + length - 1
             key = str(frame[pos:end], "utf-8")
-        if end > size:
+        if end > frame_size:
             raise DecodeError("topic exceeds the request")
         count = frame[end]
         pos = end + 1
         if count > 0x7F:
             count, pos = read_uvarint(frame, end)
-        if not 0 < count <= budget:
+        if not 0 < count <= partitions_left:
             raise _bad_count(count - 1)
-        budget -= count
+        partitions_left -= count
         partitions: list[ProducePartition] = []
         for _ in range(count - 1):
-            index, low, middle, high = _INDEX_AND_LENGTH(frame, pos)
+            # One call reads the index and the first three bytes of the varint with the length of the records.
+            index, low, middle, high = _unpack_index_and_three_bytes(frame, pos)
             if low > 0x7F and middle > 0x7F and high <= 0x7F:  # a three-byte varint: 16 KB to 2 MB
                 length = low & 0x7F | (middle & 0x7F) << 7 | high << 14
                 pos += 7
@@ -174,7 +187,7 @@ def _decode_flexible(frame: memoryview, pos: int, version: int) -> ProduceReques
                 end = pos
             else:
                 end = pos + length - 1
-                if end > size:
+                if end > frame_size:
                     raise DecodeError("records exceed the request")
                 partitions.append((index, frame[pos:end]))
             pos = end + 1 if frame[end] == 0 else skip_tagged_fields(frame, end)
@@ -186,38 +199,38 @@ def _decode_flexible(frame: memoryview, pos: int, version: int) -> ProduceReques
 
 
 def _decode_legacy(frame: memoryview, pos: int) -> ProduceRequest:
-    size = len(frame)
+    frame_size = len(frame)
     transactional_id, pos = read_nullable_string(frame, pos)
-    acks, timeout_ms = _ACKS_TIMEOUT(frame, pos)
-    (topic_count,) = _INT32_AT(frame, pos + 6)
+    acks, timeout_ms = _unpack_acks_and_timeout(frame, pos)
+    (topic_count,) = _unpack_int32(frame, pos + 6)
     pos += 10
-    budget = MAX_PARTITIONS
-    if not 0 <= topic_count <= budget:
+    partitions_left = MAX_PARTITIONS
+    if not 0 <= topic_count <= partitions_left:
         raise _bad_count(topic_count)
     topics: list[tuple[TopicKey, list[ProducePartition]]] = []
     for _ in range(topic_count):
-        (length,) = _INT16_AT(frame, pos)
+        (length,) = _unpack_int16(frame, pos)
         pos += 2
         end = pos + length
-        if length < 0 or end > size:
+        if length < 0 or end > frame_size:
             raise DecodeError(f"topic name of {length} bytes")
         name = str(frame[pos:end], "utf-8")
-        (count,) = _INT32_AT(frame, end)
+        (count,) = _unpack_int32(frame, end)
         pos = end + 4
-        if not 0 <= count <= budget:
+        if not 0 <= count <= partitions_left:
             raise _bad_count(count)
-        budget -= count
+        partitions_left -= count
         partitions: list[ProducePartition] = []
         for _ in range(count):
-            (index,) = _INT32_AT(frame, pos)
-            (length,) = _INT32_AT(frame, pos + 4)
+            (index,) = _unpack_int32(frame, pos)
+            (length,) = _unpack_int32(frame, pos + 4)
             pos += 8
             if length == -1:
                 partitions.append((index, None))
                 continue
             end = pos + length
-            if length < 0 or end > size:
-                raise DecodeError(f"records of {length} bytes where {size - pos} are left")
+            if length < 0 or end > frame_size:
+                raise DecodeError(f"records of {length} bytes where {frame_size - pos} are left")
             partitions.append((index, frame[pos:end]))
             pos = end
         topics.append((name, partitions))
@@ -258,11 +271,12 @@ def _encode_flexible(
 ) -> bytes:
     if len(topics) == 1 and not node_endpoints:
         key, results = topics[0]
-        if len(results) == 1 and (only := results[0]).rejection is None:
+        if len(results) == 1 and results[0].rejection is None:
+            result = results[0]
             pack, size, topic = _single_partition_layout(version, key)
             return pack(
-                size, correlation_id, topic, only.index, only.error_code, only.base_offset, only.append_time_ms,
-                only.log_start_offset, _NOT_REJECTED, throttle_time_ms,
+                size, correlation_id, topic, result.index, result.error_code, result.base_offset, result.append_time_ms,
+                result.log_start_offset, _NOT_REJECTED, throttle_time_ms,
             )  # fmt: skip
     parts = [encode_uvarint(len(topics) + 1)]
     append = parts.append
@@ -271,7 +285,7 @@ def _encode_flexible(
         append(encode_uvarint(len(results) + 1))
         for result in results:
             append(
-                _PARTITION_V5(
+                _pack_partition_v5(
                     result.index,
                     result.error_code,
                     result.base_offset,
@@ -289,7 +303,7 @@ def _encode_flexible(
     else:
         append(b"\x00")
     body = b"".join(parts)
-    return _PREFIX_FLEXIBLE(len(body) + 5, correlation_id, 0) + body
+    return _pack_flexible_prefix(len(body) + 5, correlation_id, 0) + body
 
 
 @lru_cache(maxsize=1024)
@@ -316,7 +330,7 @@ def _encode_rejection(version: int, rejection: Rejection) -> bytes:
         parts += (_pack_int32(batch_index), encode_compact_nullable_string(text), b"\x00")
     parts.append(encode_compact_nullable_string(message))
     if version >= 10 and leader is not None and leader != _NO_LEADER:
-        parts.append(_LEADER_TAG(1, 0, 9, *leader, 0))
+        parts.append(_pack_leader_tag(1, 0, 9, *leader, 0))  # one field, with tag 0 and 9 bytes
     else:
         parts.append(b"\x00")
     return b"".join(parts)
@@ -362,9 +376,12 @@ def _encode_legacy(
         append(_pack_int32(len(results)))
         for result in results:
             fields = (result.index, result.error_code, result.base_offset, result.append_time_ms)
-            append(_PARTITION_V3(*fields) if version < 5 else _PARTITION_V5(*fields, result.log_start_offset))
+            if version >= 5:
+                append(_pack_partition_v5(*fields, result.log_start_offset))
+            else:
+                append(_pack_partition_v3(*fields))
             if version < 8:
-                continue
+                continue  # older versions have neither record errors nor a message
             message, errors, _ = result.rejection or _NO_DETAILS
             append(_pack_int32(len(errors)))
             for batch_index, text in errors:
@@ -372,4 +389,4 @@ def _encode_legacy(
             append(encode_nullable_string(message))
     append(_pack_int32(throttle_time_ms))
     body = b"".join(parts)
-    return _PREFIX(len(body) + 4, correlation_id) + body
+    return _pack_prefix(len(body) + 4, correlation_id) + body

@@ -36,7 +36,8 @@ HANDSHAKE_VERSION: Final = 1
 AUTHENTICATE_VERSION: Final = 2
 _FIRST_FLEXIBLE: Final = 2
 _FIRST_WITH_LIFETIME: Final = 1
-_PREFIX = struct.Struct(">ii").pack
+_pack_prefix = struct.Struct(">ii").pack  # frame length, correlation id
+_NO_TAGS: Final = b"\0"
 
 
 def decode_sasl_handshake(frame: memoryview, body_offset: int) -> str:
@@ -50,7 +51,7 @@ def decode_sasl_handshake(frame: memoryview, body_offset: int) -> str:
 def encode_sasl_handshake_response(correlation_id: int, error_code: int, mechanisms: Sequence[str]) -> bytes:
     """Encode a whole response frame of any version."""
     body = INT16.pack(error_code) + INT32.pack(len(mechanisms)) + b"".join(map(encode_string, mechanisms))
-    return _PREFIX(len(body) + 4, correlation_id) + body
+    return _pack_prefix(len(body) + 4, correlation_id) + body
 
 
 def decode_sasl_authenticate(frame: memoryview, body_offset: int, version: int) -> bytes:
@@ -81,13 +82,14 @@ def encode_sasl_authenticate_response(
 ) -> bytes:
     """Encode a whole response frame, length prefix and header included."""
     if version >= _FIRST_FLEXIBLE:
-        body = b"\0" + INT16.pack(error_code) + encode_compact_nullable_string(message)
-        body += encode_uvarint(len(token) + 1) + token + INT64.pack(session_lifetime_ms) + b"\0"
+        body = _NO_TAGS  # the end of the header
+        body += INT16.pack(error_code) + encode_compact_nullable_string(message)
+        body += encode_uvarint(len(token) + 1) + token + INT64.pack(session_lifetime_ms) + _NO_TAGS
     else:
         body = INT16.pack(error_code) + encode_nullable_string(message) + INT32.pack(len(token)) + token
         if version >= _FIRST_WITH_LIFETIME:
             body += INT64.pack(session_lifetime_ms)
-    return _PREFIX(len(body) + 4, correlation_id) + body
+    return _pack_prefix(len(body) + 4, correlation_id) + body
 
 
 class AuthenticateResponse(NamedTuple):
@@ -109,7 +111,7 @@ def decode_sasl_handshake_response(body: memoryview) -> tuple[int, list[str]]:
     """Return (error code, the server's enabled mechanisms). Raises DecodeError."""
     try:
         (error_code,) = INT16.unpack_from(body, 0)
-        count, pos = read_array_length(body, 2, 2)
+        count, pos = read_array_length(body, INT16.size, element_size=2)
         mechanisms = []
         for _ in range(count):
             mechanism, pos = read_string(body, pos)
@@ -121,7 +123,7 @@ def decode_sasl_handshake_response(body: memoryview) -> tuple[int, list[str]]:
 
 def encode_sasl_authenticate_request(token: bytes) -> bytes:
     """Return the body of a SaslAuthenticate request."""
-    return encode_uvarint(len(token) + 1) + token + b"\0"
+    return encode_uvarint(len(token) + 1) + token + _NO_TAGS
 
 
 def decode_sasl_authenticate_response(body: memoryview) -> AuthenticateResponse:

@@ -141,7 +141,7 @@ Reader = Callable[[Cursor], Any]
 # --- readers ---
 
 
-def _number(layout: str) -> Reader:
+def _number_reader(layout: str) -> Reader:
     compiled = struct.Struct(layout)
     unpack, size = compiled.unpack_from, compiled.size
 
@@ -153,7 +153,7 @@ def _number(layout: str) -> Reader:
     return read
 
 
-def _converted(read_number: Reader, convert: Callable[[int], object]) -> Reader:
+def _converting_reader(read_number: Reader, convert: Callable[[int], object]) -> Reader:
     def read(cursor: Cursor) -> object:
         return convert(read_number(cursor))
 
@@ -204,7 +204,7 @@ def _read_compact_bytes(cursor: Cursor) -> bytes | None:
     return None if length < 0 else bytes(cursor.take(length))
 
 
-def _not_null(read_nullable: Reader) -> Reader:
+def _non_null_reader(read_nullable: Reader) -> Reader:
     def read(cursor: Cursor) -> Any:
         value = read_nullable(cursor)
         if value is None:
@@ -216,36 +216,32 @@ def _not_null(read_nullable: Reader) -> Reader:
 
 def _make_readers() -> dict[tuple[str, bool, bool], Reader]:
     """Return readers by (type, flexible, nullable)."""
-    int16, int32, int64 = _number(">h"), _number(">i"), _number(">q")
-    plain: dict[str, Reader] = {
-        "int8": _number(">b"),
+    int16, int32, int64 = _number_reader(">h"), _number_reader(">i"), _number_reader(">q")
+    fixed_size: dict[str, Reader] = {
+        "int8": _number_reader(">b"),
         "int16": int16,
         "int32": int32,
         "int64": int64,
-        "uint16": _number(">H"),
-        "float64": _number(">d"),
-        "bool": _number(">?"),
+        "uint16": _number_reader(">H"),
+        "float64": _number_reader(">d"),
+        "bool": _number_reader(">?"),
         "uuid": _read_uuid,
-        "error_code": _converted(int16, _to_error),
-        "timedelta_i32": _converted(int32, _to_duration),
-        "timedelta_i64": _converted(int64, _to_duration),
-        "datetime_i64": _converted(int64, _to_time),
+        "error_code": _converting_reader(int16, _to_error),
+        "timedelta_i32": _converting_reader(int32, _to_duration),
+        "timedelta_i64": _converting_reader(int64, _to_duration),
+        "datetime_i64": _converting_reader(int64, _to_time),
     }
-    readers = {
-        (name, flexible, nullable): read
-        for name, read in plain.items()
-        for flexible in (False, True)
-        for nullable in (False, True)
-    }
-    for names, flexible, read in (
-        (("string",), False, _read_string),
-        (("string",), True, _read_compact_string),
-        (("bytes", "records"), False, _read_bytes),
-        (("bytes", "records"), True, _read_compact_bytes),
-    ):
-        for name in names:
-            readers[name, flexible, True] = read
-            readers[name, flexible, False] = _not_null(read)
+    readers: dict[tuple[str, bool, bool], Reader] = {}
+    for flexible in (False, True):
+        # A type of fixed size has the same encoding everywhere.
+        for kafka_type, read in fixed_size.items():
+            readers[kafka_type, flexible, True] = read
+            readers[kafka_type, flexible, False] = read
+        read_text: Reader = _read_compact_string if flexible else _read_string
+        read_data: Reader = _read_compact_bytes if flexible else _read_bytes
+        for kafka_type, read in (("string", read_text), ("bytes", read_data), ("records", read_data)):
+            readers[kafka_type, flexible, True] = read
+            readers[kafka_type, flexible, False] = _non_null_reader(read)
     return readers
 
 
@@ -278,7 +274,8 @@ def nullable_struct_reader(read_struct: Reader) -> Reader:
     def read(cursor: Cursor) -> Any:
         marker = cursor.buf[cursor.pos]
         cursor.pos += 1
-        return None if marker > 0x7F else read_struct(cursor)
+        is_null = marker > 0x7F  # a negative int8
+        return None if is_null else read_struct(cursor)
 
     return read
 
@@ -286,7 +283,7 @@ def nullable_struct_reader(read_struct: Reader) -> Reader:
 # --- writers ---
 
 
-def _pack(layout: str, convert: Callable[[Any], object] | None = None) -> Writer:
+def _number_writer(layout: str, convert: Callable[[Any], object] | None = None) -> Writer:
     pack = struct.Struct(layout).pack
     if convert is None:
 
@@ -320,7 +317,13 @@ def _write_error_code(out: bytearray, value: Any) -> None:
 
 
 def _write_uuid(out: bytearray, value: Any) -> None:
-    data = NO_UUID if value is None else value.bytes if isinstance(value, uuid.UUID) else value
+    data: object
+    if value is None:
+        data = NO_UUID
+    elif isinstance(value, uuid.UUID):
+        data = value.bytes
+    else:
+        data = value
     if not isinstance(data, bytes) or len(data) != 16:
         raise TypeError(f"not a UUID: {value!r}")
     out += data
@@ -344,7 +347,7 @@ def _write_compact_bytes(out: bytearray, value: Any) -> None:
     out += value
 
 
-def _or_null(write_value: Writer, null: bytes) -> Writer:
+def _nullable_writer(write_value: Writer, null: bytes) -> Writer:
     def write(out: bytearray, value: Any) -> None:
         if value is None:
             out += null
@@ -355,19 +358,20 @@ def _or_null(write_value: Writer, null: bytes) -> Writer:
 
 
 _FIXED_WRITERS: Final[dict[str, Writer]] = {
-    "int8": _pack(">b"),
-    "int16": _pack(">h"),
-    "int32": _pack(">i"),
-    "int64": _pack(">q"),
-    "uint16": _pack(">H"),
-    "float64": _pack(">d"),
-    "bool": _pack(">?"),
+    "int8": _number_writer(">b"),
+    "int16": _number_writer(">h"),
+    "int32": _number_writer(">i"),
+    "int64": _number_writer(">q"),
+    "uint16": _number_writer(">H"),
+    "float64": _number_writer(">d"),
+    "bool": _number_writer(">?"),
     "uuid": _write_uuid,
     "error_code": _write_error_code,
-    "timedelta_i32": _pack(">i", _from_duration),
-    "timedelta_i64": _pack(">q", _from_duration),
-    "datetime_i64": _pack(">q", _from_time),
+    "timedelta_i32": _number_writer(">i", _from_duration),
+    "timedelta_i64": _number_writer(">q", _from_duration),
+    "datetime_i64": _number_writer(">q", _from_time),
 }
+# By (type, flexible), the writer and the encoding of null.
 _SIZED_WRITERS: Final[dict[tuple[str, bool], tuple[Writer, bytes]]] = {
     ("string", False): (_write_string, _NULL_STRING),
     ("string", True): (_write_compact_string, _COMPACT_NULL),
@@ -384,7 +388,7 @@ def writer_of(kafka_type: str, *, flexible: bool, nullable: bool) -> Writer:
     if fixed is not None:
         return fixed
     write, null = _SIZED_WRITERS[kafka_type, flexible]
-    return _or_null(write, null) if nullable else write
+    return _nullable_writer(write, null) if nullable else write
 
 
 def array_writer(write_element: Writer, *, flexible: bool, nullable: bool, name: str) -> Writer:
@@ -442,6 +446,7 @@ class Field(NamedTuple):
     default: object
     encoded_default: bytes
     struct: Struct | None
+    """The structure of the field or of its array elements, or None for a primitive type."""
 
 
 class Struct:
@@ -462,13 +467,17 @@ class Struct:
 
     def __init__(self, cls: type[Any], api_key: int, version: int, path: str, *, is_request: bool) -> None:
         self.cls = cls
+        """kio's dataclass. Its instances are called entities."""
         self.api_key = api_key
         self.version = version
         self.path = path
+        """The field names that lead to this structure, such as `topics.partitions`. Empty for the message itself."""
         self.is_request = is_request
         self.flexible: bool = cls.__flexible__
         self.fields: list[Field] = []
+        """The untagged fields, in the order of the wire."""
         self.tagged: dict[int, Field] = {}
+        """The tagged fields, in ascending order of their tags."""
         self.dropped: set[str] = set()
         """Field names that exist only in other versions and are ignored in this one."""
         for declared in dataclasses.fields(cls):
@@ -482,10 +491,11 @@ class Struct:
         self.names = frozenset(field.name for field in dataclasses.fields(cls))
 
     def _compile(self, declared: dataclasses.Field[Any]) -> Field:
-        kind, nullable = _without_none(declared.type)
-        is_array = typing.get_origin(kind) is tuple
+        """Build the reader and the writer of a field from its type annotation and kio's metadata."""
+        element_type, nullable = _without_none(declared.type)
+        is_array = typing.get_origin(element_type) is tuple
         if is_array:
-            kind, _ = _without_none(typing.get_args(kind)[0])
+            element_type, _ = _without_none(typing.get_args(element_type)[0])
         name = declared.name
         path = f"{self.path}.{name}" if self.path else name
         if (self.api_key, path) in NEVER_NULL and not self.is_request:
@@ -493,8 +503,8 @@ class Struct:
         nested: Struct | None = None
         read: Reader
         write: Writer
-        if isinstance(kind, type) and dataclasses.is_dataclass(kind):
-            nested = Struct(kind, self.api_key, self.version, path, is_request=self.is_request)
+        if isinstance(element_type, type) and dataclasses.is_dataclass(element_type):
+            nested = Struct(element_type, self.api_key, self.version, path, is_request=self.is_request)
             read, write = nested.read, nested.write
             if nullable and not is_array:
                 read, write = nullable_struct_reader(read), nullable_struct_writer(write)
@@ -506,14 +516,7 @@ class Struct:
         if is_array:
             read = array_reader(read, flexible=self.flexible, nullable=nullable)
             write = array_writer(write, flexible=self.flexible, nullable=nullable, name=name)
-        default = declared.default
-        if default is dataclasses.MISSING or (default is None and is_array and not nullable):
-            if nested is not None and not is_array:
-                default = None if nullable else nested.defaults()
-            else:
-                default = implicit_default(
-                    declared.metadata.get("kafka_type"), nullable=nullable, is_array=is_array
-                )
+        default = _default_of(declared, nested, nullable=nullable, is_array=is_array)
         encoded = bytearray()
         write(encoded, _as_mapping(default))
         return Field(name, read, write, default, bytes(encoded), nested)
@@ -525,17 +528,22 @@ class Struct:
     def read(self, cursor: Cursor) -> Any:
         """Read one entity and advance the cursor past it."""
         values = {field.name: field.read(cursor) for field in self.fields}
-        if self.flexible:
-            if self.tagged:
-                tags, cursor.pos = read_tagged_fields(cursor.buf, cursor.pos)
-                for tag, field in self.tagged.items():
-                    data = tags.get(tag)
-                    values[field.name] = (
-                        field.default if data is None else cursor.read_within(data, field.read)
-                    )
-            else:
-                cursor.skip_tagged_fields()
+        if self.flexible and self.tagged:
+            values.update(self._read_tagged(cursor))
+        elif self.flexible:
+            cursor.skip_tagged_fields()
         return self.cls(**values)
+
+    def _read_tagged(self, cursor: Cursor) -> dict[str, object]:
+        """Return the values of all tagged fields by name. Absent fields get their default, and unknown tags are ignored."""
+        tags, cursor.pos = read_tagged_fields(cursor.buf, cursor.pos)
+        values: dict[str, object] = {}
+        for tag, field in self.tagged.items():
+            if tag in tags:
+                values[field.name] = cursor.read_within(tags[tag], field.read)
+            else:
+                values[field.name] = field.default
+        return values
 
     def write(self, out: bytearray, body: Any) -> None:
         """Append a structure, given as a mapping or an `EncodedRow`. Raises EncodeError, which names the field."""
@@ -546,8 +554,8 @@ class Struct:
             raise EncodeError(f"{self}: a mapping is needed, not {type(body).__name__}")
         for name in body:
             if name not in self.names and name not in self.dropped:
-                self._drop(name)
-        name = ""
+                self._ignore_field_of_other_version(name)
+        name = ""  # the field that is being written, for the error message
         try:
             for field in self.fields:
                 name = field.name
@@ -561,6 +569,7 @@ class Struct:
             raise EncodeError(f"{self}, field {name}: {error}") from error
 
     def _write_tagged(self, out: bytearray, body: Mapping[str, object]) -> None:
+        """Append the block of tagged fields. A field that has its default value is omitted."""
         count = 0
         block = bytearray()
         for tag, field in self.tagged.items():
@@ -574,18 +583,28 @@ class Struct:
             block += encode_uvarint(tag) + encode_uvarint(len(data)) + data
         out += encode_uvarint(count) + block
 
-    def _drop(self, name: str) -> None:
+    def _ignore_field_of_other_version(self, name: str) -> None:
         """Ignore a field that only other versions have. Raises EncodeError if no version has it."""
         for version in sorted(_versions(self.api_key), reverse=True):
             if version == self.version:
                 continue
-            found: Struct | None = struct_of(self.api_key, version, is_request=self.is_request)
-            for step in filter(None, self.path.split(".")):
-                found = found.struct_at(step) if found is not None else None
-            if found is not None and name in found.names:
+            counterpart = self._in_version(version)
+            if counterpart is not None and name in counterpart.names:
                 self.dropped.add(name)
                 return
         raise EncodeError(f"{self}: no version has a field {name!r}")
+
+    def _in_version(self, version: int) -> Struct | None:
+        """Return the structure at the same path in another version of the message, or None if that version lacks it."""
+        current = struct_of(self.api_key, version, is_request=self.is_request)
+        if not self.path:
+            return current
+        for name in self.path.split("."):
+            nested = current.struct_at(name)
+            if nested is None:
+                return None
+            current = nested
+        return current
 
     def struct_at(self, name: str) -> Struct | None:
         """Return the structure that a field holds, or None."""
@@ -597,6 +616,18 @@ class Struct:
     def __str__(self) -> str:
         kind = "request" if self.is_request else "response"
         return f"{api_key_map[self.api_key]} {kind} version {self.version}, {self.path or 'top level'}"
+
+
+def _default_of(
+    declared: dataclasses.Field[Any], nested: Struct | None, *, nullable: bool, is_array: bool
+) -> object:
+    """Return the value of a field that a message omits. `nested` is the field's structure, if it has one."""
+    is_forbidden_null = declared.default is None and is_array and not nullable  # see `NEVER_NULL`
+    if declared.default is not dataclasses.MISSING and not is_forbidden_null:
+        return declared.default
+    if nested is not None and not is_array:
+        return None if nullable else nested.defaults()
+    return implicit_default(declared.metadata.get("kafka_type"), nullable=nullable, is_array=is_array)
 
 
 @cache

@@ -35,19 +35,22 @@ MAX_ACKNOWLEDGE_TYPES: Final = 4_000_000
 """Most acknowledge types in one request, because checking them blocks the event loop."""
 
 TopicIdPartition = tuple[bytes, int]
+"""(topic id, partition index)"""
 AcknowledgementBatch = tuple[int, int, bytes]
 """(first offset, last offset, acknowledge types). There is one type for all offsets, or one for each."""
 AcquiredRecords = tuple[int, int, int]
 """(first offset, last offset, delivery count)"""
 
+# Session epoch, max wait, min bytes, max bytes, max records, batch size.
 _FETCH_LIMITS = struct.Struct(">iiiiii")
 _TOPIC_ID = struct.Struct("16s")
 _OFFSETS = struct.Struct(">qq")
-_PREFIX = struct.Struct(">iixi")
+# In the layouts of responses, each x is an empty block of tagged fields.
+_PREFIX = struct.Struct(">iixi")  # frame length, correlation id, throttle time
 _ACQUIRED = struct.Struct(">qqhx")
 _LEADER = struct.Struct(">iix")
 _ERROR_CODE = struct.Struct(">h")
-_NO_ERROR: Final = b"\x00\x00\x00"
+_NO_ERROR: Final = b"\x00\x00\x00"  # error code 0 and a null message
 _NO_LEADER: Final = _LEADER.pack(-1, -1)
 _NO_TAGS: Final = b"\x00"
 
@@ -96,44 +99,47 @@ class _Reader:
         self._elements_left = MAX_ELEMENTS
         self._types_left = MAX_ACKNOWLEDGE_TYPES
 
-    def fixed(self, layout: struct.Struct) -> tuple[int, ...]:
+    def read_fixed(self, layout: struct.Struct) -> tuple[int, ...]:
         values = layout.unpack_from(self._frame, self._position)
         self._position += layout.size
         return values
 
-    def byte(self) -> int:
+    def read_byte(self) -> int:
+        value = self._frame[self._position]
         self._position += 1
-        return self._frame[self._position - 1]
+        return value
 
-    def string(self) -> str | None:
+    def read_string(self) -> str | None:
         value, self._position = read_compact_nullable_string(self._frame, self._position)
         return value
 
-    def topic_id(self) -> bytes:
+    def read_topic_id(self) -> bytes:
         value: bytes = _TOPIC_ID.unpack_from(self._frame, self._position)[0]
         self._position += _TOPIC_ID.size
         return value
 
-    def _length(self) -> int:
+    def _read_length(self) -> int:
         length, self._position = read_compact_length(self._frame, self._position)
         if length < 0:
             raise DecodeError("null in a non-nullable array")
         return length
 
-    def elements(self) -> range:
-        count = self._length()
+    def read_array_range(self) -> range:
+        """Read the length of an array, and return a range with which to loop over its elements."""
+        count = self._read_length()
         self._elements_left -= count
         if self._elements_left < 0:
             raise DecodeError(f"more than {MAX_ELEMENTS} topics, partitions and acknowledgement batches")
         return range(count)
 
-    def _types(self) -> bytes:
-        length = self._length()
+    def _read_acknowledge_types(self) -> bytes:
+        length = self._read_length()
         self._types_left -= length
         if self._types_left < 0:
             raise DecodeError(f"more than {MAX_ACKNOWLEDGE_TYPES} acknowledge types")
+        start = self._position
         self._position += length
-        return bytes(self._frame[self._position - length : self._position])
+        return bytes(self._frame[start : self._position])
 
     def skip_tags(self) -> None:
         if self._frame[self._position]:
@@ -141,25 +147,28 @@ class _Reader:
         else:
             self._position += 1
 
-    def partitions(self) -> dict[TopicIdPartition, list[AcknowledgementBatch]]:
+    def read_partitions(self) -> dict[TopicIdPartition, list[AcknowledgementBatch]]:
         partitions: dict[TopicIdPartition, list[AcknowledgementBatch]] = {}
-        for _ in self.elements():
-            topic_id = self.topic_id()
-            for _ in self.elements():
-                batches = partitions.setdefault((topic_id, self.fixed(INT32)[0]), [])
-                for _ in self.elements():
-                    first, last = self.fixed(_OFFSETS)
-                    batches.append((first, last, self._types()))
+        for _ in self.read_array_range():
+            topic_id = self.read_topic_id()
+            for _ in self.read_array_range():
+                (index,) = self.read_fixed(INT32)
+                batches = partitions.setdefault((topic_id, index), [])
+                for _ in self.read_array_range():
+                    first, last = self.read_fixed(_OFFSETS)
+                    batches.append((first, last, self._read_acknowledge_types()))
                     self.skip_tags()
                 self.skip_tags()
             self.skip_tags()
         return partitions
 
-    def forgotten(self) -> list[TopicIdPartition]:
+    def read_forgotten(self) -> list[TopicIdPartition]:
         forgotten: list[TopicIdPartition] = []
-        for _ in self.elements():
-            topic_id = self.topic_id()
-            forgotten += [(topic_id, self.fixed(INT32)[0]) for _ in self.elements()]
+        for _ in self.read_array_range():
+            topic_id = self.read_topic_id()
+            for _ in self.read_array_range():
+                (index,) = self.read_fixed(INT32)
+                forgotten.append((topic_id, index))
             self.skip_tags()
         return forgotten
 
@@ -168,16 +177,22 @@ def decode_share_fetch(frame: memoryview, position: int, version: int) -> ShareR
     """Decode the body of a ShareFetch request. Raises DecodeError."""
     reader = _Reader(frame, position)
     try:
-        group_id, member_id = reader.string(), reader.string()
-        epoch, max_wait_ms, min_bytes, max_bytes, max_records, batch_size = reader.fixed(_FETCH_LIMITS)
-        mode, is_renewal = (reader.byte(), reader.byte()) if version >= FIRST_WITH_RENEWALS else (0, 0)
-        partitions, forgotten = reader.partitions(), reader.forgotten()
+        group_id = reader.read_string()
+        member_id = reader.read_string()
+        epoch, max_wait_ms, min_bytes, max_bytes, max_records, batch_size = reader.read_fixed(_FETCH_LIMITS)
+        acquire_mode = 0
+        is_renewal = False
+        if version >= FIRST_WITH_RENEWALS:
+            acquire_mode = reader.read_byte()
+            is_renewal = reader.read_byte() != 0
+        partitions = reader.read_partitions()
+        forgotten = reader.read_forgotten()
         reader.skip_tags()
     except MALFORMED as error:
         raise DecodeError(f"malformed ShareFetch request: {error}") from error
     return ShareRequest(
-        group_id, member_id, epoch, bool(is_renewal), partitions, forgotten,
-        max_wait_ms, min_bytes, max_bytes, max_records, batch_size, mode,
+        group_id, member_id, epoch, is_renewal, partitions, forgotten,
+        max_wait_ms, min_bytes, max_bytes, max_records, batch_size, acquire_mode,
     )  # fmt: skip
 
 
@@ -185,9 +200,13 @@ def decode_share_acknowledge(frame: memoryview, position: int, version: int) -> 
     """Decode the body of a ShareAcknowledge request. Raises DecodeError."""
     reader = _Reader(frame, position)
     try:
-        group_id, member_id, (epoch,) = reader.string(), reader.string(), reader.fixed(INT32)
-        is_renewal = version >= FIRST_WITH_RENEWALS and reader.byte() != 0
-        partitions = reader.partitions()
+        group_id = reader.read_string()
+        member_id = reader.read_string()
+        (epoch,) = reader.read_fixed(INT32)
+        is_renewal = False
+        if version >= FIRST_WITH_RENEWALS:
+            is_renewal = reader.read_byte() != 0
+        partitions = reader.read_partitions()
         reader.skip_tags()
     except MALFORMED as error:
         raise DecodeError(f"malformed ShareAcknowledge request: {error}") from error
@@ -206,52 +225,61 @@ class ShareResponse(NamedTuple):
 
 def encode_share_fetch_response(_version: int, correlation_id: int, response: ShareResponse) -> list[Part]:
     """Encode a whole ShareFetch response frame as parts in sending order."""
-    topics = _by_topic(response.partitions)
-    fields = [_error(response.error), INT32.pack(response.lock_duration_ms), encode_uvarint(len(topics) + 1)]
-    # The encoded fields between two partitions' records form one part.
-    head = fields
-    runs: list[tuple[Sequence[Part], list[bytes]]] = []
+    topics = _group_by_topic(response.partitions)
+    fields = [
+        _encode_error(response.error),
+        INT32.pack(response.lock_duration_ms),
+        encode_uvarint(len(topics) + 1),
+    ]
+    # The encoded fields between two partitions' records form one part, which `fields` collects.
+    parts: list[Part] = []
     for topic_id, rows in topics.items():
         fields += (topic_id, encode_uvarint(len(rows) + 1))
         for index, row in rows:
-            fields += (INT32.pack(index), _error(row.error), _error(row.acknowledge_error), _leader(row))
+            fields += (
+                INT32.pack(index),
+                _encode_error(row.error),
+                _encode_error(row.acknowledge_error),
+                _encode_leader(row),
+            )
             fields.append(encode_uvarint(sum(map(len, row.records)) + 1))
             if row.records:
+                parts += (b"".join(fields), *row.records)
                 fields = []
-                runs.append((row.records, fields))
             fields.append(encode_uvarint(len(row.acquired) + 1))
             fields += [_ACQUIRED.pack(*acquired) for acquired in row.acquired]
             fields.append(_NO_TAGS)
         fields.append(_NO_TAGS)
     fields += (encode_endpoint_array(response.endpoints), _NO_TAGS)
-    parts: list[Part] = []
-    for records, following in runs:
-        parts += (*records, b"".join(following))
-    return [_framed(correlation_id, response, b"".join(head), sum(map(len, parts))), *parts]
+    parts.append(b"".join(fields))
+    parts[0] = _encode_prefix(correlation_id, response, sum(map(len, parts))) + parts[0]  # type: ignore[operator]  # bytes
+    return parts
 
 
 def encode_share_acknowledge_response(version: int, correlation_id: int, response: ShareResponse) -> bytes:
     """Encode a whole ShareAcknowledge response frame."""
-    topics = _by_topic(response.partitions)
-    fields = [_error(response.error)]
+    topics = _group_by_topic(response.partitions)
+    fields = [_encode_error(response.error)]
     if version >= FIRST_WITH_RENEWALS:
         fields.append(INT32.pack(response.lock_duration_ms))
     fields.append(encode_uvarint(len(topics) + 1))
     for topic_id, rows in topics.items():
         fields += (topic_id, encode_uvarint(len(rows) + 1))
         for index, row in rows:
-            fields += (INT32.pack(index), _error(row.acknowledge_error), _leader(row), _NO_TAGS)
+            fields += (INT32.pack(index), _encode_error(row.acknowledge_error), _encode_leader(row), _NO_TAGS)
         fields.append(_NO_TAGS)
     fields += (encode_endpoint_array(response.endpoints), _NO_TAGS)
-    return _framed(correlation_id, response, b"".join(fields), 0)
+    body = b"".join(fields)
+    return _encode_prefix(correlation_id, response, len(body)) + body
 
 
-def _framed(correlation_id: int, response: ShareResponse, head: bytes, following_bytes: int) -> bytes:
-    size = _PREFIX.size - INT32.size + len(head) + following_bytes
-    return _PREFIX.pack(size, correlation_id, response.throttle_time_ms) + head
+def _encode_prefix(correlation_id: int, response: ShareResponse, body_bytes: int) -> bytes:
+    """Encode the length prefix, the header and the throttle time of a response that has `body_bytes` after them."""
+    frame_length = _PREFIX.size - INT32.size + body_bytes
+    return _PREFIX.pack(frame_length, correlation_id, response.throttle_time_ms)
 
 
-def _by_topic(
+def _group_by_topic(
     partitions: Mapping[TopicIdPartition, PartitionResult],
 ) -> dict[bytes, list[tuple[int, PartitionResult]]]:
     topics: dict[bytes, list[tuple[int, PartitionResult]]] = {}
@@ -260,12 +288,13 @@ def _by_topic(
     return topics
 
 
-def _error(error: KafkaError | None) -> bytes:
+def _encode_error(error: KafkaError | None) -> bytes:
     if error is None:
         return _NO_ERROR
     message = error.message.encode()
-    return _ERROR_CODE.pack(error.code) + encode_uvarint(len(message) + 1 if message else 0) + message
+    compact_length = len(message) + 1 if message else 0  # an empty message is sent as null
+    return _ERROR_CODE.pack(error.code) + encode_uvarint(compact_length) + message
 
 
-def _leader(row: PartitionResult) -> bytes:
+def _encode_leader(row: PartitionResult) -> bytes:
     return _NO_LEADER if row.leader is None else _LEADER.pack(*row.leader)

@@ -520,7 +520,7 @@ async def test_a_waiting_fetch_gets_nothing_after_read_on_the_group_is_revoked(q
 @on_queue()
 async def test_a_group_id_that_no_group_can_have_opens_no_session(q):
     a = await q.worker()
-    with mock.patch.object(primitives, "_MAX_STRING", 1 << 20):
+    with mock.patch.object(primitives, "_MAX_STRING_BYTES", 1 << 20):
         assert (await a.fetch(group_id="é" * 20_000)).error_code is ErrorCode.INVALID_REQUEST
     assert len(q.broker.share_delivery.sessions) == 0
 
