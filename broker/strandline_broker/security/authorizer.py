@@ -1,5 +1,8 @@
 """Authorization decisions, by the rules that `strandline_cluster.acl` describes. Pure.
 
+A rule allows or denies an operation to a principal, on the resources that match the rule's pattern. A pattern is a literal
+name, the wildcard `*` or a prefix. A matching Deny rule takes precedence over all Allow rules, and super users bypass both.
+
 `Authorizer` indexes the rules, so that decisions stay fast with many rules. It is immutable. A change of the rules creates
 a new instance, so callers that cache decisions can invalidate them by comparing the instance.
 
@@ -8,6 +11,7 @@ Source: Apache Kafka 4.2, `StandardAuthorizerData`, `Authorizer.authorizeByResou
 
 from __future__ import annotations
 
+from bisect import insort
 from collections.abc import Iterable
 
 from strandline_broker.security.principals import deny_spellings, spellings
@@ -23,7 +27,7 @@ from strandline_cluster.acl import (
     normal_host,
 )
 
-_Rules = tuple[AclRule, ...]
+_RulesByPrincipal = dict[str, tuple[AclRule, ...]]
 
 
 class _Patterns:
@@ -32,22 +36,38 @@ class _Patterns:
     __slots__ = ("literal", "prefix_lengths", "prefixed")
 
     def __init__(self) -> None:
-        self.literal: dict[str, dict[str, _Rules]] = {}
-        self.prefixed: dict[str, dict[str, _Rules]] = {}
-        self.prefix_lengths: tuple[int, ...] = ()
+        self.literal: dict[str, _RulesByPrincipal] = {}
+        """The rules by resource name, which may be the wildcard."""
+        self.prefixed: dict[str, _RulesByPrincipal] = {}
+        """The rules by prefix."""
+        self.prefix_lengths: list[int] = []
+        """The distinct lengths of the prefixes, in ascending order. Matching a name takes one lookup per length."""
 
-    def matching(self, name: str) -> list[dict[str, _Rules]]:
+    def add(self, rule: AclRule) -> None:
+        """Index a rule, with its host in normalized form."""
+        if rule.host != WILDCARD:
+            rule = rule._replace(host=normal_host(rule.host))
+        if rule.pattern_type is PatternType.LITERAL:
+            by_principal = self.literal.setdefault(rule.resource_name, {})
+        else:
+            by_principal = self.prefixed.setdefault(rule.resource_name, {})
+            if len(rule.resource_name) not in self.prefix_lengths:
+                insort(self.prefix_lengths, len(rule.resource_name))
+        earlier_rules = by_principal.get(rule.principal, ())
+        by_principal[rule.principal] = (*earlier_rules, rule)
+
+    def matching(self, name: str) -> list[_RulesByPrincipal]:
         """Return the rules of every pattern that `name` matches."""
-        found = [self.literal[key] for key in {name, WILDCARD} if key in self.literal]
+        matches = [self.literal[key] for key in {name, WILDCARD} if key in self.literal]
         for length in self.prefix_lengths:
             if length > len(name):
                 break
             rules = self.prefixed.get(name[:length])
             if rules is not None:
-                found.append(rules)
-        return found
+                matches.append(rules)
+        return matches
 
-    def of(self, principal: str) -> Iterable[AclRule]:
+    def rules_of(self, principal: str) -> Iterable[AclRule]:
         """Yield the rules for exactly this principal, without those for `User:*`."""
         for patterns in (self.literal, self.prefixed):
             for by_principal in patterns.values():
@@ -57,27 +77,23 @@ class _Patterns:
 class Authorizer:
     """Authorizes against a fixed set of rules. `allow_if_no_rule` opens resources that no rule's pattern matches."""
 
-    __slots__ = ("_allow_if_no_rule", "_allowed", "_by_type", "_super_users", "rule_count")
+    __slots__ = ("_allow_if_no_rule", "_by_type", "_grantees", "_super_users", "rule_count")
 
     def __init__(
         self, rules: Iterable[AclRule], super_users: Iterable[str] = (), *, allow_if_no_rule: bool = False
     ) -> None:
         self._super_users = frozenset(super_users)
         self._allow_if_no_rule = allow_if_no_rule
-        self._by_type = {kind: _Patterns() for kind in ResourceType}
+        self._by_type = {resource_type: _Patterns() for resource_type in ResourceType}
         self.rule_count = 0
-        self._allowed = {WILDCARD_PRINCIPAL} if allow_if_no_rule else set()
+        """The number of distinct rules."""
+        # The principals that have some permission. With `allow_if_no_rule`, that may be any principal.
+        self._grantees = {WILDCARD_PRINCIPAL} if allow_if_no_rule else set()
         for rule in dict.fromkeys(rules):
             self.rule_count += 1
             if rule.permission is Permission.ALLOW:
-                self._allowed.add(rule.principal)
-            kind = self._by_type[rule.resource_type]
-            patterns = kind.literal if rule.pattern_type is PatternType.LITERAL else kind.prefixed
-            by_principal = patterns.setdefault(rule.resource_name, {})
-            normal = rule if rule.host == WILDCARD else rule._replace(host=normal_host(rule.host))
-            by_principal[rule.principal] = (*by_principal.get(rule.principal, ()), normal)
-        for kind in self._by_type.values():
-            kind.prefix_lengths = tuple(sorted({len(prefix) for prefix in kind.prefixed}))
+                self._grantees.add(rule.principal)
+            self._by_type[rule.resource_type].add(rule)
 
     def is_super_user(self, principal: str) -> bool:
         """Return whether `principal` is a super user."""
@@ -85,9 +101,8 @@ class Authorizer:
 
     def allows_anything(self, principal: str) -> bool:
         """Return whether `principal` could have any permission at all."""
-        return not self._allowed.isdisjoint(
-            (*spellings(principal), WILDCARD_PRINCIPAL)
-        ) or self.is_super_user(principal)
+        is_grantee = not self._grantees.isdisjoint(_names_in_allow_rules(principal))
+        return is_grantee or self.is_super_user(principal)
 
     def allows(
         self, principal: str, host: str, operation: Operation, resource_type: ResourceType, name: str
@@ -101,24 +116,19 @@ class Authorizer:
         patterns = self._by_type[resource_type].matching(name)
         if not patterns:
             return self._allow_if_no_rule
-        allowing = IMPLIED_BY.get(operation, (operation,))
-        grantees = (*spellings(principal), WILDCARD_PRINCIPAL)
-        allowed = False
+        allow_names = _names_in_allow_rules(principal)
+        deny_names = _names_in_deny_rules(principal)
+        is_allowed = False
         for by_principal in patterns:
-            for grantee in (*deny_spellings(principal), WILDCARD_PRINCIPAL):
-                for rule in by_principal.get(grantee, ()):
-                    if rule.host not in (WILDCARD, host) and (
-                        host != WILDCARD or rule.permission is Permission.ALLOW
-                    ):
-                        continue
+            # The names for Deny rules include those for Allow rules, so one pass visits both kinds.
+            for principal_name in deny_names:
+                for rule in by_principal.get(principal_name, ()):
                     if rule.permission is Permission.DENY:
-                        if rule.operation in (operation, Operation.ALL):
+                        if _denies(rule, host, operation):
                             return False
-                    elif grantee in grantees and (
-                        rule.operation in allowing or rule.operation is Operation.ALL
-                    ):
-                        allowed = True
-        return allowed
+                    elif principal_name in allow_names and _grants(rule, host, operation):
+                        is_allowed = True
+        return is_allowed
 
     def allows_any_resource(
         self, principal: str, host: str, operation: Operation, resource_type: ResourceType
@@ -131,30 +141,66 @@ class Authorizer:
         if self.is_super_user(principal):
             return True
         patterns = self._by_type[resource_type]
-        found = [
-            rule
-            for grantee in {*deny_spellings(principal), WILDCARD_PRINCIPAL}
-            for rule in patterns.of(grantee)
-            if rule.host in (WILDCARD, host) and rule.operation in (operation, Operation.ALL)
-        ]
-        denied = [rule for rule in found if rule.permission is Permission.DENY]
-        names = {rule.resource_name for rule in denied if rule.pattern_type is PatternType.LITERAL}
-        prefixes = tuple(rule.resource_name for rule in denied if rule.pattern_type is PatternType.PREFIXED)
-        if WILDCARD in names:
+        rules = _rules_for_operation(patterns, principal, host, operation)
+        deny_rules = [rule for rule in rules if rule.permission is Permission.DENY]
+        denied_names = {rule.resource_name for rule in deny_rules if rule.pattern_type is PatternType.LITERAL}
+        denied_prefixes = tuple(
+            rule.resource_name for rule in deny_rules if rule.pattern_type is PatternType.PREFIXED
+        )
+        if WILDCARD in denied_names:
             return False
         if self._allow_if_no_rule and WILDCARD not in patterns.literal:
             return True
-        for rule in found:
-            if rule.permission is Permission.DENY or rule.principal not in (
-                *spellings(principal),
-                WILDCARD_PRINCIPAL,
-            ):
-                continue
-            if rule.pattern_type is PatternType.LITERAL:
-                if rule.resource_name == WILDCARD:
-                    return True
-                if rule.resource_name in names:
-                    continue
-            if not rule.resource_name.startswith(prefixes):
+        allow_names = _names_in_allow_rules(principal)
+        for rule in rules:
+            is_grant = rule.permission is Permission.ALLOW and rule.principal in allow_names
+            if is_grant and not _is_covered(rule, denied_names, denied_prefixes):
                 return True
         return False
+
+
+def _names_in_allow_rules(principal: str) -> tuple[str, ...]:
+    """Return the names by which an Allow rule can refer to `principal`."""
+    return (*spellings(principal), WILDCARD_PRINCIPAL)
+
+
+def _names_in_deny_rules(principal: str) -> tuple[str, ...]:
+    """Return the names by which a Deny rule can refer to `principal`. `principals` explains why there can be more."""
+    return (*deny_spellings(principal), WILDCARD_PRINCIPAL)
+
+
+def _denies(rule: AclRule, host: str, operation: Operation) -> bool:
+    """Return whether a Deny rule applies to the host and the operation."""
+    matches_host = host == WILDCARD or rule.host in (WILDCARD, host)
+    return matches_host and rule.operation in (operation, Operation.ALL)
+
+
+def _grants(rule: AclRule, host: str, operation: Operation) -> bool:
+    """Return whether an Allow rule applies to the host, and grants the operation or another one that implies it."""
+    if rule.host not in (WILDCARD, host):
+        return False
+    return rule.operation is Operation.ALL or rule.operation in IMPLIED_BY.get(operation, (operation,))
+
+
+def _rules_for_operation(
+    patterns: _Patterns, principal: str, host: str, operation: Operation
+) -> list[AclRule]:
+    """Return the principal's rules for the host and the operation, on any resource. Implied operations do not count."""
+    rules: list[AclRule] = []
+    for principal_name in set(_names_in_deny_rules(principal)):
+        rules.extend(patterns.rules_of(principal_name))
+    return [
+        rule
+        for rule in rules
+        if rule.host in (WILDCARD, host) and rule.operation in (operation, Operation.ALL)
+    ]
+
+
+def _is_covered(rule: AclRule, denied_names: set[str], denied_prefixes: tuple[str, ...]) -> bool:
+    """Return whether every resource that an Allow rule matches is denied. `denied_names` must not have the wildcard."""
+    if rule.pattern_type is PatternType.LITERAL:
+        if rule.resource_name == WILDCARD:
+            return False
+        if rule.resource_name in denied_names:
+            return True
+    return rule.resource_name.startswith(denied_prefixes)

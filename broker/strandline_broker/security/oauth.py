@@ -3,6 +3,8 @@
     client first    n,[a=authzid],^A auth=Bearer <token> ^A[other=pairs ^A]^A
     server          empty response on success
 
+^A stands for the byte 0x01. The authorization id (authzid) is optional, and must equal the name in the token.
+
 An invalid token fails immediately, with the reason. RFC 7628 first sends a JSON status for the client to acknowledge, but
 not every client does so, and Kafka's protocol has its own error code and message.
 
@@ -42,8 +44,13 @@ MAX_TOKEN_BYTES: Final = 16 << 10
 MAX_KEYS: Final = 100
 MAX_NAME_BYTES: Final = 512
 CLOCK_SKEW_S: Final = 30
+"""How far the clocks of the issuer and the broker may differ."""
 ENDPOINT_PATH: Final = "/token"
 JWT_BEARER: Final = "urn:ietf:params:oauth:grant-type:jwt-bearer"
+_TIMESTAMP_LIMIT: Final = 1 << 53
+"""A float represents every integer below this limit exactly."""
+_MAX_LENGTH_DIGITS: Final = 9
+"""Only this many digits of a Content-Length are converted to a number."""
 _SEPARATOR: Final = "\x01"
 _OTHER_IDENTITY: Final = (
     "Authentication failed: Client requested an authorization id that is different from the token's principal"
@@ -69,17 +76,21 @@ def parse_keys(document: object) -> dict[str, jwt.PyJWK]:
     entries = document.get("keys") if isinstance(document, Mapping) else None
     if not isinstance(entries, list):
         raise ValueError("not a JWK set: it has no list of keys")
-    found = {}
+    keys_by_id = {}
     for entry in entries[:MAX_KEYS]:
-        if not isinstance(entry, Mapping) or entry.get("use", "sig") != "sig" or entry.get("kty") == "oct":
+        if not isinstance(entry, Mapping):
+            continue
+        is_for_signatures = entry.get("use", "sig") == "sig"
+        is_symmetric = entry.get("kty") == "oct"
+        if not is_for_signatures or is_symmetric:
             continue
         try:
-            found[str(entry.get("kid", ""))] = jwt.PyJWK(dict(entry))
+            keys_by_id[str(entry.get("kid", ""))] = jwt.PyJWK(dict(entry))
         except jwt.PyJWTError as error:
             logger.info("a key of the token issuer is not understood: %s", error)
-    if not found:
+    if not keys_by_id:
         raise ValueError("the JWK set has no key for signatures")
-    return found
+    return keys_by_id
 
 
 class Verifier:
@@ -112,14 +123,15 @@ class Verifier:
         """Return the token's identity. `now` is in seconds since the epoch. Raises TokenRejected."""
         if len(token) > MAX_TOKEN_BYTES:
             raise TokenRejected(f"the token has {len(token)} bytes, more than {MAX_TOKEN_BYTES}")
-        claims = self._claims(token)
-        expires, begins = _time(claims, "exp"), _time(claims, "nbf")
+        claims = self._verify_claims(token)
+        expires = _timestamp(claims, "exp")
+        not_before = _timestamp(claims, "nbf")
         if expires is None:
             raise TokenRejected("the token has no expiry (exp)")
         if now >= expires + CLOCK_SKEW_S:
             raise TokenRejected(f"the token expired {now - expires:.0f} s ago")
-        if begins is not None and now < begins - CLOCK_SKEW_S:
-            raise TokenRejected(f"the token is not valid for another {begins - now:.0f} s")
+        if not_before is not None and now < not_before - CLOCK_SKEW_S:
+            raise TokenRejected(f"the token is not valid for another {not_before - now:.0f} s")
         name = claims.get(self._name_claim)
         if not isinstance(name, str) or not name or not name.isprintable():
             raise TokenRejected(f"the token's claim {self._name_claim!r} is not a valid name")
@@ -130,20 +142,10 @@ class Verifier:
             raise TokenRejected(login_rejection)
         return Identity(name, expires)
 
-    def _claims(self, token: str) -> dict[str, Any]:
+    def _verify_claims(self, token: str) -> dict[str, Any]:
+        """Check the token's signature, issuer and audience, and return its claims. Raises TokenRejected."""
         try:
-            header = jwt.get_unverified_header(token)
-            algorithm, key_id = header.get("alg"), str(header.get("kid", ""))
-            if algorithm not in ALGORITHMS:
-                raise TokenRejected(
-                    f"the token is signed by {algorithm!r:.20}, which is not an accepted algorithm"
-                )
-            key = self.keys.get(key_id)
-            if key is None:
-                self._on_unknown_key()
-                raise TokenRejected(
-                    "the token is signed by a key that its issuer does not publish, or not yet: is it from another cluster?"
-                )
+            key = self._select_key(jwt.get_unverified_header(token))
             # `verify` checks the time claims, because it must use the caller's clock.
             claims: dict[str, Any] = jwt.decode(
                 token,
@@ -163,12 +165,30 @@ class Verifier:
             raise TokenRejected(f"the token cannot be used: {error}") from None
         return claims
 
+    def _select_key(self, header: Mapping[str, Any]) -> jwt.PyJWK:
+        """Return the key that a token's header names. Report an unknown key to the owner. Raises TokenRejected."""
+        algorithm = header.get("alg")
+        key_id = str(header.get("kid", ""))
+        if algorithm not in ALGORITHMS:
+            raise TokenRejected(
+                f"the token is signed by {algorithm!r:.20}, which is not an accepted algorithm"
+            )
+        key = self.keys.get(key_id)
+        if key is None:
+            self._on_unknown_key()
+            raise TokenRejected(
+                "the token is signed by a key that its issuer does not publish, or not yet: is it from another cluster?"
+            )
+        return key
 
-def _time(claims: Mapping[str, Any], name: str) -> float | None:
+
+def _timestamp(claims: Mapping[str, Any], name: str) -> float | None:
+    """Return a claim in seconds since the epoch, or None if the token lacks it. Raises TokenRejected."""
     value = claims.get(name)
     if value is None:
         return None
-    if isinstance(value, bool) or not isinstance(value, int | float) or not 0 <= value < 1 << 53:
+    is_number = isinstance(value, int | float) and not isinstance(value, bool)
+    if not is_number or not 0 <= value < _TIMESTAMP_LIMIT:
         raise TokenRejected(f"the token's {name} is not a valid timestamp")
     return float(value)
 
@@ -187,17 +207,18 @@ class OAuthExchange:
         match = _CLIENT_FIRST.fullmatch(token.decode("latin-1"))
         if match is None:
             return Failure("a first message that is not OAUTHBEARER")
-        pairs = dict(pair.split("=", 1) for pair in match["pairs"].split(_SEPARATOR)[:-1])
-        scheme, _, value = pairs.get("auth", "").strip().partition(" ")
+        pairs = match["pairs"].removesuffix(_SEPARATOR).split(_SEPARATOR)
+        values_by_key = dict(pair.split("=", 1) for pair in pairs)
+        scheme, _, bearer_token = values_by_key.get("auth", "").strip().partition(" ")
         if scheme.lower() != "bearer":
             return Failure("a first message without a bearer token")
         now = self._now()
         try:
-            identity = self._verifier.verify(value.strip(), now)
+            identity = self._verifier.verify(bearer_token.strip(), now)
         except TokenRejected as error:
             return Failure(str(error), f"Authentication failed: {error}")
-        wanted = (match["identity"] or "").replace("=2C", ",").replace("=3D", "=")
-        if wanted not in ("", identity.name):
+        authorization_id = (match["identity"] or "").replace("=2C", ",").replace("=3D", "=")
+        if authorization_id not in ("", identity.name):
             return Failure("the authorization id differs from the token's principal", _OTHER_IDENTITY)
         return Success(identity.name, lifetime_s=max(identity.expires - now, 0.0))
 
@@ -213,19 +234,17 @@ def handle_token_request(
     head, end_of_head, body = request.partition(b"\r\n\r\n")
     if not end_of_head:
         return None
-    first, *lines = head.decode("latin-1").split("\r\n")
-    fields = {
-        name.strip().lower(): value.strip() for name, _, value in (line.partition(":") for line in lines)
-    }
-    method, _, target = first.partition(" ")
-    length = fields.get("content-length", "0")
-    if "transfer-encoding" in fields or not (length.isascii() and length.isdigit()):
+    request_line, *header_lines = head.decode("latin-1").split("\r\n")
+    body_bytes = _content_length(header_lines)
+    if body_bytes is None:
         return _error_response(
             HTTPStatus.LENGTH_REQUIRED, "invalid_request", "the request has no Content-Length"
         )
-    if len(body) < int(length[:9]):
+    if len(body) < body_bytes:
         return None
-    if target.partition(" ")[0] != ENDPOINT_PATH:
+    method, _, path_and_version = request_line.partition(" ")
+    path, _, _ = path_and_version.partition(" ")
+    if path != ENDPOINT_PATH:
         return _error_response(
             HTTPStatus.NOT_FOUND, "invalid_request", f"the token endpoint is {ENDPOINT_PATH}"
         )
@@ -233,7 +252,27 @@ def handle_token_request(
         return _error_response(
             HTTPStatus.METHOD_NOT_ALLOWED, "invalid_request", "token requests must use POST"
         )
-    form = parse_qs(body[: int(length[:9])].decode("latin-1"))
+    form = parse_qs(body[:body_bytes].decode("latin-1"))
+    return _respond_to_form(form, verifier, now, on_rejected)
+
+
+def _content_length(header_lines: list[str]) -> int | None:
+    """Return the length of a request's body, or None if the length is invalid or the body has a transfer encoding."""
+    headers = {}
+    for line in header_lines:
+        name, _, value = line.partition(":")
+        headers[name.strip().lower()] = value.strip()
+    length = headers.get("content-length", "0")
+    is_number = length.isascii() and length.isdigit()
+    if "transfer-encoding" in headers or not is_number:
+        return None
+    return int(length[:_MAX_LENGTH_DIGITS])
+
+
+def _respond_to_form(
+    form: Mapping[str, list[str]], verifier: Verifier | None, now: float, on_rejected: Callable[[str], None]
+) -> bytes:
+    """Verify the token that a client has posted as `assertion`, and return the HTTP response."""
     if form.get("grant_type") != [JWT_BEARER]:
         text = f"the only supported grant_type is {JWT_BEARER}"
         return _error_response(HTTPStatus.BAD_REQUEST, "unsupported_grant_type", text)
@@ -246,15 +285,17 @@ def handle_token_request(
     except TokenRejected as error:
         on_rejected(str(error))
         return _error_response(HTTPStatus.BAD_REQUEST, "invalid_grant", str(error))
-    seconds = max(0, int(identity.expires - now))
-    return _http(HTTPStatus.OK, {"access_token": token, "token_type": "Bearer", "expires_in": seconds})
+    lifetime_s = max(0, int(identity.expires - now))
+    return _json_response(
+        HTTPStatus.OK, {"access_token": token, "token_type": "Bearer", "expires_in": lifetime_s}
+    )
 
 
 def _error_response(status: HTTPStatus, error: str, description: str) -> bytes:
-    return _http(status, {"error": error, "error_description": description})
+    return _json_response(status, {"error": error, "error_description": description})
 
 
-def _http(status: HTTPStatus, content: Mapping[str, Any]) -> bytes:
+def _json_response(status: HTTPStatus, content: Mapping[str, Any]) -> bytes:
     body = json.dumps(content).encode()
     head = (
         f"HTTP/1.1 {status.value} {status.phrase}\r\nContent-Type: application/json\r\nContent-Length: {len(body)}\r\n"

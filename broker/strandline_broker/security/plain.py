@@ -2,6 +2,8 @@
 
     message = [authzid] NUL authcid NUL passwd
 
+`authcid` is the user's name. `authzid`, the authorization id, is the user to act as; it must be empty or the same name.
+
 Passwords are verified against SCRAM keys. That needs a key derivation, so the outcome is a `Check`. An unknown name runs
 the same derivation, so that timing does not reveal which users exist.
 
@@ -23,7 +25,9 @@ from strandline_broker.security.users import (
 _OTHER_IDENTITY = (
     "Authentication failed: Client requested an authorization id that is different from username"
 )
-_WRONG = "Authentication failed: Invalid username or password"
+_INVALID_CREDENTIALS = "Authentication failed: Invalid username or password"
+# Two names, the password and two separators.
+_MAX_TOKEN_BYTES = 2 * MAX_NAME_BYTES + MAX_PASSWORD_BYTES + 2
 
 
 class PlainExchange:
@@ -36,7 +40,7 @@ class PlainExchange:
 
     def step(self, token: bytes, /) -> Outcome:
         """Process the client's only message."""
-        if len(token) > 2 * MAX_NAME_BYTES + MAX_PASSWORD_BYTES + 2:
+        if len(token) > _MAX_TOKEN_BYTES:
             return Failure(
                 f"a token of {len(token)} bytes", "Authentication failed: the SASL/PLAIN response is too long"
             )
@@ -45,23 +49,25 @@ class PlainExchange:
             text = f"Invalid SASL/PLAIN response: expected 3 tokens, got {min(len(parts), 4)}"
             return Failure(text, text)
         try:
-            identity, name, password = (str(part, "utf-8") for part in parts)
+            authorization_id, name, password = (str(part, "utf-8") for part in parts)
         except UnicodeDecodeError:
             return Failure("a token that is not UTF-8", "Invalid SASL/PLAIN response: not UTF-8")
         if not name or not password:
-            text = f"Authentication failed: {'password' if name else 'username'} not specified"
+            missing_field = "password" if name else "username"
+            text = f"Authentication failed: {missing_field} not specified"
             return Failure(text, text)
-        if identity not in ("", name):
+        if authorization_id not in ("", name):
             return Failure("the authorization id differs from the user name", _OTHER_IDENTITY)
-        return _check(self._users.find_for_plain(name), password)
+        return _password_check(self._users.find_for_plain(name), password)
 
 
-def _check(found: FoundUser, password: str) -> Check:
+def _password_check(user: FoundUser, password: str) -> Check:
     def run() -> Success | Failure:
-        correct = any(found.credential.verifies(form) for form in _forms_of(password))
-        if correct and found.known:
-            return Success(found.name)
-        return Failure(found.failure_reason(), _WRONG, found.name if found.known else None)
+        # Verify the password before looking at `known`, so that an unknown name takes as long as a wrong password.
+        is_correct = any(user.credential.verifies(form) for form in _forms_of(password))
+        if is_correct and user.known:
+            return Success(user.name)
+        return Failure(user.failure_reason(), _INVALID_CREDENTIALS, user.name if user.known else None)
 
     return Check(run)
 

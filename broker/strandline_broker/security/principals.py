@@ -37,6 +37,8 @@ _KEYWORD_BY_OPENSSL_NAME: Final = {name: keyword for _, keyword, name in _ATTRIB
 _ENCODINGS: Final = {12: "utf-8", 19: "latin-1", 20: "latin-1", 22: "latin-1", 27: "latin-1", 30: "utf-16-be"}
 _JAVA_ESCAPES: Final = {ord(char): f"\\{char}" for char in ',=+<>#;"\\'} | {0: "\\00"}
 _EXPLICIT_VERSION_TAG: Final = 0xA0
+_LONG_LENGTH: Final = 0x80
+"""A length byte above this value counts the bytes that hold the real length. The value itself means "indefinite"."""
 
 
 class CertificatePrincipal(str):
@@ -70,6 +72,7 @@ def principal_of(certificate: bytes, described: Mapping[str, Any] | None) -> str
     names = [str(principal), *_openssl_names(described.get("subject", ()))]
     misdecoded = _java_name(subject, encoding="utf-8")
     if principal.isascii():
+        # Only text outside ASCII can be misread as another subject, so this spelling is safe in every rule.
         names.append(misdecoded)
     principal.spellings = tuple(dict.fromkeys(names))
     principal.deny_spellings = tuple(dict.fromkeys((*names, misdecoded)))
@@ -84,68 +87,105 @@ class _Element(NamedTuple):
     encoded: bytes
 
 
-_Subject = list[list[tuple[str, _Element]]]
+class _Attribute(NamedTuple):
+    """One attribute of a subject, such as its common name. `oid` is the attribute's type in dotted form."""
+
+    oid: str
+    value: _Element
+
+
+_Subject = list[list[_Attribute]]
+"""A subject is a list of relative distinguished names, and each of those is a list of attributes."""
 
 
 def _elements(data: bytes) -> Iterator[_Element]:
+    """Yield the consecutive DER elements in `data`. Each is a tag byte, a length and the content. Raises ValueError."""
     start = 0
     while start < len(data):
-        tag, length = data[start : start + 2]
-        content = start + 2
-        if length == 0x80:
+        tag, length_byte = data[start : start + 2]
+        header_end = start + 2
+        if length_byte == _LONG_LENGTH:
             raise ValueError("the certificate is not in DER encoding")
-        if length > 0x80:
-            content += length - 0x80
-            length = int.from_bytes(data[start + 2 : content])
-        end = content + length
+        if length_byte > _LONG_LENGTH:
+            content_start = header_end + length_byte - _LONG_LENGTH
+            length = int.from_bytes(data[header_end:content_start])
+        else:
+            content_start = header_end
+            length = length_byte
+        end = content_start + length
         if end > len(data):
             raise ValueError("the certificate is truncated")
-        yield _Element(tag, data[content:end], data[start:end])
+        yield _Element(tag, data[content_start:end], data[start:end])
         start = end
 
 
 def _subject(certificate: bytes) -> _Subject:
-    """Return the relative distinguished names as (OID, value) pairs, in the order of the certificate (RFC 5280, 4.1)."""
+    """Return the subject, with its parts in the order of the certificate (RFC 5280, section 4.1)."""
     (outer,) = _elements(certificate)
-    signed, *_ = _elements(outer.content)
-    fields = (field for field in _elements(signed.content) if field.tag != _EXPLICIT_VERSION_TAG)
+    signed_part, *_ = _elements(outer.content)
+    # The version is optional. Without it, the other fields have fixed positions.
+    fields = (field for field in _elements(signed_part.content) if field.tag != _EXPLICIT_VERSION_TAG)
     _serial, _algorithm, _issuer, _validity, subject, *_ = fields
-    names = []
-    for relative_name in _elements(subject.content):
-        pairs = (_elements(attribute.content) for attribute in _elements(relative_name.content))
-        names.append([(_dotted(oid.content), value) for oid, value in pairs])
-    return names
+    return [_attributes(relative_name) for relative_name in _elements(subject.content)]
+
+
+def _attributes(relative_name: _Element) -> list[_Attribute]:
+    attributes = []
+    for attribute in _elements(relative_name.content):
+        oid, value = _elements(attribute.content)
+        attributes.append(_Attribute(_dotted(oid.content), value))
+    return attributes
 
 
 def _dotted(oid: bytes) -> str:
-    arcs, arc = [], 0
+    """Return an object identifier in dotted form, such as `2.5.4.3`. Its numbers are called arcs."""
+    arcs = []
+    arc = 0
     for byte in oid:
-        arc = arc << 7 | byte & 0x7F
+        # Each byte holds seven bits of an arc. The high bit is clear in the arc's last byte.
+        arc = (arc << 7) | (byte & 0x7F)
         if byte < 0x80:
             arcs.append(arc)
             arc = 0
-    combined, *rest = arcs
-    root = min(combined // 40, 2)
-    return ".".join(map(str, (root, combined - 40 * root, *rest)))
+    # The first two arcs are encoded as one number, 40 * first + second. The first arc is at most 2.
+    combined, *other_arcs = arcs
+    first = min(combined // 40, 2)
+    second = combined - 40 * first
+    return ".".join(map(str, (first, second, *other_arcs)))
 
 
 def _java_name(subject: _Subject, encoding: str | None = None) -> str:
     """Return the RFC 2253 name. `encoding` overrides the encoding of each string type, and replaces invalid bytes."""
+    relative_names = []
+    for attributes in reversed(subject):
+        pairs = [_java_attribute(attribute, encoding) for attribute in attributes]
+        relative_names.append("+".join(pairs))
+    return "User:" + ",".join(relative_names)
 
-    def attribute(oid: str, value: _Element) -> str:
-        keyword = _KEYWORD_BY_OID.get(oid)
-        if keyword is None or value.tag not in _ENCODINGS:
-            return f"{keyword or oid}=#{value.encoded.hex()}"
-        text = value.content.decode(encoding or _ENCODINGS[value.tag], "replace" if encoding else "strict")
-        return f"{keyword}={_java_escaped(text)}"
 
-    return "User:" + ",".join("+".join(attribute(*pair) for pair in name) for name in reversed(subject))
+def _java_attribute(attribute: _Attribute, encoding: str | None) -> str:
+    """Return `keyword=text`. The value is written in hex if the attribute has no keyword or is not a string."""
+    value = attribute.value
+    keyword = _KEYWORD_BY_OID.get(attribute.oid)
+    if keyword is None:
+        return f"{attribute.oid}=#{value.encoded.hex()}"
+    if value.tag not in _ENCODINGS:
+        return f"{keyword}=#{value.encoded.hex()}"
+    if encoding is None:
+        text = value.content.decode(_ENCODINGS[value.tag], "strict")
+    else:
+        text = value.content.decode(encoding, "replace")
+    return f"{keyword}={_java_escaped(text)}"
 
 
 def _java_escaped(text: str) -> str:
+    """Escape the special characters, and the spaces and carriage returns at both ends."""
     text = text.translate(_JAVA_ESCAPES)
-    start, end = len(text) - len(text.lstrip(" \r")), len(text.rstrip(" \r"))
-    return "".join(char if start <= at < end else f"\\{char}" for at, char in enumerate(text))
+    inner_start = len(text) - len(text.lstrip(" \r"))
+    inner_end = len(text.rstrip(" \r"))
+    return "".join(
+        char if inner_start <= index < inner_end else f"\\{char}" for index, char in enumerate(text)
+    )
 
 
 def _openssl_names(subject: Sequence[Sequence[tuple[str, object]]]) -> list[str]:
@@ -162,7 +202,10 @@ def _openssl_names(subject: Sequence[Sequence[tuple[str, object]]]) -> list[str]
 
 
 def _rfc4514_escaped(value: str) -> str:
+    """Escape the special characters, a trailing space, and a leading space or `#`."""
     escaped = "".join("\\" + char if char in ',+"\\<>;' else char for char in value)
     if escaped.endswith(" "):
         escaped = escaped[:-1] + "\\ "
-    return "\\" + escaped if escaped[:1] in (" ", "#") else escaped
+    if escaped.startswith((" ", "#")):
+        escaped = "\\" + escaped
+    return escaped

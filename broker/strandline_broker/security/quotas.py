@@ -28,7 +28,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Final, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 from strandline_cluster.quotas import DEFAULT, Entity, Limit, Quota
 
@@ -47,23 +47,37 @@ MAX_NAME_BYTES: Final = 512
 class Meter:
     """The usage within the window of the clients that share one limit. `entity` identifies their quota."""
 
-    __slots__ = ("_now", "_past", "_samples", "_second", "_used_second", "entity", "limit", "paused_until")
+    __slots__ = (
+        "_current_usage",
+        "_last_used_second",
+        "_past_usage",
+        "_samples",
+        "_second",
+        "entity",
+        "limit",
+        "paused_until",
+    )
 
     def __init__(self) -> None:
         self.limit = math.inf
+        """The allowed usage per second."""
         self.entity = Entity()
+        # The usage in each full second of the window. Second `s` has the index `s % WHOLE_SECONDS`.
         self._samples = [0.0] * WHOLE_SECONDS
-        self._past = 0.0
-        self._now = 0.0
+        # The sum of `_samples`.
+        self._past_usage = 0.0
+        # The current second, which is not in `_samples` yet, and the usage in it.
         self._second = 0
-        self._used_second = 0
+        self._current_usage = 0.0
+        self._last_used_second = 0
         self.paused_until = 0.0
+        """The time at which the clients' pause ends."""
 
     def use(self, amount: float, now: float) -> float:
         """Record usage, and return the client's pause in seconds."""
         delay_s = self._excess_s(amount, now)
-        self._now += amount
-        self._used_second = self._second
+        self._current_usage += amount
+        self._last_used_second = self._second
         if delay_s:
             self.paused_until = max(self.paused_until, now + delay_s)
         return delay_s
@@ -75,15 +89,19 @@ class Meter:
         past a large batch.
         """
         wait_s = self.wait_s(amount, now)
-        return (False, wait_s) if wait_s else (True, self.use(amount, now))
+        if wait_s:
+            return False, wait_s
+        return True, self.use(amount, now)
 
     def wait_s(self, amount: float, now: float) -> float:
         """Return the pause before `admit` may count `amount`, or 0."""
         if now < self.paused_until:
             return self.paused_until - now
         excess_s = self._excess_s(amount, now)
-        if excess_s and self._past + self._now:
-            return min(excess_s, self._used_second + WHOLE_SECONDS + 1 - now)
+        if excess_s and self._past_usage + self._current_usage != 0:
+            # An empty window admits any amount, so the wait ends at the latest when the last usage leaves the window.
+            until_empty_s = self._last_used_second + WHOLE_SECONDS + 1 - now
+            return min(excess_s, until_empty_s)
         return 0.0
 
     def _excess_s(self, amount: float, now: float) -> float:
@@ -91,16 +109,22 @@ class Meter:
         second = int(now)
         if second != self._second:
             self._move_to(second)
-        delay_s = (self._past + self._now + amount) / self.limit - (WHOLE_SECONDS + now - second)
+        usage = self._past_usage + self._current_usage + amount
+        window_s = WHOLE_SECONDS + now - second
+        # At the allowed rate, this usage would take `usage / limit` seconds. The pause makes up the difference.
+        delay_s = usage / self.limit - window_s
         return min(max(delay_s, 0.0), MAX_DELAY_S)
 
     def _move_to(self, second: int) -> None:
+        """Store the usage of the current second as a sample, and begin `second`."""
         samples = self._samples
-        samples[self._second % WHOLE_SECONDS] = self._now
+        samples[self._second % WHOLE_SECONDS] = self._current_usage
         # Clear the seconds without usage that are still inside the window.
-        for empty in range(max(self._second + 1, second - WHOLE_SECONDS), second):
-            samples[empty % WHOLE_SECONDS] = 0.0
-        self._past, self._now, self._second = sum(samples), 0.0, second
+        for idle_second in range(max(self._second + 1, second - WHOLE_SECONDS), second):
+            samples[idle_second % WHOLE_SECONDS] = 0.0
+        self._past_usage = sum(samples)
+        self._current_usage = 0.0
+        self._second = second
 
 
 class MeterPair:
@@ -126,14 +150,19 @@ class MeterPair:
 
     def use(self, amount: float, now: float) -> float:
         """See `Meter.use`."""
-        own_s, shared_s = self._own.use(amount, now), self._shared.use(amount, now)
-        self.entity = (self._shared if shared_s > own_s else self._own).entity
-        return max(own_s, shared_s)
+        own_delay_s = self._own.use(amount, now)
+        shared_delay_s = self._shared.use(amount, now)
+        if shared_delay_s > own_delay_s:
+            self.entity = self._shared.entity
+            return shared_delay_s
+        self.entity = self._own.entity
+        return own_delay_s
 
     def admit(self, amount: float, now: float) -> tuple[bool, float]:
         """See `Meter.admit`."""
         for meter in (self._own, self._shared):
-            if wait_s := meter.wait_s(amount, now):
+            wait_s = meter.wait_s(amount, now)
+            if wait_s:
                 self.entity = meter.entity
                 return False, wait_s
         return True, self.use(amount, now)
@@ -142,27 +171,32 @@ class MeterPair:
 class Bucket:
     """The token bucket for partition mutations of the clients that share one limit. `entity` identifies their quota."""
 
-    __slots__ = ("_filled_at", "_left", "entity", "limit", "paused_until")
+    __slots__ = ("_balance", "_filled_at", "entity", "limit", "paused_until")
 
     def __init__(self) -> None:
         self.limit = math.inf
         self.entity = Entity()
-        self._left = math.inf
+        # The number of tokens at the time `_filled_at`. It is negative while the bucket is overdrawn.
+        self._balance = math.inf
         self._filled_at = 0.0
         self.paused_until = 0.0
 
     def take(self, amount: float, now: float, *, strict: bool) -> float:
         """Take `amount` tokens, and return the client's pause in seconds.
 
-        If `strict` is set, an overdrawn bucket gives no tokens and returns a pause, and any other bucket returns 0.
+        A `strict` request either gets its tokens or a pause. It gets the tokens unless the bucket is already overdrawn.
+        Any other request always gets its tokens, and also a pause if the bucket is then overdrawn.
         """
-        left = self._left + (now - self._filled_at) * self.limit
-        self._left, self._filled_at = min(left, self.limit * (WHOLE_SECONDS + 1)), now
-        if not strict or self._left >= 0:
-            self._left -= amount
-            if strict:
-                return 0.0
-        delay_s = min(max(-self._left / self.limit, 0.0), MAX_DELAY_S)
+        capacity = self.limit * (WHOLE_SECONDS + 1)
+        refill = (now - self._filled_at) * self.limit
+        self._balance = min(self._balance + refill, capacity)
+        self._filled_at = now
+        if not strict:
+            self._balance -= amount
+        elif self._balance >= 0:
+            self._balance -= amount
+            return 0.0
+        delay_s = min(max(-self._balance / self.limit, 0.0), MAX_DELAY_S)
         self.paused_until = now + delay_s
         return delay_s
 
@@ -216,34 +250,57 @@ class QuotaRegistry:
         limits = self._limits[limit]
         if not limits:
             return None
-        for named, sharing in _precedence(users, client_id):
-            value = limits.get(named)
-            if value is not None:
-                found = trackers.pop(sharing, None)
-                if found is None:
-                    if len(trackers) >= MAX_METERS:
-                        del trackers[next(iter(trackers))]
-                    found = create()
-                trackers[sharing] = found  # reinsert as the most recent entry
-                if value > found.limit:
-                    found.paused_until = 0.0  # raising a quota ends the pause that the lower one caused
-                found.limit, found.entity = value, named
-                return found
+        for candidate in _candidates(users, client_id):
+            value = limits.get(candidate.quota_entity)
+            if value is None:
+                continue
+            tracker = _mark_recently_used(trackers, candidate.sharing_entity, create)
+            if value > tracker.limit:
+                tracker.paused_until = 0.0  # raising a quota ends the pause that the lower one caused
+            tracker.limit = value
+            tracker.entity = candidate.quota_entity
+            return tracker
         return None
 
 
-def _precedence(users: Sequence[str], client_id: str) -> list[tuple[Entity, Entity]]:
-    """Return the entities that match a client, most specific first, each with the entity that shares its meter."""
+def _mark_recently_used(
+    trackers: dict[Entity, _Tracker], entity: Entity, create: Callable[[], _Tracker]
+) -> _Tracker:
+    """Move the entity's tracker to the end of `trackers` and return it. A new tracker may evict the first one."""
+    tracker = trackers.pop(entity, None)
+    if tracker is None:
+        if len(trackers) >= MAX_METERS:
+            least_recently_used = next(iter(trackers))
+            del trackers[least_recently_used]
+        tracker = create()
+    trackers[entity] = tracker
+    return tracker
+
+
+class _Candidate(NamedTuple):
+    """A quota that would apply to a client, if it is set."""
+
+    quota_entity: Entity
+    """The entity on which the quota is set. It may contain defaults."""
+    sharing_entity: Entity
+    """The clients that then share one meter."""
+
+
+def _candidates(users: Sequence[str], client_id: str) -> list[_Candidate]:
+    """Return the quotas that match a client, most specific first. `users` holds the user's name and then its aliases."""
     # Truncate to one more than the limit, so that an overlong name never matches a quota.
-    users, client_id = [user[: MAX_NAME_BYTES + 1] for user in users], client_id[: MAX_NAME_BYTES + 1]
-    both, whole_user, any_user = Entity(users[0], client_id), Entity(users[0]), Entity(None, client_id)
+    users = [user[: MAX_NAME_BYTES + 1] for user in users]
+    client_id = client_id[: MAX_NAME_BYTES + 1]
+    same_user_and_client_id = Entity(users[0], client_id)
+    same_user = Entity(users[0])
+    same_client_id = Entity(None, client_id)
     return [
-        *((Entity(user, client_id), both) for user in users),
-        *((Entity(user, DEFAULT), both) for user in users),
-        *((Entity(user), whole_user) for user in users),
-        (Entity(DEFAULT, client_id), both),
-        (Entity(DEFAULT, DEFAULT), both),
-        (Entity(DEFAULT), whole_user),
-        (any_user, any_user),
-        (Entity(None, DEFAULT), any_user),
+        *(_Candidate(Entity(user, client_id), same_user_and_client_id) for user in users),
+        *(_Candidate(Entity(user, DEFAULT), same_user_and_client_id) for user in users),
+        *(_Candidate(Entity(user), same_user) for user in users),
+        _Candidate(Entity(DEFAULT, client_id), same_user_and_client_id),
+        _Candidate(Entity(DEFAULT, DEFAULT), same_user_and_client_id),
+        _Candidate(Entity(DEFAULT), same_user),
+        _Candidate(same_client_id, same_client_id),
+        _Candidate(Entity(None, DEFAULT), same_client_id),
     ]

@@ -5,6 +5,10 @@
     client final    c=<base64 of the first message's header>,r=<both nonces>[,extensions],p=<proof>
     server final    v=<server signature>
 
+Each side signs the same text: the client's first message without its header `n,[a=authzid],` (the "bare" message), the
+server's first message, and the client's final message without the proof. The proof is the client key XOR the client's
+signature. The server stores only a hash of the client key, so it recovers the key from the proof and compares the hashes.
+
 `ScramExchange` is the server. It rejects channel binding (Kafka has no -PLUS mechanisms) and mandatory extensions, and
 ignores other extensions. `tokenauth` always fails, because delegation tokens are not supported. An unknown user gets a fake
 salt and fails at the last step, exactly like a wrong password.
@@ -75,15 +79,19 @@ _CLIENT_FINAL: Final = re.compile(
 class ScramExchange:
     """See `exchange.Exchange`. `rng` generates the server's nonce."""
 
-    __slots__ = ("_first_messages", "_found", "_header", "_mechanism", "_nonce", "_rng", "_users")
+    __slots__ = ("_claimed_user", "_first_messages", "_header", "_mechanism", "_nonce", "_rng", "_users")
 
     def __init__(self, mechanism: ScramMechanism, users: Users, rng: random.Random) -> None:
         self._mechanism = mechanism
         self._users = users
         self._rng = rng
-        self._found: FoundUser | None = None
+        # The user that the client's first message names. None until that message arrives, which also sets the rest.
+        self._claimed_user: FoundUser | None = None
+        # The header of the client's first message. The final message must repeat it.
         self._header = ""
+        # The client's nonce, followed by the server's.
         self._nonce = ""
+        # The first messages of both sides, which are the beginning of the signed text.
         self._first_messages = ""
 
     def step(self, token: bytes, /) -> Outcome:
@@ -94,11 +102,11 @@ class ScramExchange:
             message = str(token, "utf-8")
         except UnicodeDecodeError:
             return Failure("a token that is not UTF-8")
-        if self._found is None:
-            return self._first(message)
-        return self._final(message, self._found)
+        if self._claimed_user is None:
+            return self._process_first(message)
+        return self._process_final(message, self._claimed_user)
 
-    def _first(self, message: str) -> Outcome:
+    def _process_first(self, message: str) -> Outcome:
         match = _CLIENT_FIRST.fullmatch(message)
         if match is None:
             return Failure("a first message that is not SCRAM")
@@ -107,21 +115,21 @@ class ScramExchange:
         if match["mandatory"] is not None:
             return Failure("the client demands an extension that is not supported")
         name = _unescape(match["name"])
-        identity = match["identity"]
-        if identity is not None and _unescape(identity) != name:
+        authorization_id = match["identity"]
+        if authorization_id is not None and _unescape(authorization_id) != name:
             return Failure("the authorization id differs from the user name", _OTHER_IDENTITY)
-        found = self._users.find(name, self._mechanism)
+        user = self._users.find(name, self._mechanism)
         if ",tokenauth=true" in match["extensions"]:
-            found = found._replace(known=False)  # a delegation token's id, not a user's name
-        self._found = found
+            user = user._replace(known=False)  # a delegation token's id, not a user's name
+        self._claimed_user = user
         self._header = match["header"]
         self._nonce = match["nonce"] + "".join(self._rng.choices(_NONCE_ALPHABET, k=NONCE_CHARACTERS))
-        salt = base64.b64encode(found.credential.salt).decode()
-        challenge = f"r={self._nonce},s={salt},i={found.credential.iterations}"
+        salt = base64.b64encode(user.credential.salt).decode()
+        challenge = f"r={self._nonce},s={salt},i={user.credential.iterations}"
         self._first_messages = f"{match['bare']},{challenge}"
         return Challenge(challenge.encode())
 
-    def _final(self, message: str, found: FoundUser) -> Outcome:
+    def _process_final(self, message: str, user: FoundUser) -> Outcome:
         match = _CLIENT_FINAL.fullmatch(message)
         if match is None:
             return Failure("a final message that is not SCRAM")
@@ -132,15 +140,16 @@ class ScramExchange:
         if match["header"] != base64.b64encode(self._header.encode()).decode():
             return Failure("the final message changes the channel binding")
         signed = f"{self._first_messages},{match['unsigned']}".encode()
-        credential = found.credential
-        correct = _proves(self._mechanism, credential, signed, match["proof"])
-        if not correct and found.former is not None:
-            credential = found.former
-            correct = _proves(self._mechanism, credential, signed, match["proof"])
+        credential = user.credential
+        is_correct = _proves(self._mechanism, credential, signed, match["proof"])
+        if not is_correct and user.former is not None:
+            # During a rotation, the client may still have the previous password.
+            credential = user.former
+            is_correct = _proves(self._mechanism, credential, signed, match["proof"])
         signature = self._mechanism.hmac(credential.server_key, signed)
-        if not (correct and found.known):
-            return Failure(found.failure_reason(), name=found.name if found.known else None)
-        return Success(found.name, b"v=" + base64.b64encode(signature))
+        if not (is_correct and user.known):
+            return Failure(user.failure_reason(), name=user.name if user.known else None)
+        return Success(user.name, b"v=" + base64.b64encode(signature))
 
 
 def _proves(mechanism: ScramMechanism, credential: ScramCredential, signed: bytes, proof: str) -> bool:
@@ -148,13 +157,21 @@ def _proves(mechanism: ScramMechanism, credential: ScramCredential, signed: byte
     stored_key = credential.stored_key
     signature = mechanism.hmac(stored_key, signed)
     try:
-        proved = base64.b64decode(proof, validate=True)
+        proof_bytes = base64.b64decode(proof, validate=True)
     except binascii.Error:
         return False
-    if len(proved) != len(signature):
+    if len(proof_bytes) != len(signature):
         return False
-    client_key = bytes(a ^ b for a, b in zip(proved, signature, strict=True))
+    client_key = _xor(proof_bytes, signature)
     return hmac.compare_digest(mechanism.hash(client_key), stored_key)
+
+
+def _xor(left: bytes, right: bytes) -> bytes:
+    return bytes(a ^ b for a, b in zip(left, right, strict=True))
+
+
+def _escape(name: str) -> str:
+    return name.replace("=", "=3D").replace(",", "=2C")
 
 
 def _unescape(name: str) -> str:
@@ -187,7 +204,14 @@ def derive_client_keys(mechanism: ScramMechanism, password: str, salt: bytes, it
 class ScramClient:
     """The client side of one authentication. Call each method once, in the order given in the module docstring."""
 
-    __slots__ = ("_bare", "_max_iterations", "_mechanism", "_nonce", "_server_first", "_signature")
+    __slots__ = (
+        "_bare_first",
+        "_max_iterations",
+        "_mechanism",
+        "_nonce",
+        "_server_first",
+        "_server_signature",
+    )
 
     def __init__(
         self,
@@ -202,13 +226,14 @@ class ScramClient:
         self._max_iterations = max_iterations
         # 190 random bits, in characters that every server accepts.
         self._nonce = "".join(rng.choices(_NONCE_ALPHABET, k=NONCE_CHARACTERS))
-        self._bare = f"n={name.replace('=', '=3D').replace(',', '=2C')},r={self._nonce}"
+        self._bare_first = f"n={_escape(name)},r={self._nonce}"
         self._server_first = ""
-        self._signature = b""
+        # The signature that the server must send. It is empty until `final` computes it.
+        self._server_signature = b""
 
     def first(self) -> bytes:
         """Return the first message."""
-        return (_CLIENT_HEADER + self._bare).encode()
+        return (_CLIENT_HEADER + self._bare_first).encode()
 
     def challenged(self, token: bytes, *, any_salt: bool = False) -> tuple[bytes, int]:
         """Process the server's first message, and return the salt and iteration count. Raises ScramRejected.
@@ -219,10 +244,12 @@ class ScramClient:
         if match is None:
             raise ScramRejected("the challenge is not SCRAM")
         nonce = match["nonce"]
-        if not nonce.startswith(self._nonce) or len(nonce) == len(self._nonce):
+        extends_own_nonce = nonce.startswith(self._nonce) and len(nonce) > len(self._nonce)
+        if not extends_own_nonce:
             raise ScramRejected("the challenge has the wrong nonce")
         salt = _from_base64(match["salt"])
-        if not any_salt and not _MIN_SALT_BYTES <= len(salt) <= MAX_SALT_BYTES:
+        has_usual_length = _MIN_SALT_BYTES <= len(salt) <= MAX_SALT_BYTES
+        if not (has_usual_length or any_salt):
             raise ScramRejected(f"a salt of {len(salt)} bytes")
         iterations = int(match["iterations"])
         if not MIN_ITERATIONS <= iterations <= self._max_iterations:
@@ -236,10 +263,10 @@ class ScramClient:
     def final(self, keys: ClientKeys) -> bytes:
         """Return the final message."""
         unsigned = f"c={base64.b64encode(_CLIENT_HEADER.encode()).decode()},r={self._nonce}"
-        signed = f"{self._bare},{self._server_first},{unsigned}".encode()
-        mask = self._mechanism.hmac(keys.stored_key, signed)
-        proof = bytes(a ^ b for a, b in zip(keys.client_key, mask, strict=True))
-        self._signature = self._mechanism.hmac(keys.server_key, signed)
+        signed = f"{self._bare_first},{self._server_first},{unsigned}".encode()
+        client_signature = self._mechanism.hmac(keys.stored_key, signed)
+        proof = _xor(keys.client_key, client_signature)
+        self._server_signature = self._mechanism.hmac(keys.server_key, signed)
         return f"{unsigned},p={base64.b64encode(proof).decode()}".encode()
 
     def verify(self, token: bytes) -> None:
@@ -247,7 +274,8 @@ class ScramClient:
         match = _SERVER_FINAL.fullmatch(_checked_text(token))
         if match is None:
             raise ScramRejected("the final message is not SCRAM")
-        if not self._signature or not hmac.compare_digest(_from_base64(match["signature"]), self._signature):
+        expected = self._server_signature
+        if not expected or not hmac.compare_digest(_from_base64(match["signature"]), expected):
             raise ScramRejected("the server does not know the secret")
 
 

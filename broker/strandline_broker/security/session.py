@@ -43,6 +43,7 @@ if TYPE_CHECKING:
     from strandline_broker.security.users import Users
 
 _REAUTHENTICATION_INTERVAL_S = 1.0
+"""The minimum time between two re-authentications of a connection."""
 _MAX_REPORTED_LIFETIME_S = 1 << 30
 """About 34 years, which fits into 64 bits even if a client converts it to nanoseconds."""
 
@@ -75,6 +76,7 @@ class TokenResult:
     message: str | None = None
     token: bytes = field(default=b"", repr=False)
     session_lifetime_ms: int = 0
+    """The time until the session expires, or 0 if it never does."""
     closing: str | None = None
     """The reason to close the connection, or None to keep it open."""
 
@@ -144,7 +146,8 @@ class SaslSession:
             self.state = SessionState.FAILED
             closing = f"the SASL mechanism {mechanism[:100]!r} is not one of {', '.join(self._mechanisms)}"
             return HandshakeResult(ErrorCode.UNSUPPORTED_SASL_MECHANISM, self._mechanisms, closing)
-        if self.name is not None and mechanism != self._mechanism:
+        is_reauthentication = self.name is not None
+        if is_reauthentication and mechanism != self._mechanism:
             text = (
                 f"SASL mechanism '{mechanism}' requested by client is not supported for re-authentication of "
                 f"mechanism '{self._mechanism}'"
@@ -158,9 +161,8 @@ class SaslSession:
         return HandshakeResult(ErrorCode.NONE, self._mechanisms)
 
     def _may_authenticate_again(self, now: float) -> bool:
-        return (
-            self._expires_at < math.inf and now - self._reauthentication_began >= _REAUTHENTICATION_INTERVAL_S
-        )
+        session_expires = self._expires_at < math.inf
+        return session_expires and now - self._reauthentication_began >= _REAUTHENTICATION_INTERVAL_S
 
     def token(self, token: bytes, *, now: float) -> TokenResult | Check:
         """Process a token. If the result is a `Check`, run it and pass its outcome to `checked`."""
@@ -185,29 +187,40 @@ class SaslSession:
     def checked(self, outcome: Success | Failure, *, now: float) -> TokenResult:
         """Process the final outcome of an exchange."""
         self._exchange = None
-        if isinstance(outcome, Success) and self.name not in (None, outcome.name):
-            message = f"Cannot change principals during re-authentication from User.{self.name}: User.{outcome.name}"
-            outcome = Failure(
-                f"{outcome.name!r} authenticates on a connection of {self.name!r}", message, outcome.name
-            )
-        again = "re-" if self.name is not None else ""
         if isinstance(outcome, Failure):
-            self.state = SessionState.FAILED
-            self.rejected_name = outcome.name
-            message = outcome.message or (
-                f"Authentication failed during {again}authentication due to invalid credentials "
-                f"with SASL mechanism {self._mechanism}"
-            )
-            closing = f"{again}authentication failed with SASL mechanism {self._mechanism}: {outcome.reason}"
-            return TokenResult(ErrorCode.SASL_AUTHENTICATION_FAILED, message, closing=closing)
+            return self._fail(outcome)
+        if self.name is not None and self.name != outcome.name:
+            reason = f"{outcome.name!r} authenticates on a connection of {self.name!r}"
+            message = f"Cannot change principals during re-authentication from User.{self.name}: User.{outcome.name}"
+            return self._fail(Failure(reason, message, outcome.name))
+        return self._succeed(outcome, now)
+
+    def _fail(self, failure: Failure) -> TokenResult:
+        self.state = SessionState.FAILED
+        self.rejected_name = failure.name
+        attempt = "authentication" if self.name is None else "re-authentication"
+        message = failure.message or (
+            f"Authentication failed during {attempt} due to invalid credentials with SASL mechanism {self._mechanism}"
+        )
+        closing = f"{attempt} failed with SASL mechanism {self._mechanism}: {failure.reason}"
+        return TokenResult(ErrorCode.SASL_AUTHENTICATION_FAILED, message, closing=closing)
+
+    def _succeed(self, success: Success, now: float) -> TokenResult:
         self.state = SessionState.AUTHENTICATED
-        self.name = outcome.name
-        lifetime_s = min(outcome.lifetime_s, self._max_reauth_ms / 1000 if self._max_reauth_ms else math.inf)
+        self.name = success.name
+        lifetime_s = success.lifetime_s
+        if self._max_reauth_ms:
+            lifetime_s = min(lifetime_s, self._max_reauth_ms / 1000)
         self._expires_at = now + lifetime_s
-        # Report at least 1 ms, because 0 means that the session never expires.
-        reported_ms = max(int(min(lifetime_s, _MAX_REPORTED_LIFETIME_S) * 1000), 1)
-        lifetime_ms = reported_ms if lifetime_s < math.inf else 0
-        return TokenResult(token=outcome.token, session_lifetime_ms=lifetime_ms)
+        return TokenResult(token=success.token, session_lifetime_ms=_reported_lifetime_ms(lifetime_s))
+
+
+def _reported_lifetime_ms(lifetime_s: float) -> int:
+    """Return a lifetime for the response. A finite one is at least 1 ms, because 0 means that it never ends."""
+    if lifetime_s == math.inf:
+        return 0
+    lifetime_ms = int(min(lifetime_s, _MAX_REPORTED_LIFETIME_S) * 1000)
+    return max(lifetime_ms, 1)
 
 
 class _FailingExchange:
@@ -234,6 +247,7 @@ def new_exchange(
 
     `verifier` checks OAuth tokens; without it, all tokens are rejected. `now` returns seconds since the epoch.
     """
+    # Each mechanism is imported on first use, so that a broker does not load those that it does not need.
     if mechanism == OAUTHBEARER:
         if verifier is None:
             return _FailingExchange(

@@ -44,7 +44,7 @@ import re
 import stringprep
 import unicodedata
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any, Final, NamedTuple
@@ -63,6 +63,7 @@ MAX_SALT_BYTES: Final = 64
 SALT_BYTES: Final = 16
 """Length of generated salts."""
 
+# The characters that SASLprep prohibits (RFC 4013, section 2.3), and the unassigned code points (table A.1).
 _PROHIBITED: Final = (
     stringprep.in_table_c12,
     stringprep.in_table_c21_c22,
@@ -158,13 +159,9 @@ class ScramCredential:
         salt = _from_base64(mechanism, "salt", raw["salt"])
         if not MIN_SALT_BYTES <= len(salt) <= MAX_SALT_BYTES:
             raise ValueError(f"{mechanism}: salt must have {MIN_SALT_BYTES} to {MAX_SALT_BYTES} bytes")
-        keys = []
-        for name in ("stored_key", "server_key"):
-            key = _from_base64(mechanism, name, raw[name])
-            if len(key) != mechanism.key_bytes:
-                raise ValueError(f"{mechanism}: {name} must have {mechanism.key_bytes} bytes")
-            keys.append(key)
-        return cls(mechanism, salt, iterations, *keys)
+        stored_key = _parse_key(mechanism, "stored_key", raw["stored_key"])
+        server_key = _parse_key(mechanism, "server_key", raw["server_key"])
+        return cls(mechanism, salt, iterations, stored_key, server_key)
 
 
 def derive(mechanism: ScramMechanism, password: str, salt: bytes, iterations: int) -> ScramCredential:
@@ -181,9 +178,16 @@ def from_salted_password(
 ) -> ScramCredential:
     """Derive a credential from a salted password, which is the form that Kafka's admin clients send."""
     client_key = mechanism.hmac(salted, b"Client Key")
-    return ScramCredential(
-        mechanism, salt, iterations, mechanism.hash(client_key), mechanism.hmac(salted, b"Server Key")
-    )
+    stored_key = mechanism.hash(client_key)
+    server_key = mechanism.hmac(salted, b"Server Key")
+    return ScramCredential(mechanism, salt, iterations, stored_key, server_key)
+
+
+def _parse_key(mechanism: ScramMechanism, name: str, text: object) -> bytes:
+    key = _from_base64(mechanism, name, text)
+    if len(key) != mechanism.key_bytes:
+        raise ValueError(f"{mechanism}: {name} must have {mechanism.key_bytes} bytes")
+    return key
 
 
 def _from_base64(mechanism: ScramMechanism, name: str, text: object) -> bytes:
@@ -204,12 +208,7 @@ def saslprep(text: str) -> str:
     if text.isascii() and text.isprintable():
         prepared = text
     else:
-        mapped = "".join(
-            " " if stringprep.in_table_c12(char) else char
-            for char in text
-            if not stringprep.in_table_b1(char)
-        )
-        prepared = unicodedata.normalize("NFKC", mapped)
+        prepared = unicodedata.normalize("NFKC", _map_characters(text))
         if any(prohibited(char) for char in prepared for prohibited in _PROHIBITED):
             raise NotPreparableError("a character that is not allowed (RFC 4013)")
         _check_directions(prepared)
@@ -218,13 +217,21 @@ def saslprep(text: str) -> str:
     return prepared
 
 
+def _map_characters(text: str) -> str:
+    """Remove invisible characters (table B.1 of RFC 3454), and replace non-ASCII spaces (table C.1.2) with a space."""
+    visible = [char for char in text if not stringprep.in_table_b1(char)]
+    return "".join(" " if stringprep.in_table_c12(char) else char for char in visible)
+
+
 def _check_directions(text: str) -> None:
     """Reject text that violates the rules for bidirectional characters (RFC 3454, section 6)."""
-    if not any(map(stringprep.in_table_d1, text)):
+    is_right_to_left = stringprep.in_table_d1
+    is_left_to_right = stringprep.in_table_d2
+    if not any(map(is_right_to_left, text)):
         return
-    if any(map(stringprep.in_table_d2, text)):
+    if any(map(is_left_to_right, text)):
         raise NotPreparableError("left-to-right characters within right-to-left text (RFC 3454)")
-    if not (stringprep.in_table_d1(text[0]) and stringprep.in_table_d1(text[-1])):
+    if not (is_right_to_left(text[0]) and is_right_to_left(text[-1])):
         raise NotPreparableError(
             "right-to-left text that starts or ends with another kind of character (RFC 3454)"
         )
@@ -285,8 +292,10 @@ class Users:
         reserved = [name for name in self._credentials if is_reserved(name)]
         if not reserved:
             return self, []
-        left = {name: found for name, found in self._credentials.items() if name not in reserved}
-        return Users(left, self._secret, self.clear_passwords), reserved
+        remaining = {
+            name: by_mechanism for name, by_mechanism in self._credentials.items() if name not in reserved
+        }
+        return Users(remaining, self._secret, self.clear_passwords), reserved
 
     def merged_with(self, others: Users) -> Users:
         """Return the union with `others`, whose entries take precedence."""
@@ -295,19 +304,22 @@ class Users:
     def find(self, name: str, mechanism: ScramMechanism) -> FoundUser:
         """Return the credential for a name and mechanism, which is fake if the user has none."""
         prepared = _prepare(name)
+        # Derive the fake credential for known users too, so that both cases run the same steps.
         fake = self._fake_credential(mechanism, name)
         credential = self._credentials.get(prepared, {}).get(mechanism)
-        return FoundUser(prepared, credential or fake, credential is not None)
+        if credential is None:
+            return FoundUser(prepared, fake, known=False)
+        return FoundUser(prepared, credential, known=True)
 
     def find_for_plain(self, name: str) -> FoundUser:
         """Return the credential to verify PLAIN against, preferring the mechanism that most users have."""
-        mechanism, other = ScramMechanism.SHA_256, ScramMechanism.SHA_512
-        if self._common[mechanism].users < self._common[other].users:
-            mechanism, other = other, mechanism
-        found = self.find(name, mechanism)
-        if not found.known and other in self._credentials.get(found.name, {}):
-            return self.find(name, other)
-        return found
+        preferred, alternative = ScramMechanism.SHA_256, ScramMechanism.SHA_512
+        if self._common[preferred].user_count < self._common[alternative].user_count:
+            preferred, alternative = alternative, preferred
+        user = self.find(name, preferred)
+        if not user.known and alternative in self._credentials.get(user.name, {}):
+            return self.find(name, alternative)
+        return user
 
     def _fake_credential(self, mechanism: ScramMechanism, name: str) -> ScramCredential:
         common = self._common[mechanism]
@@ -321,27 +333,30 @@ class Users:
         )
 
 
-class _Common(NamedTuple):
+class _CommonParameters(NamedTuple):
     """The most common parameters of a mechanism's credentials. Fake credentials copy them."""
 
     iterations: int
     salt_bytes: int
-    users: int
+    user_count: int
+    """The number of users that have a credential for the mechanism, with any parameters."""
 
 
 def _most_common(
     credentials: Mapping[str, Mapping[ScramMechanism, ScramCredential]], mechanism: ScramMechanism
-) -> _Common:
-    shapes: Counter[tuple[int, int]] = Counter()
+) -> _CommonParameters:
+    # The number of credentials for each pair of iteration count and salt length.
+    counts: Counter[tuple[int, int]] = Counter()
     for by_mechanism in credentials.values():
         credential = by_mechanism.get(mechanism)
         if credential is not None:
-            shapes[credential.iterations, len(credential.salt)] += 1
-    if not shapes:
-        return _Common(DEFAULT_ITERATIONS, SALT_BYTES, 0)
+            counts[credential.iterations, len(credential.salt)] += 1
+    if not counts:
+        return _CommonParameters(DEFAULT_ITERATIONS, SALT_BYTES, 0)
     # Break ties by value, so that the result does not depend on the order of the file.
-    iterations, salt_bytes = min(shapes, key=lambda shape: (-shapes[shape], shape))
-    return _Common(iterations, salt_bytes, shapes.total())
+    highest_count = max(counts.values())
+    iterations, salt_bytes = min(pair for pair, count in counts.items() if count == highest_count)
+    return _CommonParameters(iterations, salt_bytes, counts.total())
 
 
 def fake_bytes(secret: bytes, mechanism: ScramMechanism, use: str, name: str) -> bytes:
@@ -393,17 +408,22 @@ def users_of(document: Mapping[str, Any], fallback_secret: bytes) -> Users:
     except UsersError as error:
         problems.append(str(error))
     credentials = {}
-    clear = 0
+    clear_passwords = 0
     for name, entry in document.get("users", {}).items():
         try:
             check_name(name)
-            credentials[name] = dict(_credentials_of(name, entry, secret))
-            clear += _PASSWORD in entry
+            credentials[name] = _credentials_of(name, entry, secret)
+            if _PASSWORD in entry:
+                clear_passwords += 1
         except ValueError as error:
-            problems.append(f"user {str(name)[:MAX_NAME_BYTES]!r}: {error}")
+            problems.append(_describe_problem(name, error))
     if problems:
         raise UsersError("\n".join(problems))
-    return Users(credentials, secret, clear)
+    return Users(credentials, secret, clear_passwords)
+
+
+def _describe_problem(name: object, error: ValueError) -> str:
+    return f"user {str(name)[:MAX_NAME_BYTES]!r}: {error}"
 
 
 def secret_of(document: Mapping[str, Any]) -> bytes | None:
@@ -414,7 +434,7 @@ def secret_of(document: Mapping[str, Any]) -> bytes | None:
     try:
         secret = base64.b64decode(text, validate=True)
     except (binascii.Error, ValueError, TypeError):
-        secret = b""
+        secret = b""  # reported below, like a secret that is too short
     if len(secret) < MIN_SECRET_BYTES:
         raise UsersError(f"{_SECRET}: needs the base64 of at least {MIN_SECRET_BYTES} random bytes")
     return secret
@@ -425,10 +445,10 @@ def check_name(name: object) -> None:
     if not isinstance(name, str):
         raise ValueError("a name must be text: put it in quotes")
     try:
-        changed = saslprep(name) != name
+        prepared = saslprep(name)
     except NotPreparableError as error:
         raise ValueError(f"the name has {error}") from None
-    if changed:
+    if prepared != name:
         raise ValueError(
             "the name is not in the form of SASLprep (RFC 4013): clients differ in how they send it"
         )
@@ -458,13 +478,14 @@ def stored_users(entries: Iterable[tuple[str, Mapping[str, Any]]], secret: bytes
 
     The credentials have the form used in users files. Fake credentials are derived from `secret`.
     """
-    credentials, problems = {}, []
+    credentials = {}
+    problems = []
     for name, entry in entries:
         try:
             check_new_name(name)
-            credentials[name] = dict(_credentials_of(name, entry, secret))
+            credentials[name] = _credentials_of(name, entry, secret)
         except ValueError as error:
-            problems.append(f"user {str(name)[:MAX_NAME_BYTES]!r}: {error}")
+            problems.append(_describe_problem(name, error))
     return Users(credentials, secret), problems
 
 
@@ -485,26 +506,34 @@ def check_password(password: object) -> str:
     return password
 
 
-def _credentials_of(
-    name: str, entry: object, secret: bytes
-) -> Iterator[tuple[ScramMechanism, ScramCredential]]:
+def _credentials_of(name: str, entry: object, secret: bytes) -> dict[ScramMechanism, ScramCredential]:
+    """Parse a user's entry, which has either a clear-text password or stored keys. Raises ValueError."""
     if not isinstance(entry, Mapping) or not entry:
         raise ValueError(f"needs {', '.join(ScramMechanism)} or {_PASSWORD}")
     if _PASSWORD in entry:
         if len(entry) > 1:
             raise ValueError(f"has a {_PASSWORD} and other credentials; remove one of them")
-        password = check_password(entry[_PASSWORD])
-        for mechanism in ScramMechanism:
-            salt = fake_bytes(secret, mechanism, "salt", name)[:SALT_BYTES]
-            yield mechanism, derive(mechanism, password, salt, DEFAULT_ITERATIONS)
-        return
+        return _derive_for_all_mechanisms(name, check_password(entry[_PASSWORD]), secret)
+    credentials = {}
     for mechanism_name, raw in entry.items():
         if mechanism_name not in tuple(ScramMechanism):
             raise ValueError(
                 f"{str(mechanism_name)[:64]!r} is none of {', '.join(ScramMechanism)}, {_PASSWORD}"
             )
         mechanism = ScramMechanism(mechanism_name)
-        yield mechanism, ScramCredential.from_mapping(mechanism, raw)
+        credentials[mechanism] = ScramCredential.from_mapping(mechanism, raw)
+    return credentials
+
+
+def _derive_for_all_mechanisms(
+    name: str, password: str, secret: bytes
+) -> dict[ScramMechanism, ScramCredential]:
+    """Derive the credentials of a clear-text password. The salts are derived like those of unknown names."""
+    credentials = {}
+    for mechanism in ScramMechanism:
+        salt = fake_bytes(secret, mechanism, "salt", name)[:SALT_BYTES]
+        credentials[mechanism] = derive(mechanism, password, salt, DEFAULT_ITERATIONS)
+    return credentials
 
 
 BROKER_MECHANISM: Final = ScramMechanism.SHA_256
@@ -517,11 +546,14 @@ class BrokerUsers(Users):
 
     def __init__(self, tokens: Sequence[str], salt: bytes, fallback_secret: bytes) -> None:
         """`tokens` holds the current token and, during a rotation, the previous one. Each takes 2 ms of CPU time."""
-        credential, *former = (derive(BROKER_MECHANISM, token, salt, MIN_ITERATIONS) for token in tokens)
-        super().__init__({BROKER_USER: {BROKER_MECHANISM: credential}}, fallback_secret)
+        credentials = [derive(BROKER_MECHANISM, token, salt, MIN_ITERATIONS) for token in tokens]
+        current, *former = credentials
+        super().__init__({BROKER_USER: {BROKER_MECHANISM: current}}, fallback_secret)
         self._former = former[0] if former else None
 
     def find(self, name: str, mechanism: ScramMechanism) -> FoundUser:
         """See `Users.find`."""
-        found = super().find(name, mechanism)
-        return found._replace(former=self._former) if found.known else found
+        user = super().find(name, mechanism)
+        if not user.known:
+            return user
+        return user._replace(former=self._former)
