@@ -114,9 +114,9 @@ def test_the_first_connections_load_and_derive_nothing_after_the_warm_up(token_f
 async def scenario():
     made = await opened
     made.warm_up()
-    loaded, users = set(sys.modules), made._users
+    loaded, derived = set(sys.modules), made._derived
     made._make_authenticator()
-    assert users is not None and made._current_users() is users[1]
+    assert derived is not None and made._current_users() is derived.users
     try:
         await made.peers(LocalNetwork()).connect("127.0.0.1", int(sys.argv[2]))
     except PeerError:

@@ -16,12 +16,12 @@ from __future__ import annotations
 import asyncio
 import importlib
 import logging
-import os
 import random
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 from weakref import WeakSet
 
+from strandline_broker.authentication.file_version import FileVersion, read_version
 from strandline_broker.authentication.peer_tls import PeerTls, load_or_create_key
 from strandline_broker.log.damage import MAX_BATCH_BYTES
 from strandline_broker.net.metrics import CloseReason
@@ -68,7 +68,20 @@ _LATE_MODULES = (
     "strandline_broker.security.users",
     "encodings.idna",
 )
-_Signature = tuple[int, int, int]
+
+
+class _PreviousToken(NamedTuple):
+    """The token from before the last change of the file. `valid_until` is a time of the monotonic clock."""
+
+    token: str
+    valid_until: float
+
+
+class _DerivedUsers(NamedTuple):
+    """The inter-broker user, with the tokens from which its keys were derived."""
+
+    tokens: tuple[str, ...]
+    users: Users
 
 
 class InterBroker:
@@ -87,7 +100,7 @@ class InterBroker:
         """`executor` runs short blocking work and is owned by the caller. Without `tls`, traffic is not encrypted."""
         self.tls = tls
         # Plaintext connections that were accepted although this broker has TLS enabled.
-        self._plain: WeakSet[Connection] = WeakSet()
+        self._plaintext_connections: WeakSet[Connection] = WeakSet()
         self._executor = executor
         self._config = config
         self._token_file = token_file
@@ -98,9 +111,9 @@ class InterBroker:
         self._fallback_secret = rng.randbytes(_SECRET_BYTES)
         self._authenticator: SaslAuthenticator | None = None
         self._mechanisms: tuple[str, ...] = ()
-        self._users: tuple[tuple[str, ...], Users] | None = None
-        # The previous token and its expiry time.
-        self._former: tuple[str, float] | None = None
+        self._derived: _DerivedUsers | None = None
+        self._previous: _PreviousToken | None = None
+        # When another broker last rejected this broker's token.
         self._rejected_at = float("-inf")
 
     @classmethod
@@ -136,13 +149,16 @@ class InterBroker:
             self._authenticator = self._make_authenticator()
         self._authenticator.guard(connection, self._mechanisms)
         if self.tls is not None and not connection.listener.tls:
-            self._plain.add(connection)
+            self._plaintext_connections.add(connection)
 
     def peers(self, network: Network) -> Peers:
         """Return the factory for connections to other brokers."""
         config = self._config
         # A leader always sends at least one batch. It can exceed this broker's `socket_request_max_bytes`, because the
         # leader may have decompressed it, or accepted it under a higher limit.
+        max_response_bytes = (
+            config.replica_fetch_response_max_bytes + MAX_BATCH_BYTES + _RESPONSE_OVERHEAD_BYTES
+        )
         return SocketPeers(
             network,
             tokens=self._tokens,
@@ -151,9 +167,7 @@ class InterBroker:
             executor=self._executor,
             connect_timeout_s=_CONNECT_TIMEOUT_S,
             request_timeout_s=_RESPONSE_TIMEOUT_S + config.replica_fetch_wait_max_ms / 1000,
-            max_response_bytes=config.replica_fetch_response_max_bytes
-            + MAX_BATCH_BYTES
-            + _RESPONSE_OVERHEAD_BYTES,
+            max_response_bytes=max_response_bytes,
             tls=self.tls,
             on_rejected=self._note_rejection,
         )
@@ -171,22 +185,29 @@ class InterBroker:
 
     async def check_token(self) -> None:
         """Reload the token file if it changed."""
-        former = self._token_file.current
-        if await asyncio.get_running_loop().run_in_executor(self._executor, self._token_file.check):
-            self._former = (former, self._clock.monotonic() + PREVIOUS_TOKEN_VALIDITY_S)
+        previous_token = self._token_file.current
+        has_changed = await asyncio.get_running_loop().run_in_executor(self._executor, self._token_file.check)
+        if has_changed:
+            valid_until = self._clock.monotonic() + PREVIOUS_TOKEN_VALIDITY_S
+            self._previous = _PreviousToken(previous_token, valid_until)
 
     async def close_plaintext_connections(self) -> None:
         """Close plaintext connections once all brokers use TLS. The peers then reconnect with TLS."""
-        if self._plain and self.tls is not None and not self.tls.accepts_plain:
-            logger.info("all brokers use TLS now; closing %d plaintext connections", len(self._plain))
-            for connection in list(self._plain):
-                connection.drain(_RESPONSE_TIMEOUT_S, CloseReason.PLAIN_ON_TLS, "all brokers encrypt now")
-            self._plain.clear()
+        if not self._plaintext_connections:
+            return
+        if self.tls is None or self.tls.accepts_plain:
+            return
+        logger.info(
+            "all brokers use TLS now; closing %d plaintext connections", len(self._plaintext_connections)
+        )
+        for connection in list(self._plaintext_connections):
+            connection.drain(_RESPONSE_TIMEOUT_S, CloseReason.PLAIN_ON_TLS, "all brokers encrypt now")
+        self._plaintext_connections.clear()
 
     def _tokens(self) -> tuple[str, ...]:
         """Return the currently valid tokens, newest first."""
-        if self._former is not None and self._clock.monotonic() < self._former[1]:
-            return self._token_file.current, self._former[0]
+        if self._previous is not None and self._clock.monotonic() < self._previous.valid_until:
+            return self._token_file.current, self._previous.token
         return (self._token_file.current,)
 
     def _make_authenticator(self) -> SaslAuthenticator:
@@ -204,12 +225,14 @@ class InterBroker:
         )
 
     def _current_users(self) -> Users:
+        """Return the inter-broker user. Its keys are derived again only when the valid tokens have changed."""
         from strandline_broker.security.users import BrokerUsers
 
         tokens = self._tokens()
-        if self._users is None or self._users[0] != tokens:
-            self._users = (tokens, BrokerUsers(tokens, self._salt, self._fallback_secret))
-        return self._users[1]
+        if self._derived is None or self._derived.tokens != tokens:
+            users = BrokerUsers(tokens, self._salt, self._fallback_secret)
+            self._derived = _DerivedUsers(tokens, users)
+        return self._derived.users
 
 
 async def open_inter_broker(
@@ -249,13 +272,13 @@ def warn_once_others_appear(view: ClusterView) -> None:
 
     def on_change(change: Change) -> None:
         if change.kind == LEASE and len(view.leases) > 1:
-            stop()
+            unsubscribe()
             logger.warning(
                 "this cluster has several brokers, and this one can neither follow others nor be followed: set "
                 "inter_broker_listener_name and inter_broker_token_file to replicate"
             )
 
-    stop = view.on_change(on_change)
+    unsubscribe = view.on_change(on_change)
 
 
 class TokenError(ValueError):
@@ -285,46 +308,47 @@ class TokenFile:
         """Read the file. Raises OSError with a user-facing message."""
         self._path = Path(path)
         try:
-            self._signature: _Signature | None = self._stat()
+            # The version that was last checked, whether or not it was valid. None while the file is missing.
+            self._file_version: FileVersion | None = read_version(self._path)
             self.current = self._read()
         except (OSError, TokenError) as error:
-            raise OSError(f"inter_broker_token_file: {path}: {_text(error)}") from None
+            raise OSError(f"inter_broker_token_file: {path}: {_describe(error)}") from None
 
     def check(self) -> bool:
         """Reload the file if it changed, and return whether the token changed.
 
         An unusable file is logged once, and the current token is kept.
         """
-        signature: _Signature | None = None
+        version: FileVersion | None = None
         try:
-            signature = self._stat()
-            if signature == self._signature:
+            version = read_version(self._path)
+            if version == self._file_version:
                 return False
             token = self._read()
         except (OSError, TokenError) as error:
-            if signature is not None or self._signature is not None:
+            is_still_missing = version is None and self._file_version is None
+            if not is_still_missing:
                 logger.error(
                     "keeping the current inter-broker token, because %s cannot be used: %s",
                     self._path,
-                    _text(error),
+                    _describe(error),
                 )
-            self._signature = signature
+            self._file_version = version
             return False
-        self._signature = signature
+        self._file_version = version
         if token == self.current:
             return False
         self.current = token
         logger.info("%s has a new token between brokers; new connections use it", self._path)
         return True
 
-    def _stat(self) -> _Signature:
-        status = os.stat(self._path)  # noqa: PTH116 - follows Kubernetes' symlinks
-        return status.st_mtime_ns, status.st_ino, status.st_size
-
     def _read(self) -> str:
         with self._path.open("rb") as file:
             return parse_token(file.read(_MAX_FILE_BYTES))
 
 
-def _text(error: Exception) -> str:
-    return (error.strerror if isinstance(error, OSError) else None) or str(error)
+def _describe(error: Exception) -> str:
+    """Return an error's message without the path, which the caller adds."""
+    if isinstance(error, OSError) and error.strerror:
+        return error.strerror
+    return str(error)

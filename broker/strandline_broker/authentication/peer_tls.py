@@ -69,20 +69,21 @@ class PeerTls:
         self._own_id = own_id
         self._view = view
         self._tasks = tasks
-        self.certificate = _text_of(pem)
+        self.certificate = _certificate_of(pem)
         """This broker's certificate, as announced in its Lease."""
         # Instead of verifying a chain, the client compares the server's whole certificate with the Lease after the
         # handshake.
-        self.client_context = self._context(ssl.PROTOCOL_TLS_CLIENT)
+        self.client_context = self._make_context(ssl.PROTOCOL_TLS_CLIENT)
         self.client_context.check_hostname = False
         self.client_context.verify_mode = ssl.CERT_NONE
+        # The certificates that `_server_context` trusts.
         self._trusted: frozenset[str] = frozenset()
         self._server_context = self._make_server_context(self._trusted)
         self._relisted_at = float("-inf")
 
     @property
     def current(self) -> ssl.SSLContext:
-        """See `TlsSource.current`. The context trusts the certificates that are currently in the Leases."""
+        """See `TlsSource.current`. The context is rebuilt whenever the certificates in the Leases have changed."""
         # Stopped brokers are trusted too, because their restart is not visible while the cluster store is unavailable.
         trusted = frozenset(lease.certificate for lease in self._view.leases.values() if lease.certificate)
         if trusted != self._trusted:
@@ -96,7 +97,7 @@ class PeerTls:
         return bool(plain_brokers(self._view.leases.values(), self._own_id))
 
     def check(self) -> bool:
-        """See `TlsSource.check`."""
+        """See `TlsSource.check`. The key never changes while the broker runs, so there is nothing to reload."""
         return False
 
     def handshake_failed(self, error: OSError) -> str:
@@ -119,7 +120,7 @@ class PeerTls:
     async def _list_leases(self) -> None:
         await self._view.refresh(LEASE)
 
-    def _context(self, protocol: int) -> ssl.SSLContext:
+    def _make_context(self, protocol: int) -> ssl.SSLContext:
         context = ssl.SSLContext(protocol)
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         # `ssl` loads keys only from files. An in-memory file keeps a hung disk from blocking the event loop.
@@ -128,7 +129,7 @@ class PeerTls:
         return context
 
     def _make_server_context(self, trusted: frozenset[str]) -> ssl.SSLContext:
-        context = self._context(ssl.PROTOCOL_TLS_SERVER)
+        context = self._make_context(ssl.PROTOCOL_TLS_SERVER)
         context.verify_mode = ssl.CERT_REQUIRED
         context.verify_flags |= ssl.VerifyFlags.VERIFY_X509_PARTIAL_CHAIN
         context.num_tickets = 0  # connections are long-lived, so sessions are never resumed
@@ -146,31 +147,41 @@ def load_or_create_key(data_dir: str, broker_id: int) -> bytes:
     Blocks. Raises OSError with a user-facing message if the file cannot be read or written.
     """
     path = Path(data_dir, KEY_FILE)
+    pem = _load_key(path)
+    if pem is None:
+        pem = make_key(f"broker-{broker_id}")
+        _store_key(path, pem)
+    return pem
+
+
+def _load_key(path: Path) -> bytes | None:
+    """Return the content of a key file, or None if the file is missing or invalid. Raises OSError."""
     try:
         with path.open("rb") as file:
             pem = file.read(_MAX_FILE_BYTES)
-        _try_handshake(path, _text_of(pem))
+        _try_handshake(path, _certificate_of(pem))
     except FileNotFoundError:
-        pass
+        return None
     except (ssl.SSLError, ValueError) as error:
         logger.warning("%s cannot be used, this broker gets a new key for other brokers: %s", path, error)
+        return None
     except OSError as error:
         raise OSError(f"{path} cannot be read: {error.strerror}") from error
-    else:
-        return pem
-    pem = make_key(f"broker-{broker_id}")
+    return pem
+
+
+def _store_key(path: Path, pem: bytes) -> None:
+    """Replace a key file atomically, with a file that only its owner can read. Raises OSError."""
     temporary = path.with_suffix(".tmp")
     try:
-        with open(
-            os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600), "wb"
-        ) as file:
+        fd = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
+        with open(fd, "wb") as file:
             file.write(pem)
             file.flush()
             sync_file(file.fileno())
         temporary.replace(path)
     except OSError as error:
         raise OSError(f"{path} cannot be written: {error.strerror}") from error
-    return pem
 
 
 def _try_handshake(path: Path, certificate: str) -> None:
@@ -178,17 +189,21 @@ def _try_handshake(path: Path, certificate: str) -> None:
 
     The file has no checksum, and a damaged key or validity date may still load.
     """
-    client, server = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    client.check_hostname, client.verify_mode = False, ssl.CERT_NONE
+    client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    client.check_hostname = False
+    client.verify_mode = ssl.CERT_NONE
+    server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     server.verify_mode = ssl.CERT_REQUIRED
     server.verify_flags |= ssl.VerifyFlags.VERIFY_X509_PARTIAL_CHAIN
     server.load_verify_locations(cadata=base64.b64decode(certificate))
     for context in (client, server):
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         context.load_cert_chain(path)
-    up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
-    ends = client.wrap_bio(down, up), server.wrap_bio(up, down, server_side=True)
-    for end in ends * 2:
+    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+    client_end = client.wrap_bio(incoming=to_client, outgoing=to_server)
+    server_end = server.wrap_bio(incoming=to_server, outgoing=to_client, server_side=True)
+    # In TLS 1.3, each end takes two turns. The server verifies the client's certificate in its second turn.
+    for end in (client_end, server_end, client_end, server_end):
         with suppress(ssl.SSLWantReadError):
             end.do_handshake()
 
@@ -211,19 +226,21 @@ def make_key(name: str) -> bytes:
         .issuer_name(subject)
         .public_key(key.public_key())
         .serial_number(x509.random_serial_number())
-        .not_valid_before(datetime(1970, 1, 1))  # noqa: DTZ001 - as the builder wants it: UTC
+        .not_valid_before(datetime(1970, 1, 1))  # noqa: DTZ001 - the builder takes it as UTC
         .not_valid_after(datetime(9999, 12, 31, 23, 59, 59))  # noqa: DTZ001
         # The certificate must not be able to sign others.
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .sign(key, hashes.SHA256())
     )
-    return key.private_bytes(
+    key_pem = key.private_bytes(
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
-    ) + certificate.public_bytes(serialization.Encoding.PEM)
+    )
+    return key_pem + certificate.public_bytes(serialization.Encoding.PEM)
 
 
-def _text_of(pem: bytes) -> str:
+def _certificate_of(pem: bytes) -> str:
     """Return the certificate of a PEM file in the format of a Lease: base64-encoded DER."""
     text = pem.decode("ascii")
-    der = ssl.PEM_cert_to_DER_cert(text[text.index(ssl.PEM_HEADER) :])
+    certificate_start = text.index(ssl.PEM_HEADER)  # the key comes first
+    der = ssl.PEM_cert_to_DER_cert(text[certificate_start:])
     return base64.b64encode(der).decode("ascii")

@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from strandline_broker.api.sasl import SaslAuthenticator, SaslSettings
+from strandline_broker.authentication.file_version import FileVersion, read_version
 from strandline_broker.config.listeners import SASL_PLAINTEXT, ResolvedListener
 from strandline_broker.security.exchange import OAUTHBEARER, PLAIN
 from strandline_broker.security.users import (
@@ -46,7 +47,6 @@ if TYPE_CHECKING:
     from strandline_cluster.view import ClusterView
 
 logger = logging.getLogger(__name__)
-_Signature = tuple[int, int, int]
 
 USERS_CHECK_INTERVAL_S = 2.0
 _MAX_THREADS = 4
@@ -79,7 +79,7 @@ class SaslService:
         threads: Threads,
     ) -> None:
         self._users = users
-        self._has_passwords = any(
+        self._accepts_passwords = any(
             mechanism != OAUTHBEARER
             for listener in config.resolve_listeners()
             for mechanism in listener.sasl_mechanisms
@@ -87,7 +87,8 @@ class SaslService:
         self.issuer = issuer
         """The token issuer, if any listener enables OAUTHBEARER."""
         # Password guessing also costs the broker CPU time, so limit the threads that it can occupy.
-        self._executor = threads.pool("sasl", max(1, min(_MAX_THREADS, (os.cpu_count() or 1) // 2)))
+        half_of_cpus = (os.cpu_count() or 1) // 2
+        self._executor = threads.pool("sasl", max(1, min(_MAX_THREADS, half_of_cpus)))
         settings = SaslSettings(
             max_receive_bytes=config.sasl_server_max_receive_size,
             timeout_ms=config.sasl_authentication_timeout_ms,
@@ -127,9 +128,8 @@ class SaslService:
                 file = await asyncio.to_thread(UsersFile, config.sasl_users_file, rng)
             except UsersError as error:
                 raise OSError(f"sasl_users_file: {error}") from None
-        users = UserDirectory(
-            file, store, view, rng.randbytes(SECRET_BYTES), config.sasl_users_directory, on_removed
-        )
+        fallback_secret = rng.randbytes(SECRET_BYTES)
+        users = UserDirectory(file, store, view, fallback_secret, config.sasl_users_directory, on_removed)
         await users.begin()
         issuer = await _open_issuer(config, clock, login_rejection)
         return cls(config, users, issuer, clock=clock, rng=rng, threads=threads)
@@ -137,7 +137,7 @@ class SaslService:
     def guard_of(self, listener: ResolvedListener) -> Callable[[Connection], None]:
         """Return the function that guards each new connection of a listener."""
         mechanisms = listener.sasl_mechanisms
-        if not len(self._users.current) and OAUTHBEARER not in mechanisms:
+        if len(self._users.current) == 0 and OAUTHBEARER not in mechanisms:
             logger.warning(
                 "there are no users yet for listener %s: create some with `strandline users add` on a listener "
                 "without SASL, or with a users file (sasl_users_file)",
@@ -163,7 +163,7 @@ class SaslService:
                 "Check the issuer's URL and CA, and that brokers may connect to it; they retry by themselves."
             )
             outages.append(Outage("issuer", cause, next_step))
-        if self._has_passwords and self._users.is_unknown:
+        if self._accepts_passwords and self._users.is_unknown:
             cause = "every password is rejected, because the cluster's users cannot be read"
             next_step = (
                 "Check the broker's access to the Secret with the users; the broker's log has the error."
@@ -216,99 +216,114 @@ class UserDirectory:
         backup: str | None,
         on_removed: Callable[[frozenset[str]], None],
     ) -> None:
-        """`backup` is a directory with a copy of the cluster's users, used if the store is unavailable at startup."""
+        """`backup` is a directory with a copy of the cluster's users, used if the store is unavailable at startup.
+
+        `fallback_secret` replaces a missing salt secret. `on_removed` is called with the names of deleted users.
+        """
         self._file = file
         self._store = store
         self._view = view
         self._fallback_secret = fallback_secret
         self._backup = Path(backup) if backup else None
         self._on_removed = on_removed
-        self._data: Mapping[str, str] | None = None
+        # The Secret's data from which `_cluster_users` was parsed. None until the store or the backup has been read.
+        self._loaded_data: Mapping[str, str] | None = None
         # Whether the last read found the Secret deleted or emptied.
         self._was_missing = False
         self._has_read_store = False
-        self._of_cluster = Users({}, fallback_secret)
-        self.current = self._joined()
+        self._cluster_users = Users({}, fallback_secret)
+        self.current = self._merged_users()
 
     @property
     def is_unknown(self) -> bool:
         """Whether the store has never been read, and neither the backup nor the file has a user."""
-        return not self._has_read_store and not len(self.current)
+        return not self._has_read_store and len(self.current) == 0
 
     async def begin(self) -> None:
         """Load the cluster's users from the store, or else from the backup."""
         with contextlib.suppress(Unavailable, TimeoutError):
             async with asyncio.timeout(_STARTUP_TIMEOUT_S):
                 await self._read_cluster()
-        if self._data is None and self._backup is not None:
-            await self._load(await asyncio.to_thread(_read_directory, self._backup))
+        if self._loaded_data is None and self._backup is not None:
+            backup_data = await asyncio.to_thread(_read_directory, self._backup)
+            await self._load(backup_data)
             logger.warning(
                 "the cluster's users are those of %s until the cluster store is reachable", self._backup
             )
 
     async def check_file(self) -> None:
         """Reload the users file if it changed."""
-        if self._file is not None and await asyncio.to_thread(self._file.check):
-            self._replace()
+        if self._file is None:
+            return
+        was_reloaded = await asyncio.to_thread(self._file.check)
+        if was_reloaded:
+            self._update_current()
 
     async def follow_cluster(self) -> None:
         """Reload the cluster's users on each change notification, and periodically."""
-        unavailable = False
+        is_outage_logged = False
         while True:
-            version = self._version()
-            wait_s = RELOAD_INTERVAL_S
+            # Take the version before the read, so that a change during the read causes another one.
+            version = self._announced_version()
             try:
                 await self._read_cluster()
-                unavailable = False
             except Unavailable as error:
-                if not unavailable:
+                if not is_outage_logged:
                     logger.warning("cannot reload the cluster's users, keeping the current ones: %s", error)
-                unavailable, wait_s = True, _RETRY_S
+                is_outage_logged = True
+                wait_s = _RETRY_S
+            else:
+                is_outage_logged = False
+                wait_s = RELOAD_INTERVAL_S
             await self._wait_for_change(version, wait_s)
 
     async def _wait_for_change(self, version: str, wait_s: float) -> None:
         with contextlib.suppress(TimeoutError):
-            await self._view.wait_until(lambda _: self._version() != version, wait_s)
+            await self._view.wait_until(lambda _: self._announced_version() != version, wait_s)
 
-    def _version(self) -> str:
+    def _announced_version(self) -> str:
         state = self._view.state
         return state.users_version if state is not None else ""
 
     async def _read_cluster(self) -> None:
         data = await read_credentials(self._store, self._view.cluster_name)
         self._has_read_store = True
-        has_vanished = bool(self._data) and not data and not self._was_missing
-        self._was_missing = not data
+        is_missing = not data
+        has_vanished = is_missing and not self._was_missing and bool(self._loaded_data)
+        self._was_missing = is_missing
         if has_vanished:
             # A revocation never empties the Secret, and the operator writes the Users' entries again within seconds.
             logger.warning("the Secret with the cluster's users is gone; keeping them until the next reload")
-        elif data != self._data:
+        elif data != self._loaded_data:
             await self._load(data)
 
     async def _load(self, data: Mapping[str, str]) -> None:
-        self._of_cluster, problems = await asyncio.to_thread(_users_in, data, self._fallback_secret)
+        self._cluster_users, problems = await asyncio.to_thread(_users_in, data, self._fallback_secret)
         for problem in problems:
             logger.error("one of the cluster's users cannot authenticate: %s", problem)
-        self._data = data
-        self._replace()
+        self._loaded_data = data
+        self._update_current()
 
-    def _joined(self) -> Users:
-        return (
-            self._file.current.merged_with(self._of_cluster) if self._file is not None else self._of_cluster
-        )
+    def _merged_users(self) -> Users:
+        if self._file is None:
+            return self._cluster_users
+        return self._file.current.merged_with(self._cluster_users)
 
-    def _replace(self) -> None:
-        before, self.current = self.current, self._joined()
-        removed = before.missing_in(self.current)
+    def _update_current(self) -> None:
+        """Merge both sources again, and report the users that no longer exist."""
+        previous = self.current
+        self.current = self._merged_users()
+        removed = previous.missing_in(self.current)
         if removed:
             self._on_removed(removed)
 
 
 def _users_in(data: Mapping[str, str], fallback_secret: bytes) -> tuple[Users, list[str]]:
     """Return the valid users in a Secret's `data` and the errors of the others. User resources take precedence."""
-    entries = sorted(entries_of(data).items())  # "client." comes before "user."
+    # The keys of clients' entries ("client.") sort before those of User resources ("user."), and the last entry wins.
+    entries = [entry for _, entry in sorted(entries_of(data).items())]
     secret = base64.b64decode(data[SALT_SECRET]) if SALT_SECRET in data else fallback_secret
-    return stored_users(((entry.name, entry.credentials) for _, entry in entries), secret)
+    return stored_users(((entry.name, entry.credentials) for entry in entries), secret)
 
 
 def _read_directory(directory: Path) -> dict[str, str]:
@@ -328,38 +343,36 @@ class UsersFile:
         """Read the file. Raises OSError, or UsersError with a user-facing message."""
         self._path = Path(path)
         self._fallback_secret = rng.randbytes(SECRET_BYTES)
-        self._signature: _Signature | None = self._stat()
+        # The version that was last checked, whether or not it was valid. None while the file is missing.
+        self._file_version: FileVersion | None = read_version(self._path)
         document = self._read()
         if "users" not in document:
             logger.warning("%s holds no users: add some with `strandline users add`", path)
-        self.current = self._users(document)
+        self.current = self._parse_users(document)
 
     def check(self) -> bool:
         """Reload the file if it changed, and return whether it was reloaded.
 
         An unusable file is logged once, and the current users are kept.
         """
-        signature: _Signature | None = None
+        version: FileVersion | None = None
         try:
-            signature = self._stat()
-            if signature == self._signature:
+            version = read_version(self._path)
+            if version == self._file_version:
                 return False
             document = self._read()
             if "users" not in document:
                 raise UsersError(f"{self._path}: holds no users; `users: {{}}` removes all users explicitly")
-            self.current = self._users(document)
+            self.current = self._parse_users(document)
         except (OSError, UsersError) as error:
-            if signature is not None or self._signature is not None:
+            is_still_missing = version is None and self._file_version is None
+            if not is_still_missing:
                 logger.error("keeping the current users, because the changed file cannot be used: %s", error)
-            self._signature = signature
+            self._file_version = version
             return False
-        self._signature = signature
+        self._file_version = version
         logger.info("%s has changed: %d users", self._path, len(self.current))
         return True
-
-    def _stat(self) -> _Signature:
-        status = os.stat(self._path)  # noqa: PTH116 - follows Kubernetes' symlinks
-        return status.st_mtime_ns, status.st_ino, status.st_size
 
     def _read(self) -> dict[str, Any]:
         with self._path.open("rb") as file:
@@ -371,11 +384,13 @@ class UsersFile:
         except (TextError, UsersError) as error:
             raise UsersError(f"{self._path}: {error}") from None
 
-    def _users(self, document: dict[str, Any]) -> Users:
+    def _parse_users(self, document: dict[str, Any]) -> Users:
+        """Return the document's users, except those with reserved names. Raises UsersError."""
         try:
             users = users_of(document, self._fallback_secret)
         except UsersError as error:
-            raise UsersError("\n".join(f"{self._path}: {line}" for line in str(error).splitlines())) from None
+            problems = [f"{self._path}: {line}" for line in str(error).splitlines()]
+            raise UsersError("\n".join(problems)) from None
         users, reserved = users.without_reserved()
         if reserved:
             names = ", ".join(map(repr, reserved[:10]))

@@ -7,6 +7,12 @@ API server.
 
 The last result is cached in the data directory, so clients can authenticate while the issuer is unavailable, even after
 a restart. The keys are refreshed every ten minutes, and soon after a token with an unknown key arrives.
+
+A result is called a *key record*. It has the same form in memory and in the cache file:
+
+    {"for": [<configured issuer>, <configured keys URL>], "issuer": <the issuer's name>, "keys": <its JWK set>}
+
+`for` lets a broker ignore a cache that was written under another configuration.
 """
 
 from __future__ import annotations
@@ -51,11 +57,15 @@ class IssuerSettings(NamedTuple):
     """The issuer's configuration. Without `issuer` and `keys_url`, Kubernetes is the issuer."""
 
     audience: str
+    """The audience for which a token must have been issued."""
     issuer: str | None = None
     keys_url: str | None = None
+    """The URL of the issuer's JWK set, which makes discovery unnecessary."""
     name_claim: str = "sub"
+    """The claim that holds the principal's name."""
     kubeconfig: str | None = None
     ca_file: str | None = None
+    """The CAs that sign the HTTPS certificate of a configured issuer. None selects the system's CAs."""
 
 
 class TokenIssuer:
@@ -76,11 +86,11 @@ class TokenIssuer:
         """`login_rejection`: see `Verifier`."""
         self._settings = settings
         self._login_rejection = login_rejection
-        self._file = KEYS_FILE
         self._disk = LocalDisk(directory)
         self._monotonic = monotonic
         self._fetched_at = float("-inf")
-        self._on_unknown_key = False
+        self._saw_unknown_key = False
+        # The latest key record, or an empty dict if there is none yet.
         self._cached: dict[str, Any] = {}
         self.verifier: Verifier | None = None
         self.first_error = ""
@@ -89,14 +99,15 @@ class TokenIssuer:
     async def open(self) -> None:
         """Load the cached keys, and then refresh them from the issuer."""
         try:
-            cached = orjson.loads(await asyncio.to_thread(self._disk.read_bytes, self._file))
-            if cached["for"] == self._identity():
-                self._use(cached)
+            content = await asyncio.to_thread(self._disk.read_bytes, KEYS_FILE)
+            cached = orjson.loads(content)
+            if cached["for"] == self._configured_source():
+                self._apply(cached)
                 self._cached = cached
         except FileNotFoundError:
             pass
         except (OSError, ValueError, KeyError, TypeError) as error:
-            logger.warning("%s is not used: %s", self._file, error)
+            logger.warning("%s is not used: %s", KEYS_FILE, error)
         await self.refresh()
 
     async def refresh(self) -> None:
@@ -105,40 +116,48 @@ class TokenIssuer:
         A failure is logged, and the current keys are kept.
         """
         now = self._monotonic()
-        if now - self._fetched_at < _REFRESH_S and self.verifier is not None and not self._on_unknown_key:
+        has_recent_keys = self.verifier is not None and now - self._fetched_at < _REFRESH_S
+        if has_recent_keys and not self._saw_unknown_key:
             return
-        self._fetched_at, self._on_unknown_key = now, False
+        self._fetched_at = now
+        self._saw_unknown_key = False
         try:
-            found = await self._fetch()
-            self._use(found)
+            record = await self._fetch()
+            self._apply(record)
         except (TokenIssuerError, ValueError) as error:
-            self.first_error = self.first_error or _USER_OR_QUERY.sub("", str(error))
-            until = (
-                "OAUTHBEARER uses the cached keys"
-                if self.verifier
-                else "OAUTHBEARER authentication is unavailable"
-            )
-            logger.warning("cannot fetch the token issuer's keys; %s: %s", until, error)
+            self._report_failure(error)
             return
-        if found != self._cached:
-            self._cached = found
-            try:
-                await asyncio.to_thread(self._disk.write_atomic, self._file, orjson.dumps(found))
-            except OSError as error:
-                logger.warning("the token issuer's keys could not be cached on disk: %s", error)
+        if record != self._cached:
+            await self._cache(record)
 
-    def _identity(self) -> list[str | None]:
+    def _report_failure(self, error: Exception) -> None:
+        if not self.first_error:
+            self.first_error = _USER_OR_QUERY.sub("", str(error))
+        if self.verifier is None:
+            consequence = "OAUTHBEARER authentication is unavailable"
+        else:
+            consequence = "OAUTHBEARER uses the cached keys"
+        logger.warning("cannot fetch the token issuer's keys; %s: %s", consequence, error)
+
+    async def _cache(self, record: dict[str, Any]) -> None:
+        self._cached = record
+        try:
+            await asyncio.to_thread(self._disk.write_atomic, KEYS_FILE, orjson.dumps(record))
+        except OSError as error:
+            logger.warning("the token issuer's keys could not be cached on disk: %s", error)
+
+    def _configured_source(self) -> list[str | None]:
         return [self._settings.issuer, self._settings.keys_url]
 
-    def _use(self, found: Mapping[str, Any]) -> None:
+    def _apply(self, record: Mapping[str, Any]) -> None:
         """Verify tokens with this issuer and these keys from now on. Raises ValueError."""
-        keys = parse_keys(found["keys"])
-        if self.verifier is None or self._cached.get("issuer") != found["issuer"]:
+        keys = parse_keys(record["keys"])
+        if self.verifier is None or self._cached.get("issuer") != record["issuer"]:
             logger.info(
-                "accepting tokens of issuer %s for audience %s", found["issuer"], self._settings.audience
+                "accepting tokens of issuer %s for audience %s", record["issuer"], self._settings.audience
             )
             self.verifier = Verifier(
-                found["issuer"],
+                record["issuer"],
                 self._settings.audience,
                 keys,
                 name_claim=self._settings.name_claim,
@@ -148,10 +167,10 @@ class TokenIssuer:
         self.verifier.keys = keys
 
     def _request_refresh(self) -> None:
-        self._on_unknown_key = True
+        self._saw_unknown_key = True
 
     async def _fetch(self) -> dict[str, Any]:
-        """Return the issuer's name and keys. Raises TokenIssuerError.
+        """Fetch a key record. Raises TokenIssuerError.
 
         A configured `keys_url` needs no discovery. Otherwise the discovery document must name the configured issuer. With
         neither setting, the issuer is the Kubernetes cluster.
@@ -166,23 +185,31 @@ class TokenIssuer:
         tls = await asyncio.to_thread(_trust, settings.ca_file)
         async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=_TIMEOUT_S)) as session:
             if access is not None:
-                document = await _get(session, f"{access.server}{DISCOVERY}", access)
-                keys = await _get(session, f"{access.server}{KUBERNETES_KEYS}", access)
-                return {"for": self._identity(), "issuer": str(document.get("issuer")), "keys": keys}
+                return await self._fetch_from_kubernetes(session, access)
             keys_url = settings.keys_url
             if keys_url is None:
                 assert settings.issuer is not None
-                document = await _get(session, f"{settings.issuer.rstrip('/')}{DISCOVERY}", tls=tls)
-                if document.get("issuer") != settings.issuer:
-                    raise TokenIssuerError(
-                        f"the discovery document names the issuer {document.get('issuer')!r}, not {settings.issuer!r}"
-                    )
-                keys_url = str(document.get("jwks_uri"))
-            return {
-                "for": self._identity(),
-                "issuer": settings.issuer,
-                "keys": await _get(session, keys_url, tls=tls),
-            }
+                keys_url = await _discover_keys_url(session, settings.issuer, tls)
+            keys = await _get(session, keys_url, tls=tls)
+            return self._key_record(settings.issuer, keys)
+
+    async def _fetch_from_kubernetes(self, session: aiohttp.ClientSession, access: Access) -> dict[str, Any]:
+        document = await _get(session, f"{access.server}{DISCOVERY}", access)
+        keys = await _get(session, f"{access.server}{KUBERNETES_KEYS}", access)
+        return self._key_record(str(document.get("issuer")), keys)
+
+    def _key_record(self, issuer: str | None, keys: dict[str, Any]) -> dict[str, Any]:
+        return {"for": self._configured_source(), "issuer": issuer, "keys": keys}
+
+
+async def _discover_keys_url(session: aiohttp.ClientSession, issuer: str, tls: ssl.SSLContext) -> str:
+    """Return the URL of the keys from an issuer's discovery document. Raises TokenIssuerError."""
+    document = await _get(session, f"{issuer.rstrip('/')}{DISCOVERY}", tls=tls)
+    if document.get("issuer") != issuer:
+        raise TokenIssuerError(
+            f"the discovery document names the issuer {document.get('issuer')!r}, not {issuer!r}"
+        )
+    return str(document.get("jwks_uri"))
 
 
 def _trust(ca_file: str | None) -> ssl.SSLContext:
@@ -204,7 +231,8 @@ async def _get(
 ) -> dict[str, Any]:
     """Read a JSON object from a `file:` URL, or download one of limited size. Raises TokenIssuerError."""
     if url.startswith("file:"):
-        return _object(url, await asyncio.to_thread(_read, url))
+        content = await asyncio.to_thread(_read_file_url, url)
+        return _parse_object(url, content)
     headers = dict(_ACCEPT)
     if access is not None:
         tls = access.tls
@@ -216,16 +244,16 @@ async def _get(
             if response.status != 200:
                 raise TokenIssuerError(f"{url} returned HTTP {response.status}")
             data = bytearray()
-            async for piece in response.content.iter_chunked(_MAX_RESPONSE_BYTES):
-                data += piece
+            async for chunk in response.content.iter_chunked(_MAX_RESPONSE_BYTES):
+                data += chunk
                 if len(data) > _MAX_RESPONSE_BYTES:
                     raise TokenIssuerError(f"{url} returned more than {_MAX_RESPONSE_BYTES} bytes")
-            return _object(url, data)
+            return _parse_object(url, data)
     except (aiohttp.ClientError, OSError, TimeoutError, ValueError) as error:
         raise TokenIssuerError(f"{url}: {str(error) or type(error).__name__}") from None
 
 
-def _read(url: str) -> bytes:
+def _read_file_url(url: str) -> bytes:
     try:
         with Path(url2pathname(urlsplit(url).path)).open("rb") as file:
             return file.read(_MAX_RESPONSE_BYTES)
@@ -233,11 +261,11 @@ def _read(url: str) -> bytes:
         raise TokenIssuerError(f"{url}: {error}") from None
 
 
-def _object(url: str, data: bytes | bytearray) -> dict[str, Any]:
+def _parse_object(url: str, data: bytes | bytearray) -> dict[str, Any]:
     try:
-        found = orjson.loads(data)
+        document = orjson.loads(data)
     except ValueError:
-        found = None
-    if not isinstance(found, dict):
+        document = None
+    if not isinstance(document, dict):
         raise TokenIssuerError(f"{url} has no JSON object")
-    return found
+    return document
