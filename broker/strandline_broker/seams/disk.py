@@ -193,7 +193,7 @@ class FileSlice:
         return self.length
 
     def read(self) -> bytes:
-        """Return the bytes (tests, TLS fallbacks, small responses)."""
+        """Read and return the bytes, for a caller that cannot use `sendfile`."""
         return self.file.pread(self.length, self.offset)
 
     def try_read(self) -> bytes | None:

@@ -53,6 +53,7 @@ def new_event_loop(selector: TimedSelector) -> asyncio.AbstractEventLoop:
 class BrokerLoop(asyncio.SelectorEventLoop):
     """See the module docstring. Transports, signals and executors are inherited unchanged."""
 
+    # Private members of asyncio's loop: the scheduled handles, and the flags that `stop` and `close` set.
     _ready: deque[Any]
     _stopping: bool
     _closed: bool
@@ -62,17 +63,21 @@ class BrokerLoop(asyncio.SelectorEventLoop):
     def __init__(self, selector: TimedSelector) -> None:
         self._wait = selector.wait
         self._keys = selector.get_map()
+        # By descriptor, the callbacks that are called directly. asyncio also has a handle for each of them.
         self._readers: dict[Any, Callable[[], object]] = {}
         self._set_paused = selector.set_paused
         self._paused_readers: dict[int, Callable[[], object]] = {}
         # A heap of (time, sequence number, handle). A cancelled timer stays until it is first or is purged.
         self._timers: list[tuple[float, int, Any]] = []
+        # The sequence number breaks ties, so that the heap never compares handles.
         self._sequence = itertools.count()
+        # The number of cancelled timers that are still in the heap.
         self._cancelled_timers = 0
         super().__init__(selector)
         self._wakeup_fd = system.eventfd(0, os.O_NONBLOCK | os.O_CLOEXEC)  # equal to the EFD_ flags
         # A thread may still be about to write when the loop closes, so the descriptor lives as long as this object.
-        weakref.finalize(self, os.close, self._wakeup_fd).atexit = False
+        finalizer = weakref.finalize(self, os.close, self._wakeup_fd)
+        finalizer.atexit = False
         self.add_reader(self._wakeup_fd, self._reset_wakeup)
 
     def add_reader(self, fd: Any, callback: Callable[[*_Args], object], *args: *_Args) -> None:
@@ -80,6 +85,7 @@ class BrokerLoop(asyncio.SelectorEventLoop):
         super().add_reader(fd, callback, *args)
         number = _number_of(fd)
         if args:
+            # A direct call passes no arguments, so this reader runs through asyncio's handle.
             self._readers.pop(number, None)
         else:
             self._readers[number] = callback
@@ -98,7 +104,9 @@ class BrokerLoop(asyncio.SelectorEventLoop):
     def resume_reader(self, fd: int, callback: Callable[[], object]) -> None:
         """End a pause, and call `callback` whenever `fd` is readable."""
         self._set_paused(fd, is_paused=False)
-        if self._paused_readers.pop(fd) == callback:
+        paused_callback = self._paused_readers.pop(fd)
+        if paused_callback == callback:
+            # asyncio's handle already has this callback, so only the direct call must be restored.
             self._readers[fd] = callback
         else:
             self.add_reader(fd, callback)
@@ -142,7 +150,8 @@ class BrokerLoop(asyncio.SelectorEventLoop):
             timers[:] = [timer for timer in timers if not timer[2]._cancelled]
             heapify(timers)
             self._cancelled_timers = 0
-        self._cancelled_timers += handle._scheduled
+        if handle._scheduled:  # the timer is still in the heap
+            self._cancelled_timers += 1
 
     def close(self) -> None:
         """Close the loop and discard all callbacks."""
@@ -152,18 +161,22 @@ class BrokerLoop(asyncio.SelectorEventLoop):
         self._timers.clear()
 
     def _run_once(self) -> None:
+        """Run one pass. Its steps are inline, because a call for each would add to the cost of every request."""
         ready, timers = self._ready, self._timers
+        # 1. Run the scheduled callbacks. Those that they schedule wait for the next pass.
         if ready:
             for _ in range(len(ready)):
                 handle = ready.popleft()
                 if not handle._cancelled:
                     handle._run()
             del handle  # its arguments must not stay alive during the wait
+        # 2. Poll until the first timer that is not cancelled, or without waiting if there is other work.
         while timers and timers[0][2]._cancelled:
             heappop(timers)
             self._cancelled_timers -= 1
         deadline = timers[0][0] if timers else inf
         events, now = self._wait(0.0 if ready or self._stopping else deadline)
+        # 3. Serve the ready descriptors. The common case, a plain read, bypasses asyncio's handles.
         for fd, mask in events:
             if mask == POLLIN and fd in self._readers:
                 try:
@@ -172,24 +185,32 @@ class BrokerLoop(asyncio.SelectorEventLoop):
                     self.call_exception_handler({"message": f"the reader of {fd} failed", "exception": error})
             else:
                 self._run_handles(fd, mask)
+        # 4. Run the timers that are due.
         if deadline <= now:
             self._run_timers(now)
 
     def _run_handles(self, fd: int, mask: int) -> None:
         """Run the reader and the writer that asyncio has registered for `fd`. An error or a hang-up wakes both."""
         key: selectors.SelectorKey | None = self._keys.get(fd)
-        if key is not None and fd not in self._paused_readers:
-            for handle, is_ready in zip(key.data, (mask & ~POLLOUT, mask & ~POLLIN), strict=True):
-                if is_ready and handle is not None and not handle._cancelled:
-                    handle._run()
+        if key is None or fd in self._paused_readers:
+            return
+        reader, writer = key.data
+        wakes_reader = mask & ~POLLOUT
+        wakes_writer = mask & ~POLLIN
+        if wakes_reader and reader is not None and not reader._cancelled:
+            reader._run()
+        if wakes_writer and writer is not None and not writer._cancelled:
+            writer._run()
 
     def _run_timers(self, now: float) -> None:
         """Run the timers that are due. A timer that one of them sets waits for the next pass."""
-        timers, due = self._timers, []
+        timers = self._timers
+        due = []
         while timers and timers[0][0] <= now:
-            handle = heappop(timers)[2]
+            _, _, handle = heappop(timers)
             handle._scheduled = False
-            self._cancelled_timers -= handle._cancelled
+            if handle._cancelled:
+                self._cancelled_timers -= 1
             due.append(handle)
         for handle in due:
             if not handle._cancelled:

@@ -23,6 +23,7 @@ from strandline_broker.seams.shrinking import shrink
 from strandline_tiered.stores.file_sync import sync_file
 
 _IOV_MAX = 1024
+"""The most buffers that one `pwritev` accepts."""
 _MODE_FILE = 0o640
 _MODE_DIR = 0o750
 _MAX_REMOVAL_DELAY_S = 2.0
@@ -34,6 +35,8 @@ _to_close: queue.SimpleQueue[tuple[int, set[int]]] = queue.SimpleQueue()
 
 @cache
 def _start_closing_thread() -> None:
+    """Start the thread that serves `_to_close`. Because of `cache`, later calls do nothing."""
+
     def close_forever() -> None:
         while True:
             fd, open_descriptors = _to_close.get()
@@ -48,25 +51,39 @@ def _disk_error(error: OSError, path: str) -> DiskError:
     return DiskError(error.errno or errno.EIO, error.strerror or str(error), path)
 
 
+def _without_prefix(buffers: Sequence[Buffer], prefix_bytes: int) -> list[memoryview]:
+    """Return views of what follows the first `prefix_bytes` of the concatenated buffers. No view is empty."""
+    views = []
+    bytes_to_skip = prefix_bytes
+    for buffer in buffers:
+        if bytes_to_skip >= len(buffer):
+            bytes_to_skip -= len(buffer)
+        else:
+            views.append(memoryview(buffer)[bytes_to_skip:])
+            bytes_to_skip = 0
+    return views
+
+
 class LocalFile:
     """An open file; see `disk.File`. Only one object at a time may append to a path."""
 
-    __slots__ = ("_fd", "_open", "_probe", "_size", "path")
+    __slots__ = ("_fd", "_open_descriptors", "_probe", "_size", "path")
 
     def __init__(self, fd: int, path: str, open_descriptors: set[int]) -> None:
         """`fd` stays in `open_descriptors` until it is closed. Set updates are atomic, so any thread may close a file."""
-        self._fd = fd
+        self._fd = fd  # -1 once the file is closed
         self._probe: system.PageProbe | None = None
-        self._open = open_descriptors
+        self._open_descriptors = open_descriptors
         open_descriptors.add(fd)
         self._size = os.fstat(fd).st_size
         self.path = path
 
     def __del__(self) -> None:
-        # The last close of a deleted file frees its blocks, and the last reference is often a response on the event loop.
+        # The last close of a deleted file frees its blocks, which can be slow. The last reference is often dropped by a
+        # response on the event loop, so a thread closes such a file.
         if self._fd >= 0 and self._is_deleted():
             self._close_probe()
-            _to_close.put((self._fd, self._open))
+            _to_close.put((self._fd, self._open_descriptors))
         else:
             self.close()
 
@@ -109,18 +126,13 @@ class LocalFile:
 
     def _append_rest(self, buffers: Sequence[Buffer], written: int) -> None:
         """Write the remainder after a short write, or when there are more buffers than one system call accepts."""
-        rest: list[memoryview] = []
-        for buffer in buffers:
-            if written >= len(buffer):
-                written -= len(buffer)
-                continue
-            rest.append(memoryview(buffer)[written:])
-            written = 0
+        rest = _without_prefix(buffers, written)
         while rest:
             count = os.pwritev(self._fd, rest[:_IOV_MAX], self._size)
             if count == 0:
                 raise OSError(errno.EIO, "a write made no progress")
             self._size += count
+            # Remove the views that were written completely, and shorten the next one.
             while rest and count >= len(rest[0]):
                 count -= len(rest[0])
                 del rest[0]
@@ -138,6 +150,7 @@ class LocalFile:
         return data
 
     def _pread_rest(self, data: bytes, length: int, offset: int) -> bytes:
+        """Continue a short read that returned `data`, up to `length` bytes in total or the end of the file."""
         parts = [data]
         count = len(data)
         while count < length:
@@ -205,18 +218,18 @@ class LocalFile:
         if fd >= 0:
             self._fd = -1
             self._close_probe()
-            self._open.discard(fd)
+            self._open_descriptors.discard(fd)
             os.close(fd)
 
 
 class LocalDisk:
     """A `Disk` on a directory of the local file system."""
 
-    __slots__ = ("_open", "_root")
+    __slots__ = ("_open_descriptors", "_root")
 
     def __init__(self, root: str | Path) -> None:
         self._root = str(Path(root).absolute())
-        self._open: set[int] = set()
+        self._open_descriptors: set[int] = set()
         if not Path(self._root).is_dir():
             Path(self._root).mkdir(mode=_MODE_DIR, parents=True, exist_ok=True)
         _start_closing_thread()
@@ -229,7 +242,7 @@ class LocalDisk:
     @property
     def open_files(self) -> int:
         """Return how many files are open now."""
-        return len(self._open)
+        return len(self._open_descriptors)
 
     def _path(self, path: str) -> str:
         return f"{self._root}/{path}" if path else self._root
@@ -240,7 +253,7 @@ class LocalDisk:
         if create:
             flags |= os.O_CREAT
         try:
-            return LocalFile(os.open(self._path(path), flags, _MODE_FILE), path, self._open)
+            return LocalFile(os.open(self._path(path), flags, _MODE_FILE), path, self._open_descriptors)
         except FileNotFoundError:
             raise
         except OSError as error:
@@ -364,7 +377,8 @@ class LocalDisk:
         finally:
             file.close()
         self.rename(temporary, path)
-        self.sync_dir(path.rpartition("/")[0])
+        directory, _, _ = path.rpartition("/")
+        self.sync_dir(directory)
 
     def free_bytes(self) -> int:
         """Return the available space in bytes."""

@@ -11,7 +11,7 @@ import logging
 import os
 import socket
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 from strandline_broker.seams.disk import Buffer, File
 from strandline_broker.seams.event_loop import BrokerLoop
@@ -32,6 +32,7 @@ _KEEPALIVE_OPTIONS = (("TCP_KEEPIDLE", 60), ("TCP_KEEPINTVL", 10), ("TCP_KEEPCNT
 
 
 def _prepare(sock: socket.socket) -> None:
+    """Make a connection's socket non-blocking, have it send small writes at once, and enable keepalive."""
     sock.settimeout(0)
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
@@ -45,21 +46,32 @@ def _plain_address(address: Any) -> Address:
     """Return host and port of a socket address, without IPv6 scope and with IPv4-mapped addresses as IPv4."""
     host, port = address[0], address[1]
     if host.startswith("::ffff:") and "." in host:
-        host = host[7:]
+        host = host.removeprefix("::ffff:")
     return host, port
 
 
 class LocalStream:
     """A connected TCP socket. `recv_into` is the socket's own method, which saves a Python call on every read."""
 
-    __slots__ = ("_fd", "_loop", "_paused_in", "_reading", "_sock", "_writing", "peer", "recv_into", "unsent")
+    __slots__ = (
+        "_fd",
+        "_has_reader",
+        "_has_writer",
+        "_loop",
+        "_paused_in",
+        "_sock",
+        "peer",
+        "recv_into",
+        "unsent",
+    )
 
     def __init__(self, sock: socket.socket, peer: Address, loop: asyncio.AbstractEventLoop) -> None:
         self._sock = sock
-        self._fd = sock.fileno()
+        self._fd = sock.fileno()  # -1 once the stream is closed
         self._loop = loop
-        self._reading = False
-        self._writing = False
+        # Whether the loop has a reader and a writer for the socket. A paused reader counts as registered.
+        self._has_reader = False
+        self._has_writer = False
         # The loop, while it keeps this socket's reader registered but paused.
         self._paused_in: BrokerLoop | None = None
         self.peer = peer
@@ -87,35 +99,40 @@ class LocalStream:
         return self._sock.send(data) if data else 0
 
     def set_reader(self, callback: Callable[[], None] | None, /) -> None:
-        """See `Stream.set_reader`."""
-        if self._paused_in is not None:
-            if callback is not None:
+        """See `Stream.set_reader`. Where possible, None only pauses the reader, which is cheaper than removing it."""
+        if callback is not None:
+            if self._paused_in is not None:
                 self._paused_in.resume_reader(self._fd, callback)
                 self._paused_in = None
-        elif callback is not None:
-            self._loop.add_reader(self._fd, callback)
-            self._reading = True
-        elif self._reading and not self._writing and isinstance(self._loop, BrokerLoop):
+            else:
+                self._loop.add_reader(self._fd, callback)
+                self._has_reader = True
+            return
+        if self._paused_in is not None:
+            return
+        # Only `BrokerLoop` can pause a reader, and only on a socket without a writer.
+        if self._has_reader and not self._has_writer and isinstance(self._loop, BrokerLoop):
             self._loop.pause_reader(self._fd)
             self._paused_in = self._loop
         else:
             self._remove_reader()
 
     def _remove_reader(self) -> None:
-        if self._reading:
+        if self._has_reader:
             self._loop.remove_reader(self._fd)
-            self._reading, self._paused_in = False, None
+            self._has_reader = False
+            self._paused_in = None
 
     def set_writer(self, callback: Callable[[], None] | None, /) -> None:
         """See `Stream.set_writer`."""
         if callback is not None:
             if self._paused_in is not None:
-                self._remove_reader()
+                self._remove_reader()  # a socket cannot have both a paused reader and a writer
             self._loop.add_writer(self._fd, callback)
-            self._writing = True
-        elif self._writing:
+            self._has_writer = True
+        elif self._has_writer:
             self._loop.remove_writer(self._fd)
-            self._writing = False
+            self._has_writer = False
 
     def shutdown_write(self) -> None:
         """See `Stream.shutdown_write`."""
@@ -151,8 +168,10 @@ class _Acceptor:
         self._loop = loop
         self._accepted = accepted
         self._failed = failed
+        # The length of the next pause. It doubles with each pause until a connection is accepted.
         self._pause_s = _ACCEPT_PAUSE_S
-        self._timer: asyncio.TimerHandle | None = None
+        # Set only during a pause.
+        self._resume_timer: asyncio.TimerHandle | None = None
         self._closed = False
         loop.add_reader(sock.fileno(), self._on_readable)
 
@@ -187,19 +206,19 @@ class _Acceptor:
 
     def _pause(self) -> None:
         self._loop.remove_reader(self._sock.fileno())
-        self._timer = self._loop.call_later(self._pause_s, self._resume)
+        self._resume_timer = self._loop.call_later(self._pause_s, self._resume)
         self._pause_s = min(2 * self._pause_s, _ACCEPT_PAUSE_MAX_S)
 
     def _resume(self) -> None:
-        self._timer = None
+        self._resume_timer = None
         self._loop.add_reader(self._sock.fileno(), self._on_readable)
 
     def close(self) -> None:
         if self._closed:
             return
         self._closed = True
-        if self._timer is not None:
-            self._timer.cancel()
+        if self._resume_timer is not None:
+            self._resume_timer.cancel()
         else:
             self._loop.remove_reader(self._sock.fileno())
         self._sock.close()
@@ -219,13 +238,21 @@ class LocalListenSocket:
             acceptor.close()
 
 
-async def _bind_addresses(host: str, port: int) -> list[tuple[int, Any]]:
-    """Resolve to (family, socket address) pairs; "" is one dual-stack socket where there is IPv6."""
+class _BindAddress(NamedTuple):
+    """An address to listen on. `address` is a socket address: host, port and, for IPv6, two more fields."""
+
+    family: int
+    address: Any
+
+
+async def _bind_addresses(host: str, port: int) -> list[_BindAddress]:
+    """Return the distinct addresses of `host`. An empty host yields one address, which is dual-stack if possible."""
     if not host:
         host = "::" if socket.has_dualstack_ipv6() else "0.0.0.0"  # noqa: S104  # an empty host means all addresses
     loop = asyncio.get_running_loop()
-    found = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
-    return list(dict.fromkeys((int(family), address) for family, _, _, _, address in found))
+    results = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+    addresses = [_BindAddress(int(family), address) for family, _, _, _, address in results]
+    return list(dict.fromkeys(addresses))
 
 
 def _bound_socket(family: int, address: Any, backlog: int, *, dual_stack: bool) -> socket.socket:
@@ -259,12 +286,14 @@ class LocalNetwork:
     ) -> LocalListenSocket:
         """See `Network.listen`. With port 0, all addresses use the port that was assigned to the first."""
         addresses = await _bind_addresses(host, port)
+        dual_stack = len(addresses) == 1
         sockets: list[socket.socket] = []
         try:
             for family, address in addresses:
                 if sockets:
-                    address = (address[0], sockets[0].getsockname()[1], *address[2:])
-                dual_stack = len(addresses) == 1
+                    first_port = sockets[0].getsockname()[1]
+                    ip_address, _, *ipv6_fields = address
+                    address = (ip_address, first_port, *ipv6_fields)
                 sockets.append(_bound_socket(family, address, backlog, dual_stack=dual_stack))
         except OSError as error:
             for sock in sockets:
@@ -272,24 +301,24 @@ class LocalNetwork:
             raise OSError(error.errno, f"cannot listen on {host or '*'}:{port}: {error.strerror}") from error
         loop = asyncio.get_running_loop()
         bound_host, bound_port = sockets[0].getsockname()[:2]
-        return LocalListenSocket(
-            bound_host, bound_port, [_Acceptor(sock, loop, accepted, failed) for sock in sockets]
-        )
+        acceptors = [_Acceptor(sock, loop, accepted, failed) for sock in sockets]
+        return LocalListenSocket(bound_host, bound_port, acceptors)
 
     async def connect(self, host: str, port: int) -> LocalStream:
         """See `Network.connect`."""
         loop = asyncio.get_running_loop()
-        error: OSError = OSError(errno.EADDRNOTAVAIL, f"no address for {host}")
-        for family, kind, protocol, _, address in await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM):
+        last_error: OSError = OSError(errno.EADDRNOTAVAIL, f"no address for {host}")
+        results = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+        for family, kind, protocol, _, address in results:
             sock = socket.socket(family, kind, protocol)
             try:
                 _prepare(sock)
                 await loop.sock_connect(sock, address)
                 return LocalStream(sock, _plain_address(address), loop)
-            except OSError as failure:
+            except OSError as error:
                 sock.close()
-                error = failure
+                last_error = error
             except BaseException:
                 sock.close()
                 raise
-        raise error
+        raise last_error

@@ -48,6 +48,7 @@ class TimedSelector(selectors.DefaultSelector):
         self._schedstat: io.FileIO | None = None
         with suppress(OSError):  # only Linux has the file
             self._schedstat = io.FileIO(schedstat)
+        # The thread's runnable time when `_totals` was updated.
         self._runnable_s = self._read_runnable_s(default=0.0)
         # A second handle of the same epoll instance, whose events are not translated.
         self._epoll = system.epoll.fromfd(os.dup(self.fileno())) if system.epoll else None
@@ -96,9 +97,12 @@ class TimedSelector(selectors.DefaultSelector):
         elapsed_s = self._monotonic() - self._created_at
         runnable_s = self._read_runnable_s(default=self._runnable_s)
         interval_s = elapsed_s - self._totals.elapsed_s
-        busy_s = max(interval_s - self._waited_s, min(runnable_s - self._runnable_s, interval_s))
+        outside_waits_s = interval_s - self._waited_s
+        runnable_in_interval_s = min(runnable_s - self._runnable_s, interval_s)
+        busy_s = max(outside_waits_s, runnable_in_interval_s)
         self._totals = LoopTime(elapsed_s, self._totals.busy_s + busy_s)
-        self._waited_s, self._runnable_s = 0.0, runnable_s
+        self._waited_s = 0.0
+        self._runnable_s = runnable_s
         return self._totals
 
     def _read_runnable_s(self, *, default: float) -> float:

@@ -38,13 +38,21 @@ def shrink(path: str, pause_until_s: float) -> None:
         fd = os.open(path, os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW)
         try:
             status = os.fstat(fd)
-            if status.st_size <= STEP_BYTES or status.st_nlink != 1 or not is_only_descriptor(fd):
-                return
-            space = os.fstatvfs(fd)
-            has_room = space.f_bavail >= _MIN_FREE_SHARE * space.f_blocks
-            for size in reversed(range(0, status.st_size, STEP_BYTES)):
-                os.ftruncate(fd, size)
-                if has_room and (left_s := pause_until_s - time.monotonic()) > 0:
-                    time.sleep(left_s * PAUSE_SHARE)
+            is_large = status.st_size > STEP_BYTES
+            has_one_name = status.st_nlink == 1
+            if is_large and has_one_name and is_only_descriptor(fd):
+                _truncate_in_steps(fd, status.st_size, pause_until_s)
         finally:
             os.close(fd)
+
+
+def _truncate_in_steps(fd: int, size_bytes: int, pause_until_s: float) -> None:
+    space = os.fstatvfs(fd)
+    has_room = space.f_bavail >= _MIN_FREE_SHARE * space.f_blocks
+    for new_size in reversed(range(0, size_bytes, STEP_BYTES)):
+        os.ftruncate(fd, new_size)
+        if not has_room:
+            continue
+        remaining_s = pause_until_s - time.monotonic()
+        if remaining_s > 0:
+            time.sleep(remaining_s * PAUSE_SHARE)

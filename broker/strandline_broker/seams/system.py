@@ -47,8 +47,10 @@ _mincore = _c_function("mincore", c_int, c_void_p, c_size_t, c_char_p)
 _syscall = _c_function("syscall", c_long, c_long, c_long, c_char_p, c_char_p, c_size_t)
 _MAP_FAILED: Final = c_void_p(-1).value
 _MIN_MAPPED_BYTES: Final = 1 << 20
+# A table for `bytes.translate`. `mincore` reports a byte per page, whose lowest bit is set if the page is in memory.
 _LOWEST_BIT: Final = bytes(value & 1 for value in range(256))
 _FADV_WILLNEED: Final = getattr(os, "POSIX_FADV_WILLNEED", 0)
+# The number of Linux's system call openat2(2), and constants for its arguments.
 _OPENAT2: Final = 437
 _AT_FDCWD: Final = -100
 _RESOLVE_CACHED: Final = 0x20
@@ -64,13 +66,16 @@ class PageProbe:
 
     def __init__(self, fd: int) -> None:
         self._fd = fd
-        self._address = self._mapped_bytes = 0
+        # The mapping starts at the beginning of the file. There is none while `_mapped_bytes` is 0.
+        self._address = 0
+        self._mapped_bytes = 0
 
     def is_cached(self, start: int, end: int) -> bool:
         """Return whether all of `[start, end)` is known to be in memory."""
         if _mincore is None:
             return False
         if end > self._mapped_bytes:
+            # Map twice as much as needed, so that a growing file rarely needs a new mapping.
             self.close()
             size = max(2 * end, _MIN_MAPPED_BYTES)
             address = _mmap(None, size, mmap.PROT_READ, mmap.MAP_SHARED, self._fd, 0)
@@ -78,7 +83,8 @@ class PageProbe:
                 return False
             self._address, self._mapped_bytes = address, size
         start -= start % mmap.PAGESIZE
-        pages = (ctypes.c_char * -((start - end) // mmap.PAGESIZE))()
+        page_count = (end - start - 1) // mmap.PAGESIZE + 1  # rounded up
+        pages = (ctypes.c_char * page_count)()
         if _mincore(self._address + start, end - start, pages) != 0:
             return False
         return 0 not in pages.raw.translate(_LOWEST_BIT)
@@ -92,12 +98,14 @@ class PageProbe:
 
 def is_name_cached(path: str) -> bool:
     """Return whether opening `path` is known to read no directory or inode from the disk."""
-    # Only the system that has `O_PATH` gives the call this number.
+    # The call's number is valid only on Linux, which `O_PATH` identifies.
     if _syscall is None or not hasattr(os, "O_PATH"):
         return False
+    # `struct open_how` has flags, a mode and resolve flags. With RESOLVE_CACHED, the call fails instead of reading.
     how = struct.pack("3Q", os.O_PATH | os.O_CLOEXEC, 0, _RESOLVE_CACHED)
     fd = _syscall(_OPENAT2, _AT_FDCWD, os.fsencode(path), how, len(how))
     if fd < 0:
+        # ENOENT means that the kernel knew from its cache that the file does not exist.
         return ctypes.get_errno() == errno.ENOENT
     os.close(fd)
     return True
@@ -163,12 +171,25 @@ def is_only_descriptor(fd: int) -> bool:
 @contextmanager
 def private_file(content: bytes) -> Iterator[str]:
     """Yield the path of a temporary file that only this user can read. It is in memory if possible. Raises OSError."""
-    has_path = _memfd_create is not None and _OWN_DESCRIPTORS.is_dir()
-    fd = _memfd_create(b"private", _MFD_CLOEXEC) if has_path else -1
-    with open(fd, "wb") if fd >= 0 else tempfile.NamedTemporaryFile() as file:
-        file.write(content)
-        file.flush()
-        yield f"{_OWN_DESCRIPTORS}/{fd}" if fd >= 0 else file.name
+    fd = _create_memory_file()
+    if fd is None:
+        with tempfile.NamedTemporaryFile() as disk_file:
+            disk_file.write(content)
+            disk_file.flush()
+            yield disk_file.name
+    else:
+        with open(fd, "wb") as memory_file:
+            memory_file.write(content)
+            memory_file.flush()
+            yield f"{_OWN_DESCRIPTORS}/{fd}"
+
+
+def _create_memory_file() -> int | None:
+    """Return the descriptor of a new file in memory, or None if the system cannot create one and give it a path."""
+    if _memfd_create is None or not _OWN_DESCRIPTORS.is_dir():
+        return None
+    fd: int = _memfd_create(b"private", _MFD_CLOEXEC)
+    return fd if fd >= 0 else None
 
 
 # -- processes and sockets -----------------------------------------------------------------------------------
@@ -188,20 +209,23 @@ def read_boot_id() -> str:
     """Return the id of the current kernel boot, or an empty string if it is unavailable."""
     with suppress(OSError):
         return _BOOT_ID.read_text(encoding="ascii").strip()
+    # macOS has no /proc, and reports the id through sysctl.
+    if _sysctlbyname is None:
+        return ""
     text = ctypes.create_string_buffer(64)
     size = c_size_t(len(text))
-    if (
-        _sysctlbyname is None
-        or _sysctlbyname(b"kern.bootsessionuuid", text, ctypes.byref(size), None, 0) != 0
-    ):
+    status = _sysctlbyname(b"kern.bootsessionuuid", text, ctypes.byref(size), None, 0)
+    if status != 0:
         return ""
     return text.value.decode("ascii")
 
 
 def terminate_with_parent(parent_pid: int) -> None:
     """Have this process receive SIGTERM when its parent exits. The caller then checks that the parent still runs."""
-    if _prctl is not None and _prctl(_PR_SET_PDEATHSIG, signal.SIGTERM, 0, 0, 0) == 0:
-        return
+    if _prctl is not None:
+        status = _prctl(_PR_SET_PDEATHSIG, signal.SIGTERM, 0, 0, 0)
+        if status == 0:
+            return
 
     def watch() -> None:
         while os.getppid() == parent_pid:
@@ -212,7 +236,7 @@ def terminate_with_parent(parent_pid: int) -> None:
 
 
 def command_line(pid: int) -> bytes:
-    """Return the arguments of a process. One that has exited has none. Raises OSError if `ps` is needed and missing."""
+    """Return a process's arguments, or no bytes if it has exited. Raises OSError if `ps` is needed and missing."""
     if not _OWN_DESCRIPTORS.is_dir():
         command = ["/bin/ps", "-ww", "-o", "args=", "-p", str(pid)]
         return subprocess.run(command, capture_output=True, check=False).stdout  # noqa: S603 # a fixed program

@@ -21,7 +21,7 @@ T = TypeVar("T")
 
 _QUICK_SWITCH_S = 0.0005
 _ITEMS_PER_TURN = 32
-_quick: list[float] = []
+_saved_intervals_s: list[float] = []
 """The original switch interval, repeated for each active `quick_switches` block."""
 
 
@@ -32,14 +32,16 @@ def quick_switches() -> Iterator[None]:
     The event loop releases the GIL on every system call and may then wait one interval for each competing thread. Use this
     only on the event loop's thread.
     """
-    _quick.append(_quick[0] if _quick else sys.getswitchinterval())
+    original_s = _saved_intervals_s[0] if _saved_intervals_s else sys.getswitchinterval()
+    _saved_intervals_s.append(original_s)
     sys.setswitchinterval(_QUICK_SWITCH_S)
     try:
         yield
     finally:
-        usual_s = _quick.pop()
-        if not _quick:
-            sys.setswitchinterval(usual_s)
+        _saved_intervals_s.pop()
+        # Blocks may overlap, and only the last one to end restores the interval.
+        if not _saved_intervals_s:
+            sys.setswitchinterval(original_s)
 
 
 def sharing_gil(items: Iterable[T]) -> Iterator[T]:
@@ -123,7 +125,8 @@ class SystemWorkers:
                 raise RuntimeError(f"the {self._name} threads are shut down")
             self._jobs.append(job)
             if self._idle:
-                self._idle.pop().release()
+                wakeup = self._idle.pop()
+                wakeup.release()
             elif len(self._threads) < self._max_threads:
                 name = f"{self._name}_{len(self._threads)}"
                 thread = threading.Thread(target=self._work, name=name, daemon=True)
@@ -131,6 +134,8 @@ class SystemWorkers:
                 self._threads.append(thread)
 
     def _work(self) -> None:
+        """Run jobs until the pool is shut down and the queue is empty."""
+        # The lock serves as a signal. The thread keeps it locked, so acquiring it again waits for another thread's release.
         wakeup = threading.Lock()
         wakeup.acquire()
         while True:

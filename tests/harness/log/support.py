@@ -137,7 +137,7 @@ class FailingDisk(LocalDisk):
 
     def open(self, path: str, *, create: bool = False) -> FailingFile:
         flags = os.O_RDWR | os.O_CLOEXEC | (os.O_CREAT if create else 0)
-        file = FailingFile(os.open(self._path(path), flags, 0o640), path, self._open)
+        file = FailingFile(os.open(self._path(path), flags, 0o640), path, self._open_descriptors)
         file.disk = self
         return file
 
