@@ -21,6 +21,7 @@ from uuid import UUID
 
 from tests.crash.log_model import LogModel, ProducerModel, Violation, demand, make_batch
 from tests.harness.doubles.sim_disk import DEFAULT_CAPACITY_BYTES, PowerLoss, SimDisk
+from tests.harness.manual_clock import ManualClock
 
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log import manager
@@ -29,7 +30,6 @@ from strandline_broker.log.log import Log, SyncWork
 from strandline_broker.log.manager import LogManager
 from strandline_broker.log.shared_sync import sync_together
 from strandline_broker.log.spares import Spares
-from strandline_broker.seams.clock import ManualClock
 from strandline_broker.wire.batch import read_header, set_base_offset, set_leader_epoch
 
 SESSIONS = 5

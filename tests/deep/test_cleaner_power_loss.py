@@ -16,6 +16,7 @@ from tests.harness.doubles.sim_disk import PowerLoss, SimDisk
 from tests.harness.log.checks import corrupt_batches
 from tests.harness.log.cleaner_support import Held, contents, keyed, latest_of, prepare, random_pairs
 from tests.harness.log.support import NOW_MS
+from tests.harness.manual_clock import ManualClock
 from tests.harness.search import sample, seeds
 
 from strandline_broker.log.checkpoints import CLEANER_OFFSETS, read_offsets
@@ -23,7 +24,6 @@ from strandline_broker.log.cleaner import run_inline
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import Log
 from strandline_broker.log.manager import LogManager
-from strandline_broker.seams.clock import ManualClock
 from strandline_broker.wire.compression import Compression
 
 KEY = ("t", 0)

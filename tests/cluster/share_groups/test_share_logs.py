@@ -11,6 +11,7 @@ from tests.harness.damage import flip_in, repairs
 from tests.harness.doubles.faulty_store import FaultyStore
 from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.in_process import run, until
+from tests.harness.manual_clock import ManualClock
 from tests.harness.raw_client import FETCH_V, fetch, row
 from tests.harness.share_client import ACCEPT, RECORD_LIMIT, RELEASE, Ack, acquired, delivered
 from tests.harness.share_queue import Queue
@@ -18,7 +19,6 @@ from tests.harness.trio import TOPIC, states, trio
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.problems import Kind
-from strandline_broker.seams.clock import ManualClock
 from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.batch import iter_batches
 

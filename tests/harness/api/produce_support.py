@@ -8,6 +8,7 @@ from typing import Any, cast
 
 from tests.harness.doubles.sim_disk import SimDisk
 from tests.harness.log.support import NOW_MS
+from tests.harness.manual_clock import ManualClock
 from tests.harness.replica.support import lead_alone
 
 from strandline_broker.api.handlers.produce import ProduceHandler
@@ -17,7 +18,6 @@ from strandline_broker.log.log import Log
 from strandline_broker.net.connection import Pending
 from strandline_broker.replica.disk_pressure import Pressure
 from strandline_broker.replica.partition import FlushMode, Partition
-from strandline_broker.seams.clock import ManualClock
 from strandline_broker.wire import cold
 from strandline_broker.wire.apis import ApiKey, decode_request_header
 

@@ -11,6 +11,7 @@ from typing import Any, cast
 from tests.harness import virtual_run
 from tests.harness.api.replica_fetch import ManualLoop
 from tests.harness.doubles.sim_disk import SimDisk
+from tests.harness.manual_clock import ManualClock
 from tests.harness.replica.support import lead_alone
 
 from strandline_broker.api.fetch_sessions import FetchSessionCache
@@ -21,7 +22,6 @@ from strandline_broker.log.log import Log
 from strandline_broker.log.transactions import AbortedTransaction
 from strandline_broker.net.connection import Pending
 from strandline_broker.replica.partition import FlushMode, Partition
-from strandline_broker.seams.clock import ManualClock
 from strandline_broker.seams.disk import FileSlice
 from strandline_broker.wire import cold
 from strandline_broker.wire.apis import ApiKey, decode_request_header

@@ -8,6 +8,7 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 from tests.harness.doubles.sim_disk import SimDisk
+from tests.harness.manual_clock import ManualClock
 from tests.harness.replica.support import state_of
 
 from strandline_broker.api.fetch_sessions import FetchSessionCache
@@ -20,7 +21,6 @@ from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import Log
 from strandline_broker.net.connection import Pending
 from strandline_broker.replica.partition import FlushMode, Partition
-from strandline_broker.seams.clock import ManualClock
 from strandline_broker.seams.disk import FileSlice
 from strandline_broker.wire.batch import Record, build_batch
 from strandline_broker.wire.fetch import (

@@ -14,6 +14,7 @@ from contextlib import asynccontextmanager
 from typing import Any
 from uuid import UUID
 
+from tests.harness.manual_clock import ManualClock
 from tests.harness.virtual_run import run as run
 
 from strandline_broker.api.authorization import Access
@@ -27,7 +28,6 @@ from strandline_broker.log.producers import ProducerEntry
 from strandline_broker.machine import Ticket, TxnPartition
 from strandline_broker.replica.partition import Marker
 from strandline_broker.replica.remote import OffsetAt
-from strandline_broker.seams.clock import ManualClock
 from strandline_broker.wire import cold
 from strandline_broker.wire.apis import ApiKey, decode_request_header
 from strandline_cluster.model import (

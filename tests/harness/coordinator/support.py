@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable, Hashable, Iterable, Mapping
 from pathlib import Path
 from typing import Any, TypeAlias, cast
 
+from tests.harness.manual_clock import ManualClock
 from tests.harness.replica.support import lead_alone, state_of
 from tests.harness.virtual_run import run as run
 
@@ -23,7 +24,6 @@ from strandline_broker.machine import Effects
 from strandline_broker.problems import Problems
 from strandline_broker.replica.manager import ReplicaManager, TopicReplicas
 from strandline_broker.replica.partition import FlushMode, Partition, Recovery
-from strandline_broker.seams.clock import ManualClock
 from strandline_broker.seams.local_disk import LocalDisk
 from strandline_broker.wire.batch import Record, build_batch
 from strandline_cluster.model import ReplicaRef

@@ -10,6 +10,8 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
+from tests.harness.manual_clock import ManualClock
+
 from strandline_broker.api.handlers.sasl_authenticate import SaslAuthenticateHandler
 from strandline_broker.api.handlers.sasl_handshake import SaslHandshakeHandler
 from strandline_broker.authentication.inter_broker import InterBroker, TokenFile
@@ -18,7 +20,6 @@ from strandline_broker.net.buffers import Response
 from strandline_broker.net.connection import Connection, Pending
 from strandline_broker.net.peers import SocketPeers
 from strandline_broker.net.server import ListenerConfig, Server
-from strandline_broker.seams.clock import ManualClock
 from strandline_broker.seams.local_network import LocalNetwork
 from strandline_broker.wire.apis import ApiKey, RequestHeader, decode_request_header
 

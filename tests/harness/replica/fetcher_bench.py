@@ -7,6 +7,7 @@ import random
 from typing import Any
 
 from tests.harness.doubles.sim_disk import SimDisk
+from tests.harness.manual_clock import ManualClock
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.log.config import LogConfig
@@ -14,7 +15,6 @@ from strandline_broker.log.log import Log
 from strandline_broker.net.peers import PeerError
 from strandline_broker.replica.fetcher import FETCH_VERSION, FetchSettings, LeaderFetcher
 from strandline_broker.replica.partition import FlushMode, Partition
-from strandline_broker.seams.clock import ManualClock
 from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.batch import Record, build_batch
 from strandline_broker.wire.fetch import FetchRequest, decode_fetch, encode_fetch_response

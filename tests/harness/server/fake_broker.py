@@ -7,13 +7,14 @@ from types import SimpleNamespace
 from typing import Any
 from unittest.mock import AsyncMock
 
+from tests.harness.manual_clock import ManualClock
+
 from strandline_broker.coordinator.losses import LossReport
 from strandline_broker.log.cleaner import CleanerMetrics
 from strandline_broker.net.close_causes import ListenerOutcomes
 from strandline_broker.net.metrics import NetMetrics
 from strandline_broker.problems import Problems
 from strandline_broker.replica.disk_pressure import DiskPressure
-from strandline_broker.seams.clock import ManualClock
 from strandline_broker.seams.loop_time import LoopTime
 from strandline_broker.server.loop_delay import LoopDelay
 from strandline_broker.server.replication import Throttles, make_copying

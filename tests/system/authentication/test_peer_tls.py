@@ -16,6 +16,7 @@ from typing import Any
 import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
+from tests.harness.manual_clock import ManualClock
 from tests.harness.net import idle_clock
 from tests.harness.peers.support import EXECUTOR, TOKEN, Handler
 
@@ -31,7 +32,6 @@ from strandline_broker.config.broker import load
 from strandline_broker.net.metrics import CloseReason
 from strandline_broker.net.peers import PeerError
 from strandline_broker.net.server import ListenerConfig, Server
-from strandline_broker.seams.clock import ManualClock
 from strandline_broker.seams.local_network import LocalNetwork
 from strandline_broker.wire.apis import ApiKey
 from strandline_cluster.model import ANNOTATION_CERTIFICATE, BrokerLease

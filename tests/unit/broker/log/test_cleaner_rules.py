@@ -31,6 +31,7 @@ from tests.harness.log.support import (
     max_timestamp,
     offset_for_timestamp,
 )
+from tests.harness.manual_clock import ManualClock
 from tests.harness.search import examples
 
 from strandline_broker.errors import ErrorCode, KafkaError
@@ -41,7 +42,6 @@ from strandline_broker.log.log import Log
 from strandline_broker.log.producers import BATCHES_KEPT
 from strandline_broker.log.retention import apply_retention
 from strandline_broker.log.scan import CorruptBatch
-from strandline_broker.seams.clock import ManualClock
 from strandline_broker.wire.batch import build_end_txn_marker
 from strandline_broker.wire.compression import Compression
 

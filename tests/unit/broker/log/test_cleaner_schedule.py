@@ -15,6 +15,7 @@ from tests.harness import virtual_run
 from tests.harness.log.checks import corrupt_batches
 from tests.harness.log.cleaner_support import batches_of, contents, keyed, prepare
 from tests.harness.log.support import NOW_MS, append
+from tests.harness.manual_clock import ManualClock
 
 from strandline_broker.log.checkpoints import CLEANER_OFFSETS, read_offsets
 from strandline_broker.log.cleaner import NO_REMOVAL_LIMIT, CleanerConfig, LogCleaner, run_inline
@@ -29,7 +30,6 @@ from strandline_broker.log.cleaner_worker import (
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import Log
 from strandline_broker.log.manager import LogManager
-from strandline_broker.seams.clock import ManualClock
 from strandline_broker.seams.local_disk import LocalDisk
 
 COMPACT = LogConfig(cleanup_policy=frozenset({"compact"}), segment_bytes=700)

@@ -14,6 +14,7 @@ from tests.harness.doubles.sim_disk import SimDisk
 from tests.harness.log.checks import corrupt_batches
 from tests.harness.log.cleaner_support import Held, clean, contents, keyed, prepare
 from tests.harness.log.support import NOW_MS, append, read_all
+from tests.harness.manual_clock import ManualClock
 
 from strandline_broker.log.checkpoints import CLEANER_OFFSETS, read_offsets
 from strandline_broker.log.checksums import verified
@@ -23,7 +24,6 @@ from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import Log
 from strandline_broker.log.manager import LogManager
 from strandline_broker.log.retention import apply_retention
-from strandline_broker.seams.clock import ManualClock
 from strandline_broker.wire.batch import iter_batches
 
 CONFIG = LogConfig(cleanup_policy=frozenset({"compact"}), segment_bytes=500, index_interval_bytes=100)

@@ -11,10 +11,10 @@ from uuid import UUID
 import pytest
 from tests.harness.doubles.sim_disk import PowerLoss, SimDisk
 from tests.harness.log.support import NOW_MS, append, make_batch
+from tests.harness.manual_clock import ManualClock
 
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.manager import LogManager
-from strandline_broker.seams.clock import ManualClock
 
 KEY = ("t", 0)
 TOPIC_ID, NEXT_TOPIC_ID = UUID(int=1), UUID(int=2)

@@ -12,6 +12,7 @@ import pytest
 from tests.harness import virtual_run
 from tests.harness.doubles.sim_disk import PowerLoss, SimDisk
 from tests.harness.log.support import NOW_MS, FailingDisk, append, make_batch, offsets
+from tests.harness.manual_clock import ManualClock
 
 from strandline_broker.errors import ErrorCode, IdentityError, KafkaError
 from strandline_broker.log.checkpoints import (
@@ -29,7 +30,6 @@ from strandline_broker.log.flusher import MAX_PARALLEL_SYNCS, Flusher
 from strandline_broker.log.log import Log
 from strandline_broker.log.manager import LogManager, NewLog
 from strandline_broker.log.names import file_name, log_directory, parse_log_directory, split_name
-from strandline_broker.seams.clock import ManualClock
 from strandline_broker.seams.disk import DiskError
 from strandline_broker.server.volume import Identity, load
 

@@ -9,12 +9,12 @@ from uuid import UUID
 
 from tests.harness.doubles.sim_disk import SimDisk
 from tests.harness.log.support import append, make_batch
+from tests.harness.manual_clock import ManualClock
 from tests.harness.virtual_run import run
 
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.flusher import Flusher
 from strandline_broker.log.manager import LogManager
-from strandline_broker.seams.clock import ManualClock
 
 PARTITIONS = 40
 

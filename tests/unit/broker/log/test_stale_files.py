@@ -6,10 +6,10 @@ from uuid import UUID
 import pytest
 from tests.harness.doubles.sim_disk import SimDisk
 from tests.harness.log.support import append, make_batch
+from tests.harness.manual_clock import ManualClock
 
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.manager import LogManager, NewLog
-from strandline_broker.seams.clock import ManualClock
 
 OLD, NEW = UUID(int=1), UUID(int=2)
 

@@ -7,6 +7,7 @@ import random
 from typing import Any, cast
 
 from tests.harness.doubles.memory_store import MemoryStore
+from tests.harness.manual_clock import ManualClock
 from tests.harness.replica.tiered_support import KEYS, led, sealed
 from tests.harness.server.fake_broker import fake_broker
 from tests.harness.server.single_leader import Replicas
@@ -15,7 +16,6 @@ from strandline_broker.config.broker import load
 from strandline_broker.monitoring.metrics import MetricsRegistry, take_snapshot
 from strandline_broker.monitoring.reports import RateSampler, TierReport, report
 from strandline_broker.replica.partition import Partition
-from strandline_broker.seams.clock import ManualClock
 from strandline_broker.seams.threads import SystemThreads
 from strandline_broker.tiering.bucket import Tiering, unprotected_bytes
 from strandline_broker.tiering.compacted import bytes_from

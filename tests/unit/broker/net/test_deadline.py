@@ -1,9 +1,9 @@
 """A deadline expires exactly once and on time, and needs few timers."""
 
 from tests.harness.api.replica_fetch import ManualLoop
+from tests.harness.manual_clock import ManualClock
 
 from strandline_broker.net.deadline import Deadline
-from strandline_broker.seams.clock import ManualClock
 
 
 def _deadline():

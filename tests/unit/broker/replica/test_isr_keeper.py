@@ -11,6 +11,7 @@ from uuid import UUID
 
 from tests.harness import virtual_run
 from tests.harness.doubles.sim_disk import SimDisk
+from tests.harness.manual_clock import ManualClock
 from tests.harness.replica.support import state_of
 from tests.harness.replica.tiered_support import Waiter
 
@@ -19,7 +20,6 @@ from strandline_broker.log.log import Log
 from strandline_broker.replica.isr_keeper import IsrKeeper, TopicIdPartition, decode_attempts
 from strandline_broker.replica.partition import FlushMode, Partition, Recovery
 from strandline_broker.replica.tier import PartitionTier, Renewal
-from strandline_broker.seams.clock import ManualClock
 from strandline_broker.wire.batch import Record, build_batch
 from strandline_broker.wire.produce import new_result
 from strandline_cluster.model import (

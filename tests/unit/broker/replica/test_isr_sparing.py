@@ -9,13 +9,13 @@ from dataclasses import replace
 
 from tests.harness.cluster.support import TOPIC_ID, partition, partition_set, rng
 from tests.harness.doubles.sim_disk import SimDisk
+from tests.harness.manual_clock import ManualClock
 from tests.harness.virtual_run import run
 
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import Log
 from strandline_broker.replica.isr_keeper import IsrKeeper, TopicIdPartition
 from strandline_broker.replica.partition import FlushMode, Partition
-from strandline_broker.seams.clock import ManualClock
 from strandline_cluster.model import LEASE, PARTITION_SET, BrokerLease, BrokerPhase, ReplicaRef
 from strandline_cluster.sqlite_store import SqliteStore
 from strandline_cluster.view import ClusterView

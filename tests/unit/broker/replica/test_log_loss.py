@@ -12,13 +12,13 @@ from typing import Any
 import pytest
 from tests.harness.doubles.sim_disk import SimDisk
 from tests.harness.log.support import NOW_MS, FailingDisk, make_batch
+from tests.harness.manual_clock import ManualClock
 from tests.harness.replica.support import state_of
 
 from strandline_broker.log.manager import LogManager
 from strandline_broker.replica.former_copies import FormerCopies
 from strandline_broker.replica.manager import ReplicaManager
 from strandline_broker.replica.partition import FlushMode, Partition
-from strandline_broker.seams.clock import ManualClock
 from strandline_broker.seams.disk import DiskError
 from strandline_broker.server.log_failures import LogFailures
 from strandline_cluster.cache import ClusterCache

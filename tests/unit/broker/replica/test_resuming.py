@@ -9,6 +9,7 @@ from uuid import UUID
 
 import pytest
 from tests.harness.doubles.sim_disk import SimDisk
+from tests.harness.manual_clock import ManualClock
 from tests.harness.replica.support import state_of
 
 from strandline_broker.log.config import LogConfig
@@ -18,7 +19,6 @@ from strandline_broker.replica.fetcher import Fetchers
 from strandline_broker.replica.former_copies import FormerCopies
 from strandline_broker.replica.manager import ReplicaManager
 from strandline_broker.replica.partition import FlushMode, Partition
-from strandline_broker.seams.clock import ManualClock
 from strandline_broker.wire.batch import Record, build_batch
 from strandline_cluster.model import PARTITION_SET, PartitionState, new_partition_set
 from strandline_cluster.sqlite_store import SqliteStore

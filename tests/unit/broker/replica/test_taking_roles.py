@@ -14,13 +14,13 @@ from uuid import UUID
 import pytest
 from tests.harness.doubles.sim_disk import SimDisk
 from tests.harness.log.support import NOW_MS
+from tests.harness.manual_clock import ManualClock
 from tests.harness.replica.support import state_of
 
 from strandline_broker.log.manager import LogManager
 from strandline_broker.replica.former_copies import FormerCopies
 from strandline_broker.replica.manager import ReplicaManager
 from strandline_broker.replica.partition import FlushMode
-from strandline_broker.seams.clock import ManualClock
 from strandline_cluster.cache import ClusterCache
 from strandline_cluster.model import (
     CLUSTER_STATE,

@@ -11,13 +11,13 @@ from typing import Any
 
 import pytest
 from tests.harness.doubles.sim_disk import SimDisk
+from tests.harness.manual_clock import ManualClock
 from tests.harness.replica.support import state_of
 
 from strandline_broker.log.manager import LogManager
 from strandline_broker.replica.former_copies import FormerCopies
 from strandline_broker.replica.manager import ReplicaManager
 from strandline_broker.replica.partition import FlushMode
-from strandline_broker.seams.clock import ManualClock
 from strandline_broker.seams.local_disk import LocalDisk
 from strandline_cluster.cache import ClusterCache
 from strandline_cluster.model import PARTITION_SET, derive_topic_id, new_partition_set

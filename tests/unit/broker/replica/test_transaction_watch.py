@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from uuid import UUID
 
+from tests.harness.manual_clock import ManualClock
 from tests.harness.replica.tiered_support import KEYS, NOW_MS, led
 from tests.harness.replica.transactional import end, write
 from tests.harness.server.fake_broker import fake_broker
@@ -11,7 +12,6 @@ from tests.harness.server.fake_broker import fake_broker
 from strandline_broker.monitoring.metrics import MetricsRegistry, take_snapshot
 from strandline_broker.monitoring.reports import TierReport
 from strandline_broker.replica.transaction_watch import GRACE_S, HangingTransaction, TransactionWatch
-from strandline_broker.seams.clock import ManualClock
 
 
 def test_a_transaction_hangs_when_it_is_open_for_longer_than_any_may_be() -> None:

@@ -12,6 +12,7 @@ from uuid import UUID
 import pytest
 from tests.harness.doubles.sim_disk import SimDisk
 from tests.harness.log.support import append, make_batch
+from tests.harness.manual_clock import ManualClock
 from tests.harness.replica.support import state_of
 
 from strandline_broker.errors import ErrorCode
@@ -21,7 +22,6 @@ from strandline_broker.replica.former_copies import FormerCopies
 from strandline_broker.replica.manager import ReplicaManager
 from strandline_broker.replica.opening import RETRY_FIRST_S, RETRY_MAX_S, UnopenedLogs
 from strandline_broker.replica.partition import FlushMode
-from strandline_broker.seams.clock import ManualClock
 from strandline_broker.seams.local_disk import LocalDisk
 from strandline_cluster.cache import ClusterCache
 from strandline_cluster.model import PARTITION_SET, PartitionState, derive_topic_id, new_partition_set

@@ -11,13 +11,13 @@ from unittest.mock import Mock
 from uuid import UUID
 
 import pytest
+from tests.harness.manual_clock import ManualClock
 
 from strandline_broker.errors import KafkaError
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.manager import LogManager
 from strandline_broker.net.buffers import BrokenSliceError, _send_file
 from strandline_broker.seams import system
-from strandline_broker.seams.clock import ManualClock
 from strandline_broker.seams.local_disk import LocalDisk
 
 

@@ -8,10 +8,11 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
+from tests.harness.manual_clock import ManualClock
+
 from strandline_broker.config.broker import BrokerConfig
 from strandline_broker.errors import ErrorCode
 from strandline_broker.replica.throttle import FOLLOWER_RATE, LEADER_RATE
-from strandline_broker.seams.clock import ManualClock
 from strandline_broker.seams.disk import DiskError
 from strandline_broker.seams.local_disk import LocalDisk
 from strandline_broker.server import log_dirs

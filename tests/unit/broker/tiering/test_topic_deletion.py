@@ -14,10 +14,10 @@ from uuid import UUID
 import pytest
 from tests.harness.doubles.faulty_store import Fault, FaultyStore, Kind, ScriptedFaults
 from tests.harness.doubles.memory_store import MemoryStore
+from tests.harness.manual_clock import ManualClock
 from tests.harness.replica.support import state_of
 from tests.harness.tiered.virtual_time import virtually
 
-from strandline_broker.seams.clock import ManualClock
 from strandline_broker.tiering.topic_records import TopicRecorder
 from strandline_broker.tiering.topic_sweeper import SECOND_SWEEP_DELAY_S, TopicSweeper
 from strandline_cluster import transitions

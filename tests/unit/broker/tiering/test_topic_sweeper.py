@@ -12,9 +12,9 @@ from uuid import UUID
 
 from tests.harness.doubles.faulty_store import Fault, FaultyStore, Kind, ScriptedFaults
 from tests.harness.doubles.memory_store import MemoryStore
+from tests.harness.manual_clock import ManualClock
 from tests.harness.tiered.virtual_time import virtually
 
-from strandline_broker.seams.clock import ManualClock
 from strandline_broker.tiering.topic_sweeper import SECOND_SWEEP_DELAY_S, TopicSweeper, sweeper_id
 from strandline_cluster.model import BrokerLease, BrokerPhase, ClusterState, PartitionSet
 from strandline_cluster.view import ClusterView
