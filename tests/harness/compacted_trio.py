@@ -12,7 +12,7 @@ from tests.harness.in_process import until
 from tests.harness.trio import TOPIC, Trio, patch_spec, trio
 from tests.simulation.combined.records import replay_local
 
-from strandline_broker.replica.partition import Partition, Recovery
+from strandline_broker.replica.partition import Alignment, Partition
 from strandline_broker.wire.batch import Record, build_batch
 from strandline_cli.restore.objects import make_objects, tiers
 from strandline_cluster import model
@@ -154,7 +154,7 @@ class Table:
 
     async def serving(self, in_sync: int = 3) -> None:
         """Wait until the leader has recovered and that many replicas have all its records."""
-        await until(lambda: self.three.leader() is not None and self.leader.recovery is Recovery.NONE)
+        await until(lambda: self.three.leader() is not None and self.leader.alignment is Alignment.NONE)
         await self.three.in_sync(in_sync)
         await until(
             lambda: all(

@@ -25,7 +25,7 @@ from strandline_broker.log import mirrored
 from strandline_broker.log.inspection import in_thread
 from strandline_broker.net.connection import HOLD, Pending
 from strandline_broker.net.metrics import CloseReason
-from strandline_broker.replica.partition import Recovery
+from strandline_broker.replica.partition import Alignment
 from strandline_broker.wire.append_mirrored import (
     QUERY,
     AppendMirroredResponse,
@@ -91,7 +91,7 @@ class _Append:
             self.request.topic_id, self.request.partition, error.code, error_message=error.message or None
         )
         partition = self.partition
-        if partition is None or not partition.is_leader or partition.recovery is Recovery.LOG:
+        if partition is None or not partition.is_leader or partition.alignment is Alignment.LOG:
             # There are no offsets to report, so the row must have an error.
             if self.error is None:
                 return row._replace(error_code=ErrorCode.NOT_LEADER_OR_FOLLOWER)

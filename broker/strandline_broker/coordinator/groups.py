@@ -15,7 +15,7 @@ from collections.abc import Collection, Iterable
 from typing import TYPE_CHECKING, NamedTuple
 from uuid import UUID
 
-from strandline_broker.coordinator.loading import Recoveries, SnapshotSource
+from strandline_broker.coordinator.loading import OffsetAlignments, SnapshotSource
 from strandline_broker.coordinator.losses import LossChecker
 from strandline_broker.coordinator.offset_queries import OffsetQueries
 from strandline_broker.coordinator.runtime import CoordinatorRuntime
@@ -96,9 +96,9 @@ class GroupCoordinator:
         """The cached result of `_deleted_topics`. A change that may affect it resets it to None."""
         self._cluster = ClusterMetadata(pattern_version=clock.now_ms())
         self._copy_metadata(view.topics)
-        recoveries: Recoveries[GroupShard] | None = None
+        alignments: OffsetAlignments[GroupShard] | None = None
         if snapshots is not None:
-            recoveries = Recoveries(
+            alignments = OffsetAlignments(
                 lambda slot: self._missing_records(slot, snapshots), clock=clock, loop=loop, rng=rng
             )
         self._runtime = CoordinatorRuntime(
@@ -110,7 +110,7 @@ class GroupCoordinator:
             run_blocking=run_blocking,
             commit_timeout_ms=commit_timeout_ms,
             on_active=self._on_active,
-            recoveries=recoveries,
+            alignments=alignments,
         )
         self.losses = LossChecker(self._runtime, view, OffsetQueries(own_id, view, replicas, connect))
         self._stop_listening = view.on_change(self._on_change)

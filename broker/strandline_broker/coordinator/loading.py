@@ -4,9 +4,9 @@
 hold the GIL for 5 ms at a time. The garbage collector is paused meanwhile, because each full collection would scan
 everything loaded so far and take longer than ten slices. After a large load, the loaded objects are frozen.
 
-*Recovery.* The offsets topic is compacted and not tiered, so the bucket holds only snapshots of committed offsets (design
+*Alignment.* The offsets topic is compacted and not tiered, so the bucket holds only snapshots of committed offsets (design
 section 7.1). A restored partition starts with an empty log, and the newest snapshot is appended as offset commits before
-the shard serves requests. Offsets already in the log are newer, because they were committed after an earlier recovery that
+the shard serves requests. Offsets already in the log are newer, because they were committed after an earlier alignment that
 the cluster store did not record.
 
 Source: Apache Kafka 4.2, `CoordinatorLoaderImpl`.
@@ -159,8 +159,8 @@ class _Pause:
         self._end = self._loop.time() + SLICE_S
 
 
-class Recoveries(Generic[M]):
-    """Recovers the slots of one runtime from the bucket. Each recovery is a task that yields after every batch.
+class OffsetAlignments(Generic[M]):
+    """Aligns the slots of one runtime with the bucket. Each alignment is a task that yields after every batch.
 
     `read_missing` reads a slot's snapshot and returns the records that the shard lacks, which may be computed lazily.
     It raises RemoteError.
@@ -182,14 +182,14 @@ class Recoveries(Generic[M]):
         self._tasks: dict[Slot[M], asyncio.Task[None]] = {}
 
     def begin(self, slot: Slot[M], done: Callable[[], None], failed: Callable[[Exception], None]) -> None:
-        """Append the records that a slot's log lacks, then call `done` or `failed`, unless the recovery is cancelled.
+        """Append the records that a slot's log lacks, then call `done` or `failed`, unless the alignment is cancelled.
 
         Bucket and append errors are retried for as long as the slot is loading.
         """
-        self._tasks[slot] = self._loop.create_task(self._recover(slot, done, failed))
+        self._tasks[slot] = self._loop.create_task(self._align(slot, done, failed))
 
     def cancel(self, slot: Slot[M]) -> None:
-        """Cancel a slot's recovery."""
+        """Cancel a slot's alignment."""
         task = self._tasks.pop(slot, None)
         if task is not None:
             task.cancel()
@@ -202,7 +202,7 @@ class Recoveries(Generic[M]):
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
 
-    async def _recover(
+    async def _align(
         self, slot: Slot[M], done: Callable[[], None], failed: Callable[[Exception], None]
     ) -> None:
         backoff = Backoff(self._rng, first_s=FIRST_RETRY_S, cap_s=MAX_RETRY_S)

@@ -33,7 +33,7 @@ from strandline_broker.coordinator.timers import Timers
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.limits import RateLimitedLog
 from strandline_broker.problems import Kind
-from strandline_broker.replica.partition import Marker, Recovery
+from strandline_broker.replica.partition import Alignment, Marker
 from strandline_broker.seams.collector import gc_disabled
 from strandline_broker.wire.batch import HEADER_SIZE, NO_PRODUCER_EPOCH, NO_PRODUCER_ID, Record, build_batch
 from strandline_broker.wire.compression import Compression
@@ -42,7 +42,7 @@ from strandline_broker.wire.produce import new_result
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Hashable, Iterator
 
-    from strandline_broker.coordinator.loading import Recoveries
+    from strandline_broker.coordinator.loading import OffsetAlignments
     from strandline_broker.log.config import LogConfig
     from strandline_broker.log.producers import Verification
     from strandline_broker.machine import Decision, Effects, Ticket
@@ -75,14 +75,14 @@ class CoordinatorRuntime(Generic[M]):
         on_active: Callable[[Slot[M]], None] = lambda _: None,
         on_decided: Callable[[Slot[M], Decision], None] = lambda *_: None,
         on_unloaded: Callable[[Slot[M]], None] = lambda _: None,
-        recoveries: Recoveries[M] | None = None,
+        alignments: OffsetAlignments[M] | None = None,
     ) -> None:
         """`create_shard` returns an empty shard. `on_active` and `on_unloaded` run when a shard starts and stops serving.
 
-        `on_decided` receives the transactions whose markers must be written. `recoveries` restores recovering partitions
+        `on_decided` receives the transactions whose markers must be written. `alignments` fills `recovering` partitions
         from the bucket, and is None if this broker has no bucket.
         """
-        self._recoveries = recoveries
+        self._alignments = alignments
         self._topic = topic
         self._create_shard = create_shard
         self._replicas = replicas
@@ -333,7 +333,7 @@ class CoordinatorRuntime(Generic[M]):
         self._slots[partition.index] = slot
         log = partition.log
         if log.start_offset == log.end_offset:
-            self._recover_if_needed(slot, log.end_offset)
+            self._align_if_needed(slot, log.end_offset)
             return
         self._to_load.append(slot)
         if self._loader is None:
@@ -371,15 +371,15 @@ class CoordinatorRuntime(Generic[M]):
         if is_current():
             elapsed_ms = (self._loop.time() - started) * 1000
             logger.info("%r: %d records replayed in %.0f ms", partition, records, elapsed_ms)
-            self._recover_if_needed(slot, end)
+            self._align_if_needed(slot, end)
 
-    def _recover_if_needed(self, slot: Slot[M], end: int) -> None:
-        """Continue after the replay, first recovering offsets from the bucket if the partition needs that."""
+    def _align_if_needed(self, slot: Slot[M], end: int) -> None:
+        """Continue after the replay, first appending the offsets from the bucket if the partition needs that."""
         partition = slot.partition
-        if partition.recovery is not Recovery.OFFSETS or self._recoveries is None:
+        if partition.alignment is not Alignment.OFFSETS or self._alignments is None:
             self._try_activate(slot, end)
             return
-        self._recoveries.begin(
+        self._alignments.begin(
             slot,
             lambda: self._try_activate(slot, partition.log.end_offset),
             lambda error: self._fail_load(slot, error),
@@ -395,8 +395,8 @@ class CoordinatorRuntime(Generic[M]):
                 slot.partition, end, lambda: self._loop.call_soon(self._try_activate, slot, end)
             )
             return
-        if slot.partition.recovery is Recovery.OFFSETS:
-            slot.partition.recovered()
+        if slot.partition.alignment is Alignment.OFFSETS:
+            slot.partition.finish_alignment()
         slot.phase = Phase.ACTIVE
         try:
             self.run(slot, lambda machine, now_ms: machine.loaded(now_ms))
@@ -425,8 +425,8 @@ class CoordinatorRuntime(Generic[M]):
         if self._slots.get(slot.partition.index) is slot:
             del self._slots[slot.partition.index]
         self._timers.drop(slot)
-        if self._recoveries is not None:
-            self._recoveries.cancel(slot)
+        if self._alignments is not None:
+            self._alignments.cancel(slot)
         if was_active:
             for ticket in slot.machine.unload():
                 ticket.reject(ErrorCode.NOT_COORDINATOR)
@@ -444,8 +444,8 @@ class CoordinatorRuntime(Generic[M]):
         if loader is not None:
             loader.cancel()
             await asyncio.gather(loader, return_exceptions=True)
-        if self._recoveries is not None:
-            await self._recoveries.close()
+        if self._alignments is not None:
+            await self._alignments.close()
         for slot in list(self._slots.values()):
             self._unload(slot)
         self._timers.close()

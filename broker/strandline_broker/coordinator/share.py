@@ -14,7 +14,7 @@ from collections import deque
 from typing import TYPE_CHECKING, Final
 from uuid import UUID
 
-from strandline_broker.coordinator.loading import Recoveries
+from strandline_broker.coordinator.loading import OffsetAlignments
 from strandline_broker.coordinator.runtime import CoordinatorRuntime
 from strandline_broker.coordinator.share_recovery import saved_states
 from strandline_broker.errors import ErrorCode, KafkaError
@@ -71,9 +71,9 @@ class ShareCoordinator:
         self._queues: dict[int, deque[Call]] = {}
         self._purge_failed = False
         """Whether deleting the state of a purged topic has failed, so that `expire` must retry."""
-        recoveries: Recoveries[ShareShard] | None = None
+        alignments: OffsetAlignments[ShareShard] | None = None
         if snapshots is not None:
-            recoveries = Recoveries(
+            alignments = OffsetAlignments(
                 lambda slot: _missing_records(slot, snapshots, clock), clock=clock, loop=loop, rng=rng
             )
         self._runtime = CoordinatorRuntime(
@@ -85,7 +85,7 @@ class ShareCoordinator:
             run_blocking=run_blocking,
             commit_timeout_ms=commit_timeout_ms,
             on_active=self._delete_purged,
-            recoveries=recoveries,
+            alignments=alignments,
         )
 
     # -- requests ------------------------------------------------------------------------------------------------------

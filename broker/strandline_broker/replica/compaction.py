@@ -92,8 +92,8 @@ def learn_compaction(log: Log, leader: CompactionOffsets, leader_epoch: int) -> 
 # -- leader ------------------------------------------------------------------------------------------------------------
 
 
-def prepare_adoption(log: Log) -> None:
-    """Record the offsets that `adopt_incomplete_log` needs, if any, and block appends until that is done."""
+def prepare_follower_reset(log: Log) -> None:
+    """Record the offsets that `reset_followers_if_incomplete` needs, if any, and block appends until that is done."""
     history, end = log.compaction, log.end_offset
     if log.failed or end >= history.offsets.compacted_below or history.was_reset_to(end + 1):
         return
@@ -110,7 +110,7 @@ def prepare_adoption(log: Log) -> None:
     log.changes.block_appends()
 
 
-def adopt_incomplete_log(log: Log, leader_epoch: int) -> None:
+def reset_followers_if_incomplete(log: Log, leader_epoch: int) -> None:
     """Make all followers start over if a new leader's log ends below its own `compacted_below`.
 
     Such a log lacks records that other replicas may still have. The empty batch puts the log end beyond the offset to which
@@ -119,7 +119,7 @@ def adopt_incomplete_log(log: Log, leader_epoch: int) -> None:
     end = log.end_offset
     if end >= log.compaction.offsets.compacted_below:
         return
-    prepare_adoption(log)
+    prepare_follower_reset(log)
     try:
         batch = build_batch((), base_offset=end, last_offset=end, leader_epoch=leader_epoch)
         log.append_follower(memoryview(batch))

@@ -343,7 +343,7 @@ class Leadership:
 
     @property
     def may_end_recovering(self) -> bool:
-        """Whether the partition is marked as recovering and all in-sync replicas have the recovered records.
+        """Whether the partition is marked as `recovering` and all in-sync replicas have the aligned log.
 
         The ISR must also be large enough that no replica outside it is eligible for election. Such a replica could lack
         the records and would not know that it must read them from the bucket. Replicas that join later have them.

@@ -37,11 +37,11 @@ from strandline_broker.log.names import hidden_log_key
 from strandline_broker.membership.leaving import is_retired, retirement_round
 from strandline_broker.problems import Tier
 from strandline_broker.replica.assignments import Assignments, Scope, assigned_log_key
-from strandline_broker.replica.compaction import prepare_adoption
+from strandline_broker.replica.compaction import prepare_follower_reset
 from strandline_broker.replica.former_copies import may_delete
 from strandline_broker.replica.old_logs import LogPosition, OldLogs, Truncation, judge_truncation
 from strandline_broker.replica.opening import LogOpener, OpenResult, UnopenedLogs, next_group, sort_by_urgency
-from strandline_broker.replica.partition import FlushMode, Partition, Recovery, recovery_of
+from strandline_broker.replica.partition import Alignment, FlushMode, Partition, required_alignment
 from strandline_broker.replica.promotion import Promotions
 from strandline_broker.replica.roles import Role, RoleFacts, choose_role
 from strandline_cluster.formats import FORMAT_5
@@ -176,7 +176,7 @@ class ReplicaManager:
         self.promotions = Promotions(clock)
         self.on_roles: Callable[[Collection[TopicIdPartition]], None] = _ignore
         """Called with the partitions whose roles may have changed, so that coordinators can load or unload them."""
-        self.on_recovered: Callable[[Collection[TopicIdPartition]], None] = _ignore
+        self.on_store_update: Callable[[Collection[TopicIdPartition]], None] = _ignore
         """Called when a partition has a change for the store. Set it before partitions are opened."""
 
         self._reconciling = asyncio.Lock()
@@ -243,7 +243,7 @@ class ReplicaManager:
         inheriting = {
             key: partition
             for key, partition in self.led(self._inheriting)
-            if partition.recovery is Recovery.LOG or partition.inherited_transactions()
+            if partition.alignment is Alignment.LOG or partition.inherited_transactions()
         }
         self._inheriting = dict.fromkeys(inheriting)
         return list(inheriting.values())
@@ -746,7 +746,7 @@ class ReplicaManager:
             high_watermark,
             hidden=topic.deleting,
             unfit_epoch=replica.unfit_epoch,
-            on_store_update=partial(self.on_recovered, (key,)),
+            on_store_update=partial(self.on_store_update, (key,)),
         )
         reported_end = replica.reported_end_or(0)
         # The open partition tracks both values from now on.
@@ -837,7 +837,7 @@ class ReplicaManager:
         return self._view.format_version >= FORMAT_5
 
     def _needs_tier(self, topic: str, config: LogConfig, *, recovering: bool = False) -> bool:
-        """Whether a log needs a tier. A recovering partition must be compared with the bucket in any format version."""
+        """Whether a log needs a tier. A `recovering` partition must be compared with the bucket in any format version."""
         if not self._has_bucket or not config.tierable or topic in INTERNAL_TOPICS:
             return False
         return not config.compact or recovering or self.protects_compacted
@@ -849,14 +849,14 @@ class ReplicaManager:
         key = (topic.topic_id, index)
         self._replicas[key].has_logged_idle = False
         is_new_epoch = not partition.is_leader or partition.leader_epoch != state.leader_epoch
-        recovery = recovery_of(
+        alignment = required_alignment(
             state,
             has_bucket=self._has_bucket,
             may_have_uploads=partition.tier is not None or topic.topic_name not in INTERNAL_TOPICS,
             has_group_offsets=topic.topic_name in SNAPSHOT_TOPICS,
         )
-        if is_new_epoch and recovery is not Recovery.LOG and not partition.log.changes.blocks_appends:
-            prepare_adoption(partition.log)
+        if is_new_epoch and alignment is not Alignment.LOG and not partition.log.changes.blocks_appends:
+            prepare_follower_reset(partition.log)
         if is_new_epoch and partition.log.changes.blocks_appends:
             partition.resign(-1, partition.leader_epoch)
             self._awaiting_disk[key] = partition.log
@@ -868,7 +868,7 @@ class ReplicaManager:
             if attempt.leader_epoch == state.leader_epoch and attempt.partition_epoch > state.partition_epoch
         ]
         min_isr = effective_min_isr(slice_.min_insync_replicas, state)
-        partition.lead(self._own_ref, state, min_isr, self._clock.monotonic(), attempts, recovery)
+        partition.lead(self._own_ref, state, min_isr, self._clock.monotonic(), attempts, alignment)
         if is_new_epoch and _may_have_been_hidden(topic):
             partition.inherit_transactions()
             self._inheriting[key] = None

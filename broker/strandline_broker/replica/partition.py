@@ -44,7 +44,7 @@ from strandline_broker.log.config import LONG_MAX
 from strandline_broker.log.sealing import seal_with_leader
 from strandline_broker.log.transactions import ALL_SETTLED
 from strandline_broker.replica import record_count
-from strandline_broker.replica.compaction import adopt_incomplete_log
+from strandline_broker.replica.compaction import reset_followers_if_incomplete
 from strandline_broker.replica.leadership import Leadership
 from strandline_broker.replica.remote import OffsetAt, RemoteError
 from strandline_broker.replica.skips import Skips
@@ -73,15 +73,15 @@ class FlushMode(Enum):
     REPLICATED = "Replicated"
 
 
-class Recovery(Enum):
-    """What a new leader must restore from the bucket before it serves the partition.
+class Alignment(Enum):
+    """What a new leader must bring into agreement with the bucket before it serves the partition.
 
-    Recovery is needed when an election may have lost records that the bucket has, or when only the bucket has any records.
+    An alignment is needed when an election may have lost records that the bucket has, or when only the bucket has records.
     The cluster store marks this with `PartitionState.recovering` (design sections 3.3 and 7.3):
 
-        NONE ◀──recovered── LOG, OFFSETS ◀──elected while `recovering` is set
+        NONE ◀──finish_alignment── LOG, OFFSETS ◀──elected while `recovering` is set
 
-    The leader clears the flag once all in-sync replicas have the recovered records.
+    The leader clears the flag once all in-sync replicas have the records that the alignment appended.
 
     LOG: the leader serves neither clients nor followers until its log agrees with the bucket and a manifest of this epoch
     is confirmed there. OFFSETS: groups wait until their committed offsets are loaded from a snapshot in the bucket. The
@@ -93,24 +93,24 @@ class Recovery(Enum):
     OFFSETS = "offsets"
 
 
-_RECOVERING_LOG = Recovery.LOG
+_ALIGNING_LOG = Alignment.LOG
 """An alias for the hot paths, because Python 3.11 looks up enum members slowly."""
 
 
-def recovery_of(
+def required_alignment(
     state: PartitionState, *, has_bucket: bool, may_have_uploads: bool, has_group_offsets: bool
-) -> Recovery:
-    """Return the recovery that the leader of `state` must perform first.
+) -> Alignment:
+    """Return the alignment that the leader of `state` must perform first.
 
     `may_have_uploads` means that the bucket may have records of the partition, even if its uploads are switched off now.
     `has_group_offsets` means that it belongs to `__consumer_offsets` or `__share_group_state`. Other partitions, and
-    brokers without a bucket, have nothing to recover.
+    brokers without a bucket, have nothing to align.
     """
     if not state.recovering or not has_bucket:
-        return Recovery.NONE
+        return Alignment.NONE
     if may_have_uploads:
-        return Recovery.LOG
-    return Recovery.OFFSETS if has_group_offsets else Recovery.NONE
+        return Alignment.LOG
+    return Alignment.OFFSETS if has_group_offsets else Alignment.NONE
 
 
 NEW_LEADER_MS = 10_000
@@ -150,6 +150,7 @@ class Partition:
         "_staged",
         "_until_committed",
         "_until_synced",
+        "alignment",
         "bytes_in",
         "bytes_out",
         "fetch_waiters",
@@ -165,7 +166,6 @@ class Partition:
         "log",
         "min_isr",
         "pending_appends",
-        "recovery",
         "replica_waiters",
         "replicated_in",
         "replicated_out",
@@ -217,8 +217,8 @@ class Partition:
         self.leadership: Leadership | None = None
         self.isr_size = 0
         self.min_isr = 1
-        self.recovery = Recovery.NONE
-        """The recovery that this leader has yet to perform."""
+        self.alignment = Alignment.NONE
+        """The alignment that this leader has yet to perform."""
         # Transactions that are open below this offset may be unknown to their coordinators.
         self._inherited_end = 0
         self._on_store_update = on_store_update
@@ -266,12 +266,12 @@ class Partition:
         min_isr: int,
         now: float,
         attempts: Iterable[PartitionState] = (),
-        recovery: Recovery = Recovery.NONE,
+        alignment: Alignment = Alignment.NONE,
     ) -> None:
         """Become the leader in the epoch of `state`, or apply a change within that epoch. `now` is monotonic seconds.
 
         `min_isr` is the effective minimum. `attempts` are ISR changes of unknown outcome from before a clean restart, and
-        they apply before the high watermark first moves. Within an epoch, `recovery` can only change to NONE.
+        they apply before the high watermark first moves. Within an epoch, `alignment` can only change to NONE.
 
         Raises KafkaError(FENCED_LEADER_EPOCH) if the log has seen a later epoch, or if this broker has stepped down in
         this epoch (design section 3.3).
@@ -286,18 +286,18 @@ class Partition:
         self.isr_size = len(state.isr)
         self.min_isr = min_isr
         if self.leadership is not None and epoch == self.leader_epoch:
-            self._continue_epoch(self.leadership, state, recovery)
+            self._continue_epoch(self.leadership, state, alignment)
         else:
-            self._begin_epoch(own, state, now, attempts, recovery)
+            self._begin_epoch(own, state, now, attempts, alignment)
 
-    def _continue_epoch(self, leadership: Leadership, state: PartitionState, recovery: Recovery) -> None:
+    def _continue_epoch(self, leadership: Leadership, state: PartitionState, alignment: Alignment) -> None:
         """Apply a newer state of the epoch in which this broker already leads."""
         leadership.confirm(state, self.min_isr)
         if leadership.is_below_min_isr:
             self.pending_appends.fail_under_min_isr()
-        awaits_new_epoch = self.tier is not None and self.tier.awaits_recovery
-        if recovery is Recovery.NONE and not awaits_new_epoch:
-            self.recovered()
+        awaits_new_epoch = self.tier is not None and self.tier.awaits_alignment
+        if alignment is Alignment.NONE and not awaits_new_epoch:
+            self.finish_alignment()
         self.advance_high_watermark()
         self._wake_deletions()
 
@@ -307,7 +307,7 @@ class Partition:
         state: PartitionState,
         now: float,
         attempts: Iterable[PartitionState],
-        recovery: Recovery,
+        alignment: Alignment,
     ) -> None:
         """Give up the former role, and lead in the epoch of `state`."""
         epoch = state.leader_epoch
@@ -318,13 +318,13 @@ class Partition:
         self.leader_id = own.broker_id
         self.leader_epoch = epoch
         self.is_leader = True
-        self.recovery = recovery
+        self.alignment = alignment
         self._gap_grace_since_ms = -1
         self.log.epochs.assign(epoch, self.log.end_offset)
         if self.tier is not None:
             self.log.time_next_append()
-        if recovery is not Recovery.LOG:
-            adopt_incomplete_log(self.log, epoch)
+        if alignment is not Alignment.LOG:
+            reset_followers_if_incomplete(self.log, epoch)
         self.log.producers.settle_transactions(self.high_watermark)  # the log may have been opened again
         self.leadership = Leadership(own, state, self.min_isr, self.log.end_offset, now)
         for attempt in attempts:
@@ -332,16 +332,16 @@ class Partition:
         self._wake_fetches(0)
         self.advance_high_watermark()
 
-    def await_recovery(self) -> None:
+    def await_alignment(self) -> None:
         """Stop serving, because this leader has requested an epoch in which the bucket's records replace its log."""
-        self.recovery = Recovery.LOG
+        self.alignment = Alignment.LOG
 
-    def recovered(self) -> None:
-        """Start serving, because the recovery of this epoch is complete."""
+    def finish_alignment(self) -> None:
+        """Start serving, because the alignment of this epoch is complete."""
         leadership = self.leadership
-        if leadership is None or self.recovery is Recovery.NONE:
+        if leadership is None or self.alignment is Alignment.NONE:
             return
-        self.recovery = Recovery.NONE
+        self.alignment = Alignment.NONE
         leadership.initial_end = self.log.end_offset
         self.advance_high_watermark()
 
@@ -349,7 +349,7 @@ class Partition:
     def may_end_recovering(self) -> bool:
         """Whether the leader may clear the partition's `recovering` flag in the cluster store."""
         leadership = self.leadership
-        return self.recovery is Recovery.NONE and leadership is not None and leadership.may_end_recovering
+        return self.alignment is Alignment.NONE and leadership is not None and leadership.may_end_recovering
 
     @property
     def is_proven(self) -> bool:
@@ -374,7 +374,7 @@ class Partition:
         self._end_at_role_start = self.log.end_offset
         self.is_leader = False
         self.leadership = None
-        self.recovery = Recovery.NONE
+        self.alignment = Alignment.NONE
         self.leader_high_watermark = -1
         self.leader_id = leader_id
         self.leader_epoch = max(self.leader_epoch, leader_epoch)
@@ -413,7 +413,7 @@ class Partition:
         return self.unfit_epoch >= max(self.leader_epoch, 0)
 
     def request_store_update(self) -> None:
-        """Wake the ISR keeper, because the partition has recovered or its leader needs a new epoch."""
+        """Wake the ISR keeper, because the leader has finished its alignment or needs a new epoch."""
         if self._on_store_update is not None:
             self._on_store_update()
 
@@ -426,10 +426,10 @@ class Partition:
     def check_leader(self, current_leader_epoch: int = -1) -> None:
         """Reject a request that was sent to the wrong broker or with another leader epoch (KIP-320).
 
-        A leader that is still recovering its log rejects all requests. Raises KafkaError NOT_LEADER_OR_FOLLOWER,
+        A leader that is still aligning its log rejects all requests. Raises KafkaError NOT_LEADER_OR_FOLLOWER,
         FENCED_LEADER_EPOCH or UNKNOWN_LEADER_EPOCH.
         """
-        if not self.is_leader or self.recovery is _RECOVERING_LOG:
+        if not self.is_leader or self.alignment is _ALIGNING_LOG:
             raise KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER)
         if current_leader_epoch >= 0 and current_leader_epoch != self.leader_epoch:
             self._reject_epoch(current_leader_epoch)
@@ -467,7 +467,7 @@ class Partition:
         """
         if (
             not self.is_leader
-            or self.recovery is _RECOVERING_LOG
+            or self.alignment is _ALIGNING_LOG
             or (waiter.acks == -1 and self.isr_size < self.min_isr)
         ):
             self._reject_append()
@@ -510,7 +510,7 @@ class Partition:
 
         Raises KafkaError NOT_LEADER_OR_FOLLOWER, NOT_ENOUGH_REPLICAS, KAFKA_STORAGE_ERROR.
         """
-        if not self.is_leader or self.recovery is _RECOVERING_LOG or self.isr_size < self.min_isr:
+        if not self.is_leader or self.alignment is _ALIGNING_LOG or self.isr_size < self.min_isr:
             self._reject_append()
         self.log.now_ms = now_ms
         self.log.append_follower(records, self.leader_epoch, gaps_below=0)
@@ -522,7 +522,7 @@ class Partition:
         if not self.is_leader:
             raise KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER)
         self._gap_grace_since_ms = -1
-        if self.recovery is _RECOVERING_LOG:
+        if self.alignment is _ALIGNING_LOG:
             raise KafkaError(
                 ErrorCode.NOT_LEADER_OR_FOLLOWER,
                 "the leader is still recovering this partition from the bucket",
@@ -574,7 +574,7 @@ class Partition:
         INVALID_PRODUCER_EPOCH, TRANSACTION_COORDINATOR_FENCED, NOT_LEADER_OR_FOLLOWER, NOT_ENOUGH_REPLICAS,
         KAFKA_STORAGE_ERROR, and POLICY_VIOLATION for a copied transaction of a following topic.
         """
-        if not self.is_leader or self.recovery is _RECOVERING_LOG or self.isr_size < self.min_isr:
+        if not self.is_leader or self.alignment is _ALIGNING_LOG or self.isr_size < self.min_isr:
             self._reject_append()
         is_mirrored = marker.producer_id >= MIRRORED_PRODUCER_BIT
         if self.log.config.is_following and is_mirrored:
@@ -674,7 +674,7 @@ class Partition:
 
     def inherited_transactions(self) -> list[ProducerEntry]:
         """On a serving leader, return the producers whose transactions have been open since `inherit_transactions`."""
-        if not self.is_leader or self.recovery is _RECOVERING_LOG:
+        if not self.is_leader or self.alignment is _ALIGNING_LOG:
             return []
         inherited = self.open_transactions(self._inherited_end)
         return [entry for entry in inherited if entry.producer_id < MIRRORED_PRODUCER_BIT]
@@ -729,10 +729,10 @@ class Partition:
         """Advance the high watermark to the lowest log end of the in-sync replicas.
 
         The high watermark stays unchanged while the ISR is smaller than `min.insync.replicas` (design section 3.2), and
-        while recovery may still discard this log.
+        while the alignment may still discard this log.
         """
         leadership = self.leadership
-        if leadership is None or leadership.is_below_min_isr or self.recovery is _RECOVERING_LOG:
+        if leadership is None or leadership.is_below_min_isr or self.alignment is _ALIGNING_LOG:
             return
         end = self.log.synced_end if self._fsync else self.log.written_end
         if not leadership.alone:
@@ -1090,7 +1090,7 @@ class Partition:
     def start_over(self, offset: int, tail: TailState | None = None) -> None:
         """Discard the log and restart it at `offset`. `tail` is the state of the earlier records in the bucket.
 
-        A follower gets `offset` from its leader. A recovering leader gets it from the manifest and starts its epoch there.
+        A follower gets `offset` from its leader. An aligning leader gets it from the manifest and starts its epoch there.
         The log rejects appends until the change is durable. Raises KafkaError(KAFKA_STORAGE_ERROR).
         """
         start, end = self.log.start_offset, self.log.end_offset
@@ -1107,7 +1107,7 @@ class Partition:
             self.leadership.begin_at(offset)
 
     def begin_download(self, start_offset: int, end_offset: int) -> None:
-        """Discard the log of a recovering leader, which is about to append this range from the bucket.
+        """Discard the log of an aligning leader, which is about to append this range from the bucket.
 
         The log rejects appends until the change is durable. Raises KafkaError(KAFKA_STORAGE_ERROR).
         """

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from strandline_broker.errors import KafkaError
 from strandline_broker.replica import uncoordinated
-from strandline_broker.replica.partition import Recovery
+from strandline_broker.replica.partition import Alignment
 from strandline_broker.replica.remote import RemoteError
 
 if TYPE_CHECKING:
@@ -56,7 +56,7 @@ class Promotions:
 
         Returns the bucket's end if earlier transactions remain for `_end_uploaded`, and None otherwise.
         """
-        if partition.recovery is Recovery.LOG:
+        if partition.alignment is Alignment.LOG:
             return None  # the log may still be replaced, so the partition stays pending
         entries = uncoordinated.mirrored_transactions(partition) if partition.is_leader else []
         if not entries:

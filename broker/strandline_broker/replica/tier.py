@@ -133,7 +133,7 @@ class PartitionTier:
     # -- roles ---------------------------------------------------------------------------------------------------------
 
     @property
-    def awaits_recovery(self) -> bool:
+    def awaits_alignment(self) -> bool:
         """Whether the leader has requested an epoch in which it takes its log from the bucket."""
         return self.renewal is not None and self.renewal.recovering
 

@@ -515,7 +515,7 @@ class Broker:
             clock=self.clock,
         )
         self.replicas.on_roles = self._roles_changed
-        self.replicas.on_recovered = self.replication.keeper.wake
+        self.replicas.on_store_update = self.replication.keeper.wake
 
     def _create_server(self) -> None:
         """Create the network server, which passes requests to the handlers. `_listen` opens its listeners."""

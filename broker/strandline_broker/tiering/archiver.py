@@ -5,8 +5,8 @@ and the clock. The archiver delivers events one at a time on the event loop, and
 most `max_uploads` uploads, and one task for each other kind of effect. It delays each `Failed` event with a jittered
 backoff, so that an unavailable bucket is not retried in a tight loop. Other events are not delayed.
 
-A leader whose log may lack records, such as after an unclean election, has `Recovery.LOG` and serves no request. The
-archiver then runs the *adoption*: it makes the log agree with the bucket's manifest, if necessary by replacing the log.
+A leader whose log may lack records, such as after an unclean election, has `Alignment.LOG` and serves no request. The
+archiver then runs the *alignment*: it makes the log agree with the bucket's manifest, if necessary by replacing the log.
 """
 
 from __future__ import annotations
@@ -26,8 +26,8 @@ from strandline_broker.log.scan import CorruptBatch
 from strandline_broker.log.sealing import MIN_SEAL_BYTES
 from strandline_broker.problems import Kind, PartitionId, Problems, Tier
 from strandline_broker.replica import uncoordinated
-from strandline_broker.replica.compaction import adopt_incomplete_log, prepare_adoption
-from strandline_broker.replica.partition import Recovery
+from strandline_broker.replica.compaction import prepare_follower_reset, reset_followers_if_incomplete
+from strandline_broker.replica.partition import Alignment
 from strandline_broker.replica.remote import RemoteCorrupt, RemoteError
 from strandline_broker.replica.tier import Renewal
 from strandline_broker.tiering.compacted import is_refresh_due, rewrite_start
@@ -105,7 +105,7 @@ logger = logging.getLogger(__name__)
 FIRST_RETRY_S = 0.2
 LONGEST_RETRY_S = 30.0
 REPORT_AFTER_S = 10.0
-"""How long an upload or an adoption must keep failing before the status reports it."""
+"""How long an upload or an alignment must keep failing before the status reports it."""
 NEW_REPLICA_WAIT_S = 15.0
 """Maximum time that a new replica waits for the upload of the active segment."""
 START_VALID_S = 30.0
@@ -135,7 +135,7 @@ class _LogSummary(NamedTuple):
     """The last stable offset, up to the end of the sealed segments."""
     copies: bool
     is_compacted: bool
-    is_adopting: bool
+    is_aligning: bool
     has_deletable_objects: bool
 
 
@@ -237,7 +237,7 @@ class Archiver:
         self.pins = Pins(deletable=None)
         """Which condemned objects may be deleted. `set_pins` changes it."""
         self.problem = ""
-        """Why the adoption has not finished, or an empty string."""
+        """Why the alignment has not finished, or an empty string."""
         self.failures = 0
         """Number of failed effects, for metrics."""
         self.problems = problems if problems is not None else Problems(clock.now_ms)
@@ -292,7 +292,7 @@ class Archiver:
             self.keys.partition,
             self.leader_epoch,
             may_write=self._may_write,
-            recovering=self.partition.recovery is Recovery.LOG,
+            recovering=self.partition.alignment is Alignment.LOG,
         )
         self.tier.on_log_start_requested = self._raise_log_start
         self.tier.on_new_replica = self._ensure_start_offset
@@ -301,7 +301,7 @@ class Archiver:
         # This broker may have led the previous epoch too.
         self.problems.clear(Kind.UPLOADS_FAILING, self._id)
         self.problems.clear(Kind.OBJECT_DAMAGED, self._id)
-        self._set_adoption_problem("")
+        self._set_alignment_problem("")
         self._start_effects(effects)
 
     async def close(self) -> None:
@@ -322,7 +322,7 @@ class Archiver:
         # A sealed segment waits for the last stable offset, which can pass it long after the high watermark.
         stable = min(self.partition.last_stable_offset, base)
         may_delete = bool(self.state.condemned) and self._may_delete
-        summary = _LogSummary(base, stable, self.copies, log.config.compact, self._is_adopting, may_delete)
+        summary = _LogSummary(base, stable, self.copies, log.config.compact, self._is_aligning, may_delete)
         if summary != self._log_summary and not log.failed:
             self._log_summary = summary
             self.handle(LogChanged())
@@ -332,9 +332,9 @@ class Archiver:
         self.repair.poll()
 
     @property
-    def _is_adopting(self) -> bool:
+    def _is_aligning(self) -> bool:
         """Whether the leader serves no request until its log agrees with the bucket."""
-        return self.partition.recovery is Recovery.LOG
+        return self.partition.alignment is Alignment.LOG
 
     @property
     def _may_delete(self) -> bool:
@@ -358,7 +358,7 @@ class Archiver:
         if draft is None or not draft.compacted or not self.copies:
             return
         is_busy = state.rewrite or state.is_spilling or state.is_dirty or state.writing is not None
-        if is_busy or self._is_adopting:
+        if is_busy or self._is_aligning:
             return
         # Measuring reads the log, so it is repeated only after a cleaning or an upload.
         sealed_bytes = log.size_bytes - log.active.size
@@ -382,7 +382,7 @@ class Archiver:
             return False
         base = log.active.base_offset
         is_partly_uploaded = base < draft.end_offset
-        if self.state.rewrite is not None and is_partly_uploaded and not self._is_adopting:
+        if self.state.rewrite is not None and is_partly_uploaded and not self._is_aligning:
             return True
         has_sealed_backlog = draft.upload_from < base
         return has_sealed_backlog and base < log.compaction.superseded_below
@@ -431,20 +431,20 @@ class Archiver:
         phase = self.state.phase
         if phase is not former.phase and phase in (ArchiverPhase.READY, ArchiverPhase.STUCK):
             self._on_loaded()
-        if self._is_adopting and may_append(self.state) and not self._is_repairing:
-            self._finish_adoption()
+        if self._is_aligning and may_append(self.state) and not self._is_repairing:
+            self._serve_or_repair()
 
     def _on_loaded(self) -> None:
         """Start the work that had to wait until the protocol was ready or stuck."""
         if self.state.rebuild_from is not None:
             self.spawn(self._rebuild_manifest(self.state.rebuild_from))
         if self.state.phase is ArchiverPhase.STUCK and self.state.recovering:
-            self._set_adoption_problem(self.state.problem, since=_REPORT_AT_ONCE)
+            self._set_alignment_problem(self.state.problem, since=_REPORT_AT_ONCE)
         # Repeat a log start request that the protocol ignored while it was still loading.
         if self.tier.wanted_log_start:
             self._raise_log_start()
 
-    def _finish_adoption(self) -> None:
+    def _serve_or_repair(self) -> None:
         """Start serving, after a repair if the log needs one. Call this once the protocol allows appends."""
         log, manifest = self.partition.log, self.state.published
         uploaded_end = 0
@@ -465,11 +465,11 @@ class Archiver:
         of the last object in the bucket.
         """
         log = self.partition.log
-        prepare_adoption(log)
+        prepare_follower_reset(log)
         await log.changes.wait()
         if self.has_ended or log.failed:
             return
-        adopt_incomplete_log(log, self.leader_epoch)
+        reset_followers_if_incomplete(log, self.leader_epoch)
         if log.first_unstable_offset < end and not log.config.is_following:
             assert self.remote is not None, "the manifest is loaded"
             await self._end_transactions(self.remote, end)
@@ -502,21 +502,21 @@ class Archiver:
                 uncoordinated.end_transactions(partition, end, aborted, self.clock.now_ms())
                 break
             except (RemoteError, KafkaError) as error:
-                self._set_adoption_problem(
+                self._set_alignment_problem(
                     f"cannot determine the outcome of open transactions yet: {error}", since=since
                 )
                 logger.warning("%r: %s", partition, self.problem)
             await asyncio.sleep(backoff.next_s())
-        self._set_adoption_problem("")
+        self._set_alignment_problem("")
 
     def _serve(self) -> None:
-        """End the adoption, because the log now agrees with the bucket."""
+        """End the alignment, because the log now agrees with the bucket."""
         partition = self.partition
         logger.info(
             "%r: recovered; the log ends at %d and matches the bucket", partition, partition.log.end_offset
         )
-        self._set_adoption_problem("")
-        partition.recovered()
+        self._set_alignment_problem("")
+        partition.finish_alignment()
 
     def _request_epoch(self, event: Event) -> None:
         """Request a higher leader epoch if this one can no longer write to the bucket.
@@ -533,7 +533,7 @@ class Archiver:
             logger.warning("%r: the bucket was written in epoch %d", self.partition, highest_epoch)
         elif self.state.mismatch is Mismatch.BEHIND and self._may_write:
             self.tier.renewal = Renewal(self.leader_epoch, recovering=True)
-            self.partition.await_recovery()
+            self.partition.await_alignment()
         elif self._wants_epoch and self.state.phase in (ArchiverPhase.READY, ArchiverPhase.STUCK):
             # Wait until the bucket has responded, because a new epoch does not help while it is unavailable.
             self.tier.renewal = Renewal(self.leader_epoch, recovering=False)
@@ -581,7 +581,7 @@ class Archiver:
             sealed=sealed,
             is_compacted=log.config.compact,
             compaction=compaction_of(log),
-            stable_sealed_end=0 if self._is_adopting else stable_sealed_end(partition),
+            stable_sealed_end=0 if self._is_aligning else stable_sealed_end(partition),
         )
         max_uploads = self._max_uploads if self.copies else 0
         return Context(
@@ -717,7 +717,7 @@ class Archiver:
                 Kind.UPLOADS_FAILING, f"records do not reach the bucket: {failure}", self._id
             )
 
-    def _set_adoption_problem(self, problem: str, *, since: float = 0.0, next_step: str = "") -> None:
+    def _set_alignment_problem(self, problem: str, *, since: float = 0.0, next_step: str = "") -> None:
         """Record why the partition cannot serve yet. The status reports a problem that began long enough ago."""
         self.problem = problem
         if not problem:
@@ -878,7 +878,7 @@ class Archiver:
         if await self._is_deletion_by_clone(manifest):
             return True
         if self.state.recovering:
-            return False  # during an adoption, the protocol decides by the leader epochs alone
+            return False  # during an alignment, the protocol decides by the leader epochs alone
         log = self.partition.log
         is_shorter = log.end_offset < manifest.upload_from
         if not is_shorter and has_reused_offsets(log, manifest):
@@ -959,12 +959,12 @@ class Archiver:
                     since = _REPORT_AT_ONCE
                     if is_download:
                         next_step = _SKIP_DAMAGE
-                self._set_adoption_problem(
+                self._set_alignment_problem(
                     f"cannot replace the local log yet: {error}", since=since, next_step=next_step
                 )
                 logger.warning("%r: %s", self.partition, self.problem)
             await asyncio.sleep(backoff.next_s())
-        self._set_adoption_problem("")
+        self._set_alignment_problem("")
         queued = self._queued_events or []
         self._queued_events = None
         for event in queued:
@@ -977,7 +977,7 @@ class Archiver:
         what = f"records {records.start} to {records.stop - 1}, which the download has skipped: {problem}"
         logger.error("%r: lost %s", self.partition, what)
         self.problems.record_loss(self._id, Tier.BUCKET, what)
-        self._scrub.suspect(records.start)  # the copy is rewritten once the adoption has ended
+        self._scrub.suspect(records.start)  # the copy is rewritten once the alignment has ended
 
     async def _restart_log(self, effect: ResetLocalLog) -> None:
         """Restart the log empty at the manifest's end. Raises RemoteError, KafkaError, LeadershipEndedError."""

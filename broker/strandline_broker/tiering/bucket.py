@@ -24,7 +24,7 @@ from strandline_broker.errors import ErrorCode, IdentityError, KafkaError
 from strandline_broker.log.record_times import read_hidden_times
 from strandline_broker.log.sealing import exceeds_local_retention
 from strandline_broker.problems import Problems
-from strandline_broker.replica.partition import Recovery
+from strandline_broker.replica.partition import Alignment
 from strandline_broker.replica.remote import RemoteCorrupt, RemoteUnavailable
 from strandline_broker.seams.local_disk import LocalDisk
 from strandline_broker.tasks import in_groups
@@ -398,7 +398,7 @@ class Tiering:
         self._update_searches(replicas, keys)
 
     def _update_searches(self, replicas: ReplicaManager, keys: Collection[TopicIdPartition] | None) -> None:
-        """Keep a search for earlier uploads for each recovering leader that has no tier."""
+        """Keep a search for earlier uploads for each aligning leader that has no tier."""
         led = {key: partition for key, partition in replicas.led(keys) if partition.is_leader}
         affected = list(self._searches) if keys is None else keys
         for key in affected:
@@ -409,7 +409,7 @@ class Tiering:
                 del self._searches[key]
                 search.task.cancel()
         for key, partition in led.items():
-            if partition.recovery is Recovery.LOG and partition.tier is None and key not in self._searches:
+            if partition.alignment is Alignment.LOG and partition.tier is None and key not in self._searches:
                 bucket_keys = PartitionKeys(self.cluster_id, partition.topic, *key)
                 bucket = BucketEffects(self.store, bucket_keys, partition.leader_epoch, self._new_id)
                 on_found = partial(self._begin, key, partition)
@@ -602,7 +602,7 @@ class Tiering:
         manifest, remote = state.draft, archiver.remote
         if state.phase is not ArchiverPhase.READY or manifest is None or not state.may_write:
             return
-        if partition.recovery is Recovery.LOG or not self.store.ownership.may_delete_records:
+        if partition.alignment is Alignment.LOG or not self.store.ownership.may_delete_records:
             return
         config, tier = partition.log.config, partition.tier
         if not config.delete or tier is None or remote is None or self._keeps_restored_records(archiver):

@@ -44,7 +44,7 @@ class LeadershipEndedError(Exception):
 
 
 class LogDownload:
-    """Replaces a new leader's log with all records of its manifest, when the leader adopts the bucket's log."""
+    """Replaces a new leader's log with all records of its manifest, when the leader aligns its log with the bucket."""
 
     def __init__(
         self,

@@ -1,16 +1,16 @@
-"""Finds the earlier uploads of a recovering partition whose topic has `remote.storage.enable=false` (design 7.3).
+"""Finds the earlier uploads of a `recovering` partition whose topic has `remote.storage.enable=false` (design 7.3).
 
 A replica knows from its own files that its partition was once tiered. An empty replica does not, and after an unclean
 election it would use the uploaded offsets again. Such a leader therefore lists the partition's manifests before it serves:
 
 | result | the leader |
 |---|---|
-| a manifest | becomes tiered, and recovers its log from the bucket |
+| a manifest | becomes tiered, and aligns its log with the bucket |
 | no manifest | serves, and stays untiered |
 | no response from the bucket for `WAIT_S` | serves, because an untiered topic must not depend on the bucket |
 
 In the last case the search continues until the leadership ends. If it finds a manifest, the partition becomes tiered then.
-Its archiver recovers a log that is still a prefix of the bucket's, and reports any other log as diverging.
+Its archiver aligns a log that is still a prefix of the bucket's, and reports any other log as diverging.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ import logging
 from typing import TYPE_CHECKING, Final
 
 from strandline_broker.errors import KafkaError
-from strandline_broker.replica.compaction import adopt_incomplete_log, prepare_adoption
+from strandline_broker.replica.compaction import prepare_follower_reset, reset_followers_if_incomplete
 from strandline_broker.tiering.archiver import FIRST_RETRY_S, LONGEST_RETRY_S
 from strandline_cluster.backoff import Backoff
 from strandline_tiered.formats.keys import ManifestName
@@ -114,12 +114,12 @@ class UploadSearch:
             listing.cancel()
 
     async def _serve(self) -> None:
-        """End the adoption with the local log, as a leader without a bucket does when it is elected."""
+        """End the alignment with the local log, as a leader without a bucket does when it is elected."""
         partition = self._partition
         if self._is_needed:
-            prepare_adoption(partition.log)
+            prepare_follower_reset(partition.log)
             await partition.log.changes.wait()
         # The leadership may have ended during the wait.
         if self._is_needed:
-            adopt_incomplete_log(partition.log, partition.leader_epoch)
-            partition.recovered()
+            reset_followers_if_incomplete(partition.log, partition.leader_epoch)
+            partition.finish_alignment()

@@ -17,7 +17,7 @@ from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 from strandline_broker.errors import KafkaError
-from strandline_broker.replica.partition import Marker, Recovery
+from strandline_broker.replica.partition import Alignment, Marker
 from strandline_broker.tiering.scrub import BucketScrub
 from strandline_cluster.flush import FlushReport, describe, uploads_records
 from strandline_cluster.internal_topics import SNAPSHOT_TOPICS
@@ -209,7 +209,7 @@ class FlushProgress:
         archiver = self._tiering.archiver(key)
         if archiver is None or archiver.has_ended or not archiver.belongs_to(partition):
             return _Waiting(_NOT_STARTED)
-        if partition.recovery is Recovery.LOG or not archiver.copies:
+        if partition.alignment is Alignment.LOG or not archiver.copies:
             return _Waiting(archiver_problem(archiver))
         target, log = self._target(key, archiver, partition), partition.log
         if target.markers_end is None and partition.last_stable_offset >= target.end:

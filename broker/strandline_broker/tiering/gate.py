@@ -121,7 +121,7 @@ class BucketGate:
         return bool(self._deferred) and ownership.may_remove_objects and ownership.may_delete_records
 
     def forget_deferred(self) -> None:
-        """Drop the deferred deletions, because a takeover or a recovery may bring their objects back into use."""
+        """Drop the deferred deletions, because a takeover or a write-back may bring their objects back into use."""
         self._deferred.clear()
 
     async def get(self, key: str, start: int = 0, end: int | None = None) -> bytes:

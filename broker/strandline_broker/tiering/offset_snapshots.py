@@ -1,4 +1,4 @@
-"""Writes snapshots of committed group offsets to the bucket, so that a restore can recover them (invariant 6).
+"""Writes snapshots of committed group offsets to the bucket, so that a restore can load them (invariant 6).
 
 The start offsets of share groups are saved in the same way, from the partitions of `__share_group_state`.
 
@@ -282,7 +282,7 @@ class OffsetSnapshots:
     def _may_write(self, slot: OffsetsSlot) -> bool:
         """Whether this incarnation leads the slot in an epoch of its own and has its complete state.
 
-        A broker that resumed an epoch does not know which names were used in it. A recovering broker must first read the
+        A broker that resumed an epoch does not know which names were used in it. An aligning leader must first read the
         newest snapshot.
         """
         leadership = slot.partition.leadership

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 
 from strandline_broker.errors import KafkaError
 from strandline_broker.problems import Kind, Tier
-from strandline_broker.replica.partition import Recovery
+from strandline_broker.replica.partition import Alignment
 from strandline_broker.replica.remote import RemoteError
 from strandline_tiered.formats.envelope import FormatError
 from strandline_tiered.formats.keys import ClaimName, ManifestName
@@ -182,8 +182,8 @@ class BucketRepair:
         finally:
             self._is_reviewing = False
             self._review_at = archiver.clock.monotonic() + REVIEW_INTERVAL_S
-        # During an adoption, the leader's log may lack records or be in the middle of a download.
-        if archiver.has_ended or self._partition.log.failed or self._partition.recovery is Recovery.LOG:
+        # During an alignment, the leader's log may lack records or be in the middle of a download.
+        if archiver.has_ended or self._partition.log.failed or self._partition.alignment is Alignment.LOG:
             return
         self._publish_holds()
         self._act()

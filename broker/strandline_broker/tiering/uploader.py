@@ -313,7 +313,7 @@ def producers_at(
     """Return the producer snapshot at `offset`, which lies in the last of `segments`. Blocks.
 
     If there is no snapshot at that offset, it is rebuilt from an older one and the log. Without a usable snapshot,
-    producers that wrote only before the oldest segment are unknown, as after a recovery. Raises OSError, CorruptBatch.
+    producers that wrote only before the oldest segment are unknown, as after an alignment. Raises OSError, CorruptBatch.
 
     A log keeps only its newest snapshots. `rebuilt` holds the results of earlier calls by offset and is updated, so that
     the uploads of a backlog replay each segment once.

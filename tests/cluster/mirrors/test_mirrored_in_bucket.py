@@ -23,7 +23,7 @@ from tests.harness.share_client import ShareMember, configure_group, delivered
 from tests.harness.trio import TOPIC, patch_spec
 
 from strandline_broker.errors import ErrorCode, KafkaError
-from strandline_broker.replica.partition import Recovery
+from strandline_broker.replica.partition import Alignment
 from strandline_broker.tiering.batch_check import BatchCheck
 from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.append_mirrored import MIRRORED_PRODUCER_BIT
@@ -53,7 +53,7 @@ async def serving(place):
         lambda: (
             (partition := broker.replicas.find(TOPIC, 0)) is not None
             and partition.is_leader
-            and partition.recovery is Recovery.NONE
+            and partition.alignment is Alignment.NONE
         )
     )
     return broker, broker.replicas.find(TOPIC, 0), await place.made.connect(broker)

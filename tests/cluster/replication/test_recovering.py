@@ -19,7 +19,7 @@ from tests.harness.trio import TOPIC, Trio, states, trio
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.monitoring.reports import RateSampler, report
-from strandline_broker.replica.partition import Recovery
+from strandline_broker.replica.partition import Alignment
 from strandline_broker.server.broker import Broker
 from strandline_broker.wire.apis import ApiKey
 from strandline_cluster.internal_topics import CONSUMER_OFFSETS
@@ -79,10 +79,10 @@ def test_a_replica_that_lacks_uploaded_records_restarts_at_the_bucket_end(tmp_pa
             # While it cannot look into the bucket it takes nothing, and shows why.
             await until(lambda: states(three)[0].recovering)
             assert await three.write(b"too early") == [ErrorCode.NOT_LEADER_OR_FOLLOWER]
-            assert partition.recovery is Recovery.LOG
+            assert partition.alignment is Alignment.LOG
             assert shown(three, behind)
             bucket.plan = None
-            await until(lambda: partition.recovery is Recovery.NONE)
+            await until(lambda: partition.alignment is Alignment.NONE)
             assert (partition.log.start_offset, partition.log.end_offset) == (end, end)
             assert await read_all(three, three.brokers[behind]) == texts(0, end)
             await write(three, end, end + 30)

@@ -14,7 +14,7 @@ from tests.harness.manual_clock import ManualClock
 from tests.harness.replica.support import lead_alone, state_of
 from tests.harness.virtual_run import run as run
 
-from strandline_broker.coordinator.loading import Recoveries
+from strandline_broker.coordinator.loading import OffsetAlignments
 from strandline_broker.coordinator.runtime import CoordinatorRuntime
 from strandline_broker.coordinator.slot import Slot
 from strandline_broker.errors import ErrorCode
@@ -23,7 +23,7 @@ from strandline_broker.log.log import Log
 from strandline_broker.machine import Effects
 from strandline_broker.problems import Problems
 from strandline_broker.replica.manager import ReplicaManager, TopicReplicas
-from strandline_broker.replica.partition import FlushMode, Partition, Recovery
+from strandline_broker.replica.partition import Alignment, FlushMode, Partition
 from strandline_broker.seams.local_disk import LocalDisk
 from strandline_broker.wire.batch import Record, build_batch
 from strandline_cluster.model import ReplicaRef
@@ -171,11 +171,11 @@ class Bench:
             run_blocking=_blocking,
             commit_timeout_ms=5000,
             on_active=lambda slot: self.active.append(slot.partition.index),
-            recoveries=None if lacking is None else self._recoveries(lacking),
+            alignments=None if lacking is None else self._alignments(lacking),
         )
 
-    def _recoveries(self, lacking: Lacking) -> Recoveries[FakeShard]:
-        return Recoveries(
+    def _alignments(self, lacking: Lacking) -> OffsetAlignments[FakeShard]:
+        return OffsetAlignments(
             lacking,
             clock=self.clock,
             loop=asyncio.get_running_loop(),
@@ -203,7 +203,7 @@ class Bench:
     def lead_recovering(self, epoch: int, *, min_isr: int = 1) -> None:
         """Become the leader of a recovering partition in `epoch`, or change its `min_isr`."""
         state = state_of((0, 1), epoch=epoch, recovering=True)
-        self.partition.lead(ReplicaRef(0, 1), state, min_isr, 0.0, recovery=Recovery.OFFSETS)
+        self.partition.lead(ReplicaRef(0, 1), state, min_isr, 0.0, alignment=Alignment.OFFSETS)
         self.runtime.reconcile()
 
     def resign(self) -> None:

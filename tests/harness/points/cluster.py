@@ -19,7 +19,7 @@ from tests.harness.txn.cluster import Producer, leader_of, request
 from tests.simulation.combined.history import read_committed
 from tests.simulation.mutant import patched
 
-from strandline_broker.replica.partition import Recovery
+from strandline_broker.replica.partition import Alignment
 from strandline_broker.tiering.points.messages import Links
 from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.batch import Record, build_batch
@@ -207,7 +207,7 @@ async def consume(broker, client, topic, index=0, offset=None):
         lambda: (
             (partition := broker.replicas.find(topic, index)) is not None
             and partition.is_leader
-            and partition.recovery is Recovery.NONE
+            and partition.alignment is Alignment.NONE
             and partition.last_stable_offset == partition.log.end_offset
         )
     )

@@ -19,7 +19,7 @@ from tests.harness.replica.tiered_support import (
 )
 from tests.harness.tiered.virtual_time import virtually
 
-from strandline_broker.replica.partition import Partition, Recovery
+from strandline_broker.replica.partition import Alignment, Partition
 from strandline_broker.replica.tier import PartitionTier
 from strandline_broker.tiering.archiver import Archiver
 from strandline_broker.tiering.bucket_log import BucketReader
@@ -91,7 +91,7 @@ class World:
 def recovering(partition: Partition, epoch: int) -> Partition:
     """Make this broker the leader after an election that may have lost records that are in the bucket."""
     state = state_of((0, 1), epoch=epoch, recovering=True)
-    partition.lead(ReplicaRef(0, 1), state, 1, 0.0, recovery=Recovery.LOG)
+    partition.lead(ReplicaRef(0, 1), state, 1, 0.0, alignment=Alignment.LOG)
     return partition
 
 

@@ -26,7 +26,7 @@ from tests.simulation.combined.history import GroupPartition, Replay, Seen, read
 from tests.simulation.combined.share_history import check_restored_start_offsets
 
 from strandline_broker.log.transactions import decode_aborted
-from strandline_broker.replica.partition import Recovery
+from strandline_broker.replica.partition import Alignment
 from strandline_broker.wire.apis import ApiKey
 from strandline_cli.restore.objects import make_objects, tiers
 from strandline_cluster.internal_topics import SHARE_GROUP_STATE, partition_for
@@ -266,7 +266,7 @@ class Restore(Feature):
             lambda: (
                 (one := broker.replicas.find(topic, index)) is not None
                 and one.is_leader
-                and one.recovery is Recovery.NONE
+                and one.alignment is Alignment.NONE
                 and one.last_stable_offset == one.log.end_offset
             )
         )

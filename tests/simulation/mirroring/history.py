@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from tests.simulation.mirroring.schedule import COMPACTED, TIERED, UNCLEAN
 
-from strandline_broker.replica.partition import Partition, Recovery
+from strandline_broker.replica.partition import Alignment, Partition
 from strandline_broker.wire.append_mirrored import MIRRORED_PRODUCER_BIT
 from strandline_broker.wire.batch import BatchHeader, Record, iter_batches, iter_records, read_end_txn_marker
 
@@ -122,7 +122,7 @@ class Observer:
 
     def observe(self, partition: Partition, *, in_source: bool) -> None:
         """Read the batches that a leader has newly committed."""
-        if partition.topic not in (TIERED, COMPACTED, UNCLEAN) or partition.recovery is Recovery.LOG:
+        if partition.topic not in (TIERED, COMPACTED, UNCLEAN) or partition.alignment is Alignment.LOG:
             return
         key = (partition.topic, partition.index)
         if in_source:

@@ -63,10 +63,10 @@ def _stage_as_promoted(stage: Any, partition: Partition, *arguments: Any) -> Any
         partition.log.config = config
 
 
-def _abort_at_recovery(recovered: Any, partition: Partition) -> None:
+def _abort_after_alignment(finish_alignment: Any, partition: Partition) -> None:
     for entry in uncoordinated.mirrored_transactions(partition) if partition.is_leader else ():
         uncoordinated._write_marker(partition, entry, partition.log.now_ms, committed=False)
-    recovered(partition)
+    finish_alignment(partition)
 
 
 def _commit_too_far(commit: Any, cluster: Any, group: str, offsets: Any) -> Any:
@@ -99,7 +99,7 @@ MIRROR_MUTANTS = {
     ),
     "marker-at-recovery": MirrorMutant(
         "written while following",
-        _wrap(Partition, "recovered", _abort_at_recovery),
+        _wrap(Partition, "finish_alignment", _abort_after_alignment),
         mirror_schedule(0, step(7, "restore-target")),
     ),
     "promotion-aborts-nothing": MirrorMutant(

@@ -13,7 +13,7 @@ import asyncio
 from typing import TYPE_CHECKING
 
 from strandline_broker.errors import KafkaError
-from strandline_broker.replica.partition import Recovery
+from strandline_broker.replica.partition import Alignment
 from strandline_broker.tiering.flush_progress import archiver_problem, commit_problem
 from strandline_tiered.formats.point_cut import Cut, OpenTransaction
 from strandline_tiered.formats.restore_point import PartitionId
@@ -66,7 +66,7 @@ class PartitionCuts:
         return (
             self._tiering.archiver(key) is archiver
             and archiver.belongs_to(partition)
-            and partition.recovery is not Recovery.LOG
+            and partition.alignment is not Alignment.LOG
             and not partition.log.failed
         )
 

@@ -15,7 +15,7 @@ from tests.harness.tiered.virtual_time import virtually
 from strandline_broker.coordinator.loading import BATCH_BYTES, BATCH_RECORDS, batches
 from strandline_broker.coordinator.slot import Slot
 from strandline_broker.errors import ErrorCode, KafkaError
-from strandline_broker.replica.partition import Recovery
+from strandline_broker.replica.partition import Alignment
 from strandline_broker.replica.remote import RemoteUnavailable
 from strandline_broker.wire.batch import iter_batches, iter_records
 
@@ -48,8 +48,8 @@ def code_of(bench: Bench) -> ErrorCode:
     return ErrorCode.NONE
 
 
-def to_do(bench: Bench) -> Recovery:
-    return bench.partition.recovery
+def to_do(bench: Bench) -> Alignment:
+    return bench.partition.alignment
 
 
 def keys_in(bench: Bench) -> list[bytes | None]:
@@ -81,12 +81,12 @@ def test_offsets_from_the_bucket_are_appended_before_serving(tmp_path: Path) -> 
         await asyncio.sleep(10)
         assert bench.shard.replayed == [(b"a", b"v", 0), (b"b", b"v", 1)]
         assert code_of(bench) is ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, "it is not committed"
-        assert to_do(bench) is Recovery.OFFSETS
+        assert to_do(bench) is Alignment.OFFSETS
         bench.sync()
         await bench.settle()
         assert code_of(bench) is ErrorCode.NONE
         assert bench.active == [0]
-        assert to_do(bench) is Recovery.NONE
+        assert to_do(bench) is Alignment.NONE
         assert keys_in(bench) == [b"a", b"b"]
 
     play(tmp_path, Bucket(b"a", b"b"), test)
@@ -96,7 +96,7 @@ def test_where_there_is_no_snapshot_it_serves_at_once(tmp_path: Path) -> None:
     async def test(bench: Bench) -> None:
         bench.lead_recovering(3)
         await asyncio.sleep(2)
-        assert (code_of(bench), bench.partition.recovery) == (ErrorCode.NONE, Recovery.NONE)
+        assert (code_of(bench), bench.partition.alignment) == (ErrorCode.NONE, Alignment.NONE)
         assert bench.log.end_offset == 0
 
     play(tmp_path, Bucket(), test)

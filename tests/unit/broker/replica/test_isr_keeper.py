@@ -18,7 +18,7 @@ from tests.harness.replica.tiered_support import Waiter
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import Log
 from strandline_broker.replica.isr_keeper import IsrKeeper, TopicIdPartition, decode_attempts
-from strandline_broker.replica.partition import FlushMode, Partition, Recovery
+from strandline_broker.replica.partition import Alignment, FlushMode, Partition
 from strandline_broker.replica.tier import PartitionTier, Renewal
 from strandline_broker.wire.batch import Record, build_batch
 from strandline_broker.wire.produce import new_result
@@ -67,7 +67,7 @@ class Bench:
         self.view = ClusterView(self.store, "test", rng=random.Random(1))
         log = Log.open(SimDisk(), "t-0", LogConfig(), now_ms=NOW_MS, clean=False)
         self.partition = Partition("t", TOPIC_ID.bytes, 0, log, FlushMode.REPLICATED, 0)
-        self.recovery = Recovery.NONE
+        self.alignment = Alignment.NONE
         self.disk = b""
         self.unusable: list[TopicIdPartition] = []
         self.keeper = IsrKeeper(
@@ -108,7 +108,7 @@ class Bench:
             self.view.replace(kind, objects)
         state = self.view.partition("t", 0)
         assert state is not None
-        self.partition.lead(OWN, state, 2, self.clock.monotonic(), recovery=self.recovery)
+        self.partition.lead(OWN, state, 2, self.clock.monotonic(), alignment=self.alignment)
 
     async def stored(self) -> PartitionState:
         (obj,), _ = await self.store.list(PARTITION_SET)
@@ -356,12 +356,12 @@ def test_an_unopened_partition_is_given_up_only_if_another_member_can_lead() -> 
 
 def test_the_recovering_flag_is_cleared_only_after_recovery() -> None:
     async def test(bench: Bench) -> None:
-        bench.recovery = Recovery.LOG
+        bench.alignment = Alignment.LOG
         await bench.begin(state_of((0, 1), (1, 1), recovering=True))
         bench.fetched(1)
         assert await bench.keeper._round()
         assert (await bench.stored()).recovering
-        bench.partition.recovered()
+        bench.partition.finish_alignment()
         assert bench.keeper._wake.is_set()
         assert await bench.keeper._round()
         stored = await bench.stored()
@@ -389,13 +389,13 @@ def test_the_flag_stays_while_an_isr_member_lacks_recovered_records() -> None:
 
 def test_the_flag_stays_while_an_elr_member_lacks_recovered_records() -> None:
     async def test(bench: Bench) -> None:
-        bench.recovery = Recovery.OFFSETS
+        bench.alignment = Alignment.OFFSETS
         await bench.begin(state_of((0, 1), (1, 1), recovering=True))
         bench.fetched(1)
         batch = bytearray(build_batch([Record(value=b"an offset out of the snapshot")]))
         bench.partition.stage(cast("Any", Waiter()), new_result(0), memoryview(batch), NOW_MS)
         bench.partition.commit()
-        bench.partition.recovered()
+        bench.partition.finish_alignment()
         bench.clock.advance(11.0)
         assert await bench.keeper._round()
         await bench.see()

@@ -22,7 +22,7 @@ from strandline_broker.log.config import LogConfig
 from strandline_broker.log.producers import decode as decode_producers
 from strandline_broker.log.producers import encode as encode_producers
 from strandline_broker.log.retention import apply_retention, delete_oldest
-from strandline_broker.replica.partition import Partition, Recovery
+from strandline_broker.replica.partition import Alignment, Partition
 from strandline_broker.replica.remote import RemoteError, RemoteGone, RemoteLost
 from strandline_broker.replica.tier import PartitionTier, Renewal
 from strandline_broker.tiering.archiver import (
@@ -45,8 +45,8 @@ def successor() -> Partition:
     return partition
 
 
-def to_do(partition: Partition) -> Recovery:
-    return partition.recovery
+def to_do(partition: Partition) -> Alignment:
+    return partition.alignment
 
 
 async def tiered(world: World) -> int:
@@ -524,10 +524,10 @@ def test_a_log_that_lacks_uploaded_records_restarts_at_the_bucket_end() -> None:
         end = await tiered(world)
         partition = recovering(led(10), 2)
         archiver, tier = world.archive(partition)
-        assert to_do(partition) is Recovery.LOG
+        assert to_do(partition) is Alignment.LOG
         await settled(archiver)
         log = partition.log
-        assert to_do(partition) is Recovery.NONE
+        assert to_do(partition) is Alignment.NONE
         assert (log.start_offset, log.end_offset, partition.high_watermark) == (end, end, end)
         assert log.epochs.entries == [(1, 0), (2, end)]
         assert (tier.loaded().end_offset, tier.tiered_through, tier.log_start) == (end, end, 0)
@@ -554,7 +554,7 @@ def test_a_log_that_diverges_from_the_bucket_is_discarded_without_uploads() -> N
         await settled(archiver)
         assert (partition.log.start_offset, partition.log.end_offset) == (end, end)
         assert world.names(SegmentName) == before
-        assert to_do(partition) is Recovery.NONE
+        assert to_do(partition) is Alignment.NONE
 
     run(test)
 
@@ -566,7 +566,7 @@ def test_a_log_that_has_all_of_it_stays_as_it_is() -> None:
         archiver, tier = world.archive(partition)
         await settled(archiver)
         assert (partition.log.start_offset, partition.log.end_offset) == (0, 180)
-        assert to_do(partition) is Recovery.NONE
+        assert to_do(partition) is Alignment.NONE
         assert tier.tiered_through == partition.log.active.base_offset
 
     run(test)
@@ -579,10 +579,10 @@ def test_an_empty_bucket_is_claimed_and_written_before_records_are_taken(batches
         archiver, _ = world.archive(partition)
         world.store.plan = Always("put")
         await asyncio.sleep(10)
-        assert to_do(partition) is Recovery.LOG
+        assert to_do(partition) is Alignment.LOG
         world.store.plan = None
         await settled(archiver)
-        assert to_do(partition) is Recovery.NONE
+        assert to_do(partition) is Alignment.NONE
         assert partition.log.end_offset == 3 * batches
         assert world.names(ManifestName)[-1].leader_epoch == 2
 
@@ -597,7 +597,7 @@ def test_recovery_blocks_appends_during_a_bucket_outage(operation: str) -> None:
         world.store.plan = Always(operation)
         archiver, _ = world.archive(partition)
         await asyncio.sleep(1000)
-        assert to_do(partition) is Recovery.LOG
+        assert to_do(partition) is Alignment.LOG
         with pytest.raises(KafkaError) as caught:
             partition.check_leader()
         assert caught.value.code is ErrorCode.NOT_LEADER_OR_FOLLOWER
@@ -609,7 +609,7 @@ def test_recovery_blocks_appends_during_a_bucket_outage(operation: str) -> None:
         assert len(archiver._queued_events or []) < 5
         world.store.plan = None
         await settled(archiver)
-        assert (partition.recovery, partition.log.start_offset) == (Recovery.NONE, end)
+        assert (partition.alignment, partition.log.start_offset) == (Alignment.NONE, end)
         assert not archiver.problem
 
     run(test)
@@ -643,13 +643,13 @@ def test_the_next_leader_repeats_an_interrupted_recovery() -> None:
         other = recovering(led(12), 3)
         archiver, _ = world.archive(other)
         await settled(archiver)
-        assert (other.recovery, other.log.start_offset, other.log.end_offset) == (Recovery.NONE, end, end)
+        assert (other.alignment, other.log.start_offset, other.log.end_offset) == (Alignment.NONE, end, end)
         await archiver.close()
         recovering(first, 4)
         archiver, _ = world.archive(first)
         await settled(archiver)
-        assert (first.recovery, first.log.start_offset, first.log.end_offset) == (
-            Recovery.NONE,
+        assert (first.alignment, first.log.start_offset, first.log.end_offset) == (
+            Alignment.NONE,
             end,
             end + 12,
         )

@@ -199,11 +199,11 @@ def test_retention_waits_while_the_log_is_being_recovered(monkeypatch: pytest.Mo
         await asyncio.sleep(10)
         partition.log.config = LogConfig(retention_bytes=0, remote_log_copy_disable=True)
         with monkeypatch.context() as unfinished:
-            unfinished.setattr(Partition, "recovered", lambda _: None)
-            partition.await_recovery()
+            unfinished.setattr(Partition, "finish_alignment", lambda _: None)
+            partition.await_alignment()
             await asyncio.sleep(30)
         assert partition.log_start_offset == 0
-        partition.recovered()
+        partition.finish_alignment()
         await asyncio.sleep(10)
         assert partition.log_start_offset == partition.log.end_offset
         await world.close()

@@ -17,7 +17,7 @@ from tests.harness.tiered.restore_support import tiers
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import Log
 from strandline_broker.log.producers import decode
-from strandline_broker.replica.partition import FlushMode, Partition, Recovery
+from strandline_broker.replica.partition import Alignment, FlushMode, Partition
 from strandline_broker.replica.remote import RemoteLog
 from strandline_tiered.formats.keys import PartitionKeys, TopicKeys
 from strandline_tiered.formats.manifest import Entry
@@ -111,7 +111,7 @@ def test_a_leader_that_restarts_at_the_bucket_end_completes_open_transactions() 
         successor = recovering(empty(), 2)
         archiver, _ = world.archive(successor)
         await settled(archiver)
-        assert successor.recovery is Recovery.NONE
+        assert successor.alignment is Alignment.NONE
         assert successor.log.end_offset == successor.last_stable_offset == markers + 2, (
             "both have their markers"
         )
@@ -137,11 +137,11 @@ def test_recovery_continues_until_transaction_outcomes_are_known() -> None:
             await asyncio.sleep(0)
         world.store.plan = Always("get")
         await asyncio.sleep(100)
-        assert partition.recovery is Recovery.LOG
+        assert partition.alignment is Alignment.LOG
         assert "outcome of open transactions" in archiver.problem
         world.store.plan = None
         await settled(archiver)
-        assert partition.recovery is Recovery.NONE
+        assert partition.alignment is Alignment.NONE
         assert not archiver.problem
         assert {value for _, value in read_committed(partition.log, 0, partition.last_stable_offset)} == {
             b"yes"
