@@ -26,9 +26,10 @@ from weakref import WeakKeyDictionary
 
 from strandline_broker.errors import ErrorCode, KafkaError, quoted
 from strandline_broker.group.share import lifecycle
-from strandline_broker.group.share.lifecycle import StateChange, TopicIdPartition
+from strandline_broker.group.share.lifecycle import StateChange
 from strandline_broker.limits import RateLimitedLog
 from strandline_broker.share.state import UNSET, SharePartitionKey, ShareStateStore
+from strandline_broker.wire.share import TopicIdPartition
 
 if TYPE_CHECKING:
     from strandline_broker.group.outbox import Outbox

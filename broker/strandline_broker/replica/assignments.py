@@ -22,8 +22,8 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator
 
     from strandline_broker.log.checkpoints import TopicPartition
+    from strandline_broker.problems import PartitionId
     from strandline_broker.replica.former_copies import FormerCopies
-    from strandline_broker.replica.isr_keeper import TopicIdPartition
     from strandline_cluster.cache import TopicView
     from strandline_cluster.model import PartitionState
     from strandline_cluster.view import ClusterView
@@ -51,9 +51,9 @@ class TopicAssignment(NamedTuple):
     """The visible and hidden topics of one name, and their partitions that a cluster state assigns to this broker."""
 
     topics: tuple[TopicView, ...]
-    partitions: dict[TopicIdPartition, AssignedPartition]
+    partitions: dict[PartitionId, AssignedPartition]
 
-    def changed_since(self, former: TopicAssignment) -> Collection[TopicIdPartition]:
+    def changed_since(self, former: TopicAssignment) -> Collection[PartitionId]:
         """Return the partitions that are new or have changed, or all of them if the topic's settings have changed."""
         if _settings(former.topics) != _settings(self.topics):
             return self.partitions
@@ -73,8 +73,8 @@ class TopicAssignment(NamedTuple):
 class AssignmentChange(NamedTuple):
     """How the assignment of one topic name differs from the one that it has replaced."""
 
-    removed: Collection[TopicIdPartition]
-    changed: Collection[TopicIdPartition]
+    removed: Collection[PartitionId]
+    changed: Collection[PartitionId]
     """The partitions that are new, or whose roles must be chosen again."""
 
 
@@ -87,15 +87,15 @@ class Assignments:
         self._former_copies = former_copies
         self._by_name: dict[str, TopicAssignment] = {}
         # An index of the partitions in `_by_name`.
-        self._by_key: dict[TopicIdPartition, AssignedPartition] = {}
+        self._by_key: dict[PartitionId, AssignedPartition] = {}
 
-    def __contains__(self, key: TopicIdPartition) -> bool:
+    def __contains__(self, key: PartitionId) -> bool:
         return key in self._by_key
 
-    def __getitem__(self, key: TopicIdPartition) -> AssignedPartition:
+    def __getitem__(self, key: PartitionId) -> AssignedPartition:
         return self._by_key[key]
 
-    def __iter__(self) -> Iterator[TopicIdPartition]:
+    def __iter__(self) -> Iterator[PartitionId]:
         return iter(self._by_key)
 
     def __len__(self) -> int:

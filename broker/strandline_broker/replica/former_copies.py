@@ -30,6 +30,7 @@ from strandline_cluster.transitions import is_reassigning
 if TYPE_CHECKING:
     from collections.abc import Container, Iterable, Mapping
 
+    from strandline_broker.problems import PartitionId
     from strandline_broker.seams.disk import Disk
     from strandline_cluster.model import PartitionState, ReplicaRef
 
@@ -38,8 +39,6 @@ GIVEN_UP_FILE: Final = "given-up.json"
 VERSION: Final = 1
 MAX_ENTRIES: Final = 20_000
 """Maximum number of recorded partitions (about 200 KB). Beyond it, former replicas stay on disk."""
-
-_Key = tuple[UUID, int]
 
 
 def may_delete(state: PartitionState, broker_id: int, log_epoch: int) -> bool:
@@ -70,7 +69,7 @@ class FormerCopies:
         """Load the records. Raises DiskError."""
         self._disk = disk
         self._is_full = False  # so that a full file is logged only once
-        self._epochs: dict[_Key, int] = {}
+        self._epochs: dict[PartitionId, int] = {}
         try:
             self._epochs = decode(disk.read_bytes(GIVEN_UP_FILE))
         except FileNotFoundError:
@@ -80,18 +79,20 @@ class FormerCopies:
                 "%s; a PartitionSet from an old backup may rely on replicas that were deleted", error
             )
 
-    def __contains__(self, key: _Key) -> bool:
+    def __contains__(self, key: PartitionId) -> bool:
         return key in self._epochs
 
     def __len__(self) -> int:
         return len(self._epochs)
 
-    def is_older(self, key: _Key, state: PartitionState) -> bool:
+    def is_older(self, key: PartitionId, state: PartitionState) -> bool:
         """Return whether `state` predates the deletion of this partition's replica."""
         deleted_epoch = self._epochs.get(key)
         return deleted_epoch is not None and state.leader_epoch < deleted_epoch
 
-    def ended(self, states: Iterable[tuple[_Key, PartitionState]], own: ReplicaRef) -> list[_Key]:
+    def ended(
+        self, states: Iterable[tuple[PartitionId, PartitionState]], own: ReplicaRef
+    ) -> list[PartitionId]:
         """Return the recorded partitions in `states` for which this broker starts a new replica."""
         if not self._epochs:
             return []
@@ -101,7 +102,7 @@ class FormerCopies:
             if key in self._epochs and is_new_replica(state, own, self._epochs[key])
         ]
 
-    def note(self, given_up: Mapping[_Key, int], purged_ids: Container[UUID] = ()) -> bool:
+    def note(self, given_up: Mapping[PartitionId, int], purged_ids: Container[UUID] = ()) -> bool:
         """Record replicas before they are deleted, and drop the records of purged topics.
 
         Returns False if the file is full. Raises DiskError.
@@ -120,19 +121,19 @@ class FormerCopies:
         self._save(epochs)
         return True
 
-    def forget(self, keys: Iterable[_Key]) -> None:
+    def forget(self, keys: Iterable[PartitionId]) -> None:
         """Drop the records of partitions before their new replicas start. Raises DiskError."""
         dropped = self._epochs.keys() & set(keys)
         if dropped:
             self._save({key: epoch for key, epoch in self._epochs.items() if key not in dropped})
 
-    def _save(self, epochs: dict[_Key, int]) -> None:
+    def _save(self, epochs: dict[PartitionId, int]) -> None:
         self._disk.write_atomic(GIVEN_UP_FILE, encode(epochs))
         self._epochs = epochs
         self._is_full = False
 
 
-def encode(epochs: Mapping[_Key, int]) -> bytes:
+def encode(epochs: Mapping[PartitionId, int]) -> bytes:
     """Return the content of the file."""
     topics: dict[str, dict[str, int]] = {}
     for (topic_id, index), epoch in epochs.items():
@@ -140,7 +141,7 @@ def encode(epochs: Mapping[_Key, int]) -> bytes:
     return with_checksum(orjson.dumps({"version": VERSION, "topics": topics}))
 
 
-def decode(data: bytes) -> dict[_Key, int]:
+def decode(data: bytes) -> dict[PartitionId, int]:
     """Return the epochs by partition. Raises ValueError when the file cannot be read."""
     try:
         saved = orjson.loads(verified(data))

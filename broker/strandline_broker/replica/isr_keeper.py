@@ -29,6 +29,7 @@ from uuid import UUID
 import orjson
 
 from strandline_broker.log.checksums import verified, with_checksum
+from strandline_broker.problems import PartitionId
 from strandline_cluster.backoff import Backoff
 from strandline_cluster.model import MALFORMED, PARTITION_SET, BrokerPhase, PartitionState
 from strandline_cluster.patches import patch_partitions
@@ -60,7 +61,6 @@ if TYPE_CHECKING:
     from strandline_cluster.view import ClusterView
 
 logger = logging.getLogger(__name__)
-TopicIdPartition = tuple[UUID, int]
 WRITE_TIMEOUT_S = 10.0
 RETRY_MAX_S = 1.0
 WRITE_CONCURRENCY = 4
@@ -108,10 +108,10 @@ class IsrKeeper:
         clock: Clock,
         rng: random.Random,
         lag_max_s: Callable[[], float],
-        led: Callable[..., Iterable[tuple[TopicIdPartition, Partition]]],
+        led: Callable[..., Iterable[tuple[PartitionId, Partition]]],
         persist: Callable[[bytes], None],
         run_blocking: Callable[[Callable[[], object]], Awaitable[object]],
-        unusable: Callable[[], Iterable[TopicIdPartition]] = tuple,
+        unusable: Callable[[], Iterable[PartitionId]] = tuple,
         old_logs: OldLogs | None = None,
     ) -> None:
         self._old_logs = old_logs
@@ -127,24 +127,24 @@ class IsrKeeper:
         self._wake = asyncio.Event()
         # The next round checks either all partitions or only those in `_requested`.
         self._is_full_scan_requested = True
-        self._requested: dict[TopicIdPartition, None] = {}
+        self._requested: dict[PartitionId, None] = {}
         # Partitions of a rejected patch, which another partition may have caused. The next round checks them again.
-        self._rejected: dict[TopicIdPartition, None] = {}
+        self._rejected: dict[PartitionId, None] = {}
         # The earliest loop time for a requested full scan, and the time at which a full scan is due anyway.
         self._full_scan_allowed_at = self._full_scan_due_at = 0.0
         self._led_count = 0  # at the last full scan
         self._on_disk: bytes = encode_attempts(())  # the content of `ATTEMPTS_FILE`
         # Partitions with a write in flight.
-        self._writing: set[TopicIdPartition] = set()
+        self._writing: set[PartitionId] = set()
         # Changes that were stored but are not in the view yet.
-        self._stored: dict[TopicIdPartition, PartitionState] = {}
+        self._stored: dict[PartitionId, PartitionState] = {}
         # Changes whose outcome is unknown. If the store rejects a retry, the first write may still have succeeded.
-        self._unknown_outcomes: dict[TopicIdPartition, list[PartitionState]] = {}
+        self._unknown_outcomes: dict[PartitionId, list[PartitionState]] = {}
         self.shrinks = 0
         self.expansions = 0
         """ISR members removed and added so far, for metrics."""
 
-    def wake(self, keys: Iterable[TopicIdPartition] | None = None) -> None:
+    def wake(self, keys: Iterable[PartitionId] | None = None) -> None:
         """Schedule a check of these partitions, or of all, because a follower may have caught up or roles changed."""
         if keys is None:
             self._is_full_scan_requested = True
@@ -188,7 +188,7 @@ class IsrKeeper:
     def _next_full_scan_at(self) -> float:
         return self._full_scan_allowed_at if self._is_full_scan_requested else self._full_scan_due_at
 
-    async def _round(self, keys: Collection[TopicIdPartition] | None = None) -> bool:
+    async def _round(self, keys: Collection[PartitionId] | None = None) -> bool:
         """Write the changes that are due for the partitions in `keys`, or for all partitions.
 
         Returns False if a write must be retried after a backoff.
@@ -205,18 +205,16 @@ class IsrKeeper:
             succeeded &= await self._write_all(isr_changes)
         return succeeded
 
-    def _led_among(
-        self, keys: Collection[TopicIdPartition] | None
-    ) -> list[tuple[TopicIdPartition, Partition]]:
+    def _led_among(self, keys: Collection[PartitionId] | None) -> list[tuple[PartitionId, Partition]]:
         return list(self._led() if keys is None else self._led(keys))
 
-    def _slice_of(self, key: TopicIdPartition) -> PartitionSet | None:
+    def _slice_of(self, key: PartitionId) -> PartitionSet | None:
         """Return the PartitionSet that contains a partition in the view."""
         topic_id, index = key
         topic = self._view.visible_or_hidden(topic_id)
         return topic.partition_set(index) if topic is not None else None
 
-    def _attempt_changes(self, live: Live, keys: Collection[TopicIdPartition] | None) -> _Due:
+    def _attempt_changes(self, live: Live, keys: Collection[PartitionId] | None) -> _Due:
         """Register the changes that the led partitions need as attempts, and return them."""
         due: _Due = {}
         led = self._led_among(keys)
@@ -232,7 +230,7 @@ class IsrKeeper:
                 _add_change(due, slice_, index, _Change(partition, state))
         return due
 
-    def _step_downs(self, live: Live, keys: Collection[TopicIdPartition] | None) -> _Due:
+    def _step_downs(self, live: Live, keys: Collection[PartitionId] | None) -> _Due:
         """Return the changes that give up the leaderships that this broker cannot exercise."""
         due: _Due = {}
         for key, partition in self._led_among(keys):
@@ -243,7 +241,7 @@ class IsrKeeper:
                 self._step_down_unusable(due, key, live)
         return due
 
-    def _step_down_unfit(self, due: _Due, key: TopicIdPartition, partition: Partition, live: Live) -> None:
+    def _step_down_unfit(self, due: _Due, key: PartitionId, partition: Partition, live: Live) -> None:
         """Add the change that ends the epoch in which this broker must not lead again."""
         _, index = key
         slice_ = self._slice_of(key)
@@ -257,7 +255,7 @@ class IsrKeeper:
         new = step_down(state, live=live, min_isr=min_isr) if partition.log.failed else depose(state)
         _add_change(due, slice_, index, _Change(partition, new))
 
-    def _step_down_unusable(self, due: _Due, key: TopicIdPartition, live: Live) -> None:
+    def _step_down_unusable(self, due: _Due, key: PartitionId, live: Live) -> None:
         """Add the change that gives up a partition whose log this broker cannot open or has deleted."""
         _, index = key
         slice_ = self._slice_of(key)
@@ -269,7 +267,7 @@ class IsrKeeper:
             return  # this broker would be reelected endlessly
         _add_change(due, slice_, index, _Change(None, new))
 
-    def _old_log_changes(self, live: Live, keys: Collection[TopicIdPartition] | None) -> _Due:
+    def _old_log_changes(self, live: Live, keys: Collection[PartitionId] | None) -> _Due:
         """Return the changes that keep old logs from leading. None of them adds an ISR member, so none is an attempt."""
         due: _Due = {}
         if self._old_logs is None:
@@ -300,7 +298,7 @@ class IsrKeeper:
         return all(write.result() for write in writes)
 
     def _decide(
-        self, key: TopicIdPartition, partition: Partition, leadership: Leadership, live: Live
+        self, key: PartitionId, partition: Partition, leadership: Leadership, live: Live
     ) -> tuple[PartitionSet, PartitionState] | None:
         """Register the change that a partition needs as an attempt, and return it with its PartitionSet."""
         slice_ = self._slice_of(key)
@@ -330,7 +328,7 @@ class IsrKeeper:
         leadership.attempt(new)  # it adds no member, so it may be sent even if too many attempts are pending
         return slice_, new
 
-    def _forget_settled_writes(self, key: TopicIdPartition, leadership: Leadership) -> None:
+    def _forget_settled_writes(self, key: PartitionId, leadership: Leadership) -> None:
         """Forget a partition's earlier writes, except for attempts whose outcome is still unknown."""
         self._stored.pop(key, None)
         if key not in self._unknown_outcomes:
@@ -494,7 +492,7 @@ ATTEMPTS_FILE = "isr-attempts.json"
 VERSION = 1
 
 
-def encode_attempts(attempts: Iterable[tuple[TopicIdPartition, PartitionState]]) -> bytes:
+def encode_attempts(attempts: Iterable[tuple[PartitionId, PartitionState]]) -> bytes:
     """Return the content of the file."""
     entries = [
         {"topicId": str(topic_id), "partition": index, "state": state.to_object()}
@@ -503,9 +501,9 @@ def encode_attempts(attempts: Iterable[tuple[TopicIdPartition, PartitionState]])
     return with_checksum(orjson.dumps({"version": VERSION, "attempts": entries}))
 
 
-def decode_attempts(data: bytes) -> Mapping[TopicIdPartition, list[PartitionState]]:
+def decode_attempts(data: bytes) -> Mapping[PartitionId, list[PartitionState]]:
     """Return the attempts by partition. Raises ValueError when the file cannot be read."""
-    attempts: dict[TopicIdPartition, list[PartitionState]] = {}
+    attempts: dict[PartitionId, list[PartitionState]] = {}
     try:
         saved = orjson.loads(verified(data))
         if saved["version"] != VERSION:

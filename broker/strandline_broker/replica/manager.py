@@ -55,10 +55,10 @@ if TYPE_CHECKING:
     from strandline_broker.log.checkpoints import TopicPartition
     from strandline_broker.log.log import Log
     from strandline_broker.log.manager import LogManager
+    from strandline_broker.problems import PartitionId
     from strandline_broker.replica.assignments import AssignedPartition, TopicAssignment
     from strandline_broker.replica.fetcher import Fetchers
     from strandline_broker.replica.former_copies import FormerCopies
-    from strandline_broker.replica.isr_keeper import TopicIdPartition
     from strandline_broker.seams.clock import Clock
     from strandline_cluster.cache import ClusterCache, TopicView
     from strandline_cluster.model import PartitionState
@@ -121,7 +121,7 @@ class _Closing(NamedTuple):
 class _TakenOver(NamedTuple):
     """A log on this broker's disk whose partition other brokers have taken over."""
 
-    key: TopicIdPartition
+    key: PartitionId
     log_key: TopicPartition
     leader_epoch: int
     """The partition's current leader epoch."""
@@ -132,7 +132,7 @@ class ReplicaManager:
 
     request_reconcile: Callable[[], None] | None = None
     """Schedules a call of `reconcile` although the view is unchanged."""
-    on_created: Callable[[TopicIdPartition], None] | None = None
+    on_created: Callable[[PartitionId], None] | None = None
     """Called when a replica starts with a new log, before it gets its role."""
 
     def __init__(
@@ -147,7 +147,7 @@ class ReplicaManager:
         fetchers: Fetchers,
         clock: Clock,
         flush: FlushMode,
-        attempts: Mapping[TopicIdPartition, list[PartitionState]],
+        attempts: Mapping[PartitionId, list[PartitionState]],
         former_copies: FormerCopies,
         run_blocking: Callable[[Callable[[], object]], Awaitable[object]],
         persist_view: Callable[[ClusterCache], Callable[[], None]],
@@ -174,9 +174,9 @@ class ReplicaManager:
         self.old_logs = OldLogs(self._own_ref, self.reconcile_soon)
         self.damage_watcher = DamageWatcher()
         self.promotions = Promotions(clock)
-        self.on_roles: Callable[[Collection[TopicIdPartition]], None] = _ignore
+        self.on_roles: Callable[[Collection[PartitionId]], None] = _ignore
         """Called with the partitions whose roles may have changed, so that coordinators can load or unload them."""
-        self.on_store_update: Callable[[Collection[TopicIdPartition]], None] = _ignore
+        self.on_store_update: Callable[[Collection[PartitionId]], None] = _ignore
         """Called when a partition has a change for the store. Set it before partitions are opened."""
 
         self._reconciling = asyncio.Lock()
@@ -188,24 +188,24 @@ class ReplicaManager:
         self._scope: Scope | None = None
         self._assignments = Assignments(broker_id, view, former_copies)
         # Every assigned partition has a record. `_forget_unassigned` drops the records of the others.
-        self._replicas: dict[TopicIdPartition, _Replica] = {}
+        self._replicas: dict[PartitionId, _Replica] = {}
 
         # Lookup tables of the open partitions.
         self.by_key: dict[str | bytes, TopicReplicas] = {}
         """The visible topics, each by its name and by its id."""
         self._hidden: dict[str | bytes, TopicReplicas] = {}
-        self._open: dict[TopicIdPartition, Partition] = {}
+        self._open: dict[PartitionId, Partition] = {}
         self._partition_of: dict[Log, Partition] = {}
         self._followed_by: Counter[int] = Counter()
 
         # Pending work, so that a pass need not scan all partitions. The dicts without values are ordered sets.
-        self._closed: dict[TopicIdPartition, None] = {}  # assigned, but not open
+        self._closed: dict[PartitionId, None] = {}  # assigned, but not open
         self._unopened = UnopenedLogs()  # closed, because opening has failed
-        self._due: dict[TopicIdPartition, None] = {}  # the role must be chosen again
-        self._awaiting_disk: dict[TopicIdPartition, Log] = {}  # leads once its file changes are done
-        self._closing: dict[TopicIdPartition, _Closing] = {}
-        self._to_set_aside: dict[TopicIdPartition, None] = {}  # moves to a `-diverged` directory
-        self._inheriting: dict[TopicIdPartition, None] = {}  # see `take_inheriting`
+        self._due: dict[PartitionId, None] = {}  # the role must be chosen again
+        self._awaiting_disk: dict[PartitionId, Log] = {}  # leads once its file changes are done
+        self._closing: dict[PartitionId, _Closing] = {}
+        self._to_set_aside: dict[PartitionId, None] = {}  # moves to a `-diverged` directory
+        self._inheriting: dict[PartitionId, None] = {}  # see `take_inheriting`
 
     # -- lookups -------------------------------------------------------------------------------------------------------
 
@@ -248,9 +248,7 @@ class ReplicaManager:
         self._inheriting = dict.fromkeys(inheriting)
         return list(inheriting.values())
 
-    def led(
-        self, keys: Iterable[TopicIdPartition] | None = None
-    ) -> Iterator[tuple[TopicIdPartition, Partition]]:
+    def led(self, keys: Iterable[PartitionId] | None = None) -> Iterator[tuple[PartitionId, Partition]]:
         """Yield the partitions that this broker leads or must step down from, optionally restricted to `keys`."""
         if keys is None:
             keys = self._open
@@ -259,7 +257,7 @@ class ReplicaManager:
             if partition is not None and (partition.leadership is not None or partition.unfit_epoch >= 0):
                 yield key, partition
 
-    def unusable(self) -> Iterator[TopicIdPartition]:
+    def unusable(self) -> Iterator[PartitionId]:
         """Yield the partitions that this broker should lead, but whose logs it cannot open or has deleted."""
         keys = list(self._unopened)
         if self._former_copies:
@@ -293,7 +291,7 @@ class ReplicaManager:
         """Return how many partitions `broker_id` replicates from this broker."""
         return self._followed_by[broker_id]
 
-    def _count_followers(self, keys: Iterable[TopicIdPartition]) -> None:
+    def _count_followers(self, keys: Iterable[PartitionId]) -> None:
         """Update the `followed_by` counts for these partitions."""
         for key in keys:
             replica = self._replicas.get(key)
@@ -377,7 +375,7 @@ class ReplicaManager:
             return self._view.topic_by_name(key)
         return self._view.topic_by_id(UUID(bytes=key))
 
-    def _newest_state(self, key: TopicIdPartition) -> PartitionState | None:
+    def _newest_state(self, key: PartitionId) -> PartitionState | None:
         topic_id, index = key
         topic = self._view.visible_or_hidden(topic_id)
         return topic.partition(index) if topic is not None else None
@@ -443,7 +441,7 @@ class ReplicaManager:
             self._due[key] = None
         await self._apply_all_roles()
 
-    def _check_candidate(self, key: TopicIdPartition, partition: Partition, state: PartitionState) -> bool:
+    def _check_candidate(self, key: PartitionId, partition: Partition, state: PartitionState) -> bool:
         """Return whether an elected replica may lead now. An unproven log is first compared with those of the ISR."""
         if partition.is_proven:
             return True
@@ -499,7 +497,7 @@ class ReplicaManager:
         return False
 
     async def overrule(
-        self, *, truncate: Collection[TopicIdPartition], set_aside: Collection[TopicIdPartition]
+        self, *, truncate: Collection[PartitionId], set_aside: Collection[PartitionId]
     ) -> None:
         """Give up the records of a history that the repair of a rollback has rejected. Raises OSError, KafkaError.
 
@@ -653,7 +651,7 @@ class ReplicaManager:
         await self._run_blocking(persist)
         # Apply the persisted state even if the view has changed, because frequent changes would otherwise prevent progress.
         self._persisted_version, self._scope = version, scope
-        to_close: list[TopicIdPartition] = []
+        to_close: list[PartitionId] = []
         for name, assignment in by_name.items():
             change = self._assignments.replace(name, assignment, reevaluate_all=bool(new_replicas))
             to_close.extend(change.removed)
@@ -706,7 +704,7 @@ class ReplicaManager:
         newest_state = newest_topic.partition(index)
         return newest_state is not None and newest_state.leader_epoch > state.leader_epoch
 
-    def _notify_roles(self, keys: Collection[TopicIdPartition]) -> None:
+    def _notify_roles(self, keys: Collection[PartitionId]) -> None:
         self._count_followers(keys)
         self.on_roles(keys)
 
@@ -804,7 +802,7 @@ class ReplicaManager:
             case Role.LEADER:
                 self._lead_if_proven(partition, topic, index, state)
 
-    def _role_facts(self, key: TopicIdPartition, partition: Partition, state: PartitionState) -> RoleFacts:
+    def _role_facts(self, key: PartitionId, partition: Partition, state: PartitionState) -> RoleFacts:
         replica = self._replicas[key]
         return RoleFacts(
             state_epoch=state.leader_epoch,
@@ -875,7 +873,7 @@ class ReplicaManager:
         if partition.log.config.mirror_promoted:
             self.promotions.note_leader(partition)
 
-    def _follow(self, key: TopicIdPartition, partition: Partition, state: PartitionState) -> None:
+    def _follow(self, key: PartitionId, partition: Partition, state: PartitionState) -> None:
         """Follow the partition's leader, or leave the partition idle if no other broker leads it."""
         # A leader that waits for a new epoch neither leads nor follows, so it must not serve consumers.
         leader_id = state.leader if state.leader != self._broker_id else -1
@@ -897,7 +895,7 @@ class ReplicaManager:
             partition.note_outside_isr()
         self._fetchers.follow(partition, state.leader, state.leader_epoch)
 
-    def _log_idle_once(self, key: TopicIdPartition, partition: Partition, reason: str) -> None:
+    def _log_idle_once(self, key: PartitionId, partition: Partition, reason: str) -> None:
         replica = self._replicas[key]
         if not replica.has_logged_idle:
             replica.has_logged_idle = True
@@ -927,7 +925,7 @@ class ReplicaManager:
         for partition in served.partitions.values():
             partition.log.config = served.log_config
 
-    def _close(self, keys: Iterable[TopicIdPartition]) -> None:
+    def _close(self, keys: Iterable[PartitionId]) -> None:
         """Stop serving partitions and start closing their logs, which stay on disk. Assigned ones are reopened later."""
         for key in keys:
             self._unopened.discard(key)
@@ -941,7 +939,7 @@ class ReplicaManager:
             else:
                 self._close_partition(key, replica, partition)
 
-    def _close_partition(self, key: TopicIdPartition, replica: _Replica, partition: Partition) -> None:
+    def _close_partition(self, key: PartitionId, replica: _Replica, partition: Partition) -> None:
         """Start closing one log. If it is still assigned, record what its next `Partition` must know."""
         leadership = partition.leadership
         reported_end = replica.reported_end_or(partition.replicated_end)
@@ -1115,7 +1113,7 @@ class ReplicaManager:
             reported_end = replica.reported_end
         return partition.log.synced_end < reported_end and self._is_shared(key)
 
-    def _is_shared(self, key: TopicIdPartition) -> bool:
+    def _is_shared(self, key: PartitionId) -> bool:
         """Return whether the newest known state has other replicas of this partition."""
         state = self._newest_state(key)
         return state is not None and len(state.replicas) > 1
@@ -1186,7 +1184,7 @@ class ReplicaManager:
 
 def _partition_states(
     assignments: Iterable[TopicAssignment],
-) -> Iterator[tuple[TopicIdPartition, PartitionState]]:
+) -> Iterator[tuple[PartitionId, PartitionState]]:
     for assignment in assignments:
         for key, assigned in assignment.partitions.items():
             yield key, assigned.state
@@ -1198,7 +1196,7 @@ def _may_have_been_hidden(topic: TopicView) -> bool:
     return topic.deleting or topic.slices[0].topic_epoch >= _UNDELETED_TOPIC_EPOCH
 
 
-def _key_of(partition: Partition) -> TopicIdPartition:
+def _key_of(partition: Partition) -> PartitionId:
     return UUID(bytes=partition.topic_id), partition.index
 
 

@@ -25,8 +25,8 @@ if TYPE_CHECKING:
 
     from strandline_broker.log.log import Log
     from strandline_broker.log.manager import LogManager
+    from strandline_broker.problems import PartitionId
     from strandline_broker.replica.assignments import AssignedPartition
-    from strandline_broker.replica.isr_keeper import TopicIdPartition
     from strandline_cluster.cache import TopicView
 
 RETRY_FIRST_S: Final = 5.0
@@ -172,26 +172,26 @@ class UnopenedLogs:
     __slots__ = ("_failures",)
 
     def __init__(self) -> None:
-        self._failures: dict[TopicIdPartition, _Failure] = {}
+        self._failures: dict[PartitionId, _Failure] = {}
 
-    def __contains__(self, key: TopicIdPartition) -> bool:
+    def __contains__(self, key: PartitionId) -> bool:
         return key in self._failures
 
-    def __iter__(self) -> Iterator[TopicIdPartition]:
+    def __iter__(self) -> Iterator[PartitionId]:
         return iter(tuple(self._failures))
 
-    def reason(self, key: TopicIdPartition) -> str:
+    def reason(self, key: PartitionId) -> str:
         """Return why the last attempt failed. Raises KeyError."""
         return self._failures[key].reason
 
-    def record_failure(self, key: TopicIdPartition, reason: str, now: float) -> float:
+    def record_failure(self, key: PartitionId, reason: str, now: float) -> float:
         """Record a failed attempt and return the delay in seconds until the next. The delay doubles each time."""
         earlier = self._failures.get(key)
         delay_s = RETRY_FIRST_S if earlier is None else min(2 * earlier.delay_s, RETRY_MAX_S)
         self._failures[key] = _Failure(reason, now + delay_s, delay_s)
         return delay_s
 
-    def waits(self, key: TopicIdPartition, now: float) -> bool:
+    def waits(self, key: PartitionId, now: float) -> bool:
         """Return whether the log's retry delay is still running."""
         failure = self._failures.get(key)
         return failure is not None and now < failure.retry_at
@@ -200,6 +200,6 @@ class UnopenedLogs:
         """Return whether any log is due for a retry."""
         return any(now >= failure.retry_at for failure in self._failures.values())
 
-    def discard(self, key: TopicIdPartition) -> None:
+    def discard(self, key: PartitionId) -> None:
         """Remove a log from the schedule, if it is there."""
         self._failures.pop(key, None)

@@ -16,8 +16,8 @@ from collections.abc import Collection, Iterable
 from dataclasses import replace
 from itertools import zip_longest
 from typing import Final, NamedTuple
-from uuid import UUID
 
+from strandline_broker.problems import PartitionId
 from strandline_cluster.lazy_partitions import may_list
 from strandline_cluster.model import NO_LEADER, PartitionSet, PartitionState, ReplicaRef
 from strandline_cluster.transitions import effective_min_isr
@@ -98,9 +98,9 @@ class OverruledLogs(NamedTuple):
     """The replicas of an overruled broker that may contradict the recovered history, by topic id and partition."""
 
     # A witness was in the ISR, so only the records above the high watermark may differ.
-    truncate: list[tuple[UUID, int]]
+    truncate: list[PartitionId]
     # Acknowledged records may differ.
-    set_aside: list[tuple[UUID, int]]
+    set_aside: list[PartitionId]
 
 
 def overruled_logs(

@@ -100,8 +100,8 @@ if TYPE_CHECKING:
     from strandline_broker.machine import Ticket, TxnPartition
     from strandline_broker.membership.lease_keeper import LeaseThread
     from strandline_broker.net.peers import Peers
+    from strandline_broker.problems import PartitionId
     from strandline_broker.replica.disk_pressure import DiskPressure
-    from strandline_broker.replica.isr_keeper import TopicIdPartition
     from strandline_broker.replica.manager import ReplicaManager
     from strandline_broker.replica.partition import Marker, Partition
     from strandline_broker.seams.clock import Clock
@@ -866,7 +866,7 @@ class Broker:
         self.handlers.produce.expire()  # fetches have their own timers
         self.coordinators.expire()
 
-    def _roles_changed(self, keys: Collection[TopicIdPartition] | None = None) -> None:
+    def _roles_changed(self, keys: Collection[PartitionId] | None = None) -> None:
         """Notify all components that the roles of these partitions, or of any if None, may have changed."""
         self.coordinators.reconcile()
         self.replication.roles_changed(keys)

@@ -33,8 +33,8 @@ if TYPE_CHECKING:
     from strandline_broker.log.log import Log
     from strandline_broker.log.manager import LogManager
     from strandline_broker.net.peers import Peers
+    from strandline_broker.problems import PartitionId
     from strandline_broker.replica.copy_room import CopyRoom
-    from strandline_broker.replica.isr_keeper import TopicIdPartition
     from strandline_broker.replica.partition import Partition
     from strandline_broker.replica.remote import TierBootstrap
     from strandline_broker.seams.clock import Clock
@@ -166,7 +166,7 @@ def _make_fetchers(
     )
 
 
-def _load_attempts(disk: Disk) -> Mapping[TopicIdPartition, list[PartitionState]] | None:
+def _load_attempts(disk: Disk) -> Mapping[PartitionId, list[PartitionState]] | None:
     """Return the ISR changes that were pending at the last stop, or None if the file is corrupt. Raises DiskError."""
     try:
         return decode_attempts(disk.read_bytes(ATTEMPTS_FILE))
@@ -180,7 +180,7 @@ def _load_attempts(disk: Disk) -> Mapping[TopicIdPartition, list[PartitionState]
 def _make_replicas(
     config: BrokerConfig,
     volume: Volume,
-    attempts: Mapping[TopicIdPartition, list[PartitionState]] | None,
+    attempts: Mapping[PartitionId, list[PartitionState]] | None,
     former_copies: FormerCopies,
     *,
     fetchers: Fetchers,
@@ -316,7 +316,7 @@ class Replication:
         """Decide which new replicas have room on the volume, until cancelled."""
         await self.admission.run(self.fetchers.connect)
 
-    def roles_changed(self, keys: Collection[TopicIdPartition] | None = None) -> None:
+    def roles_changed(self, keys: Collection[PartitionId] | None = None) -> None:
         """Handle a possible role change of these partitions, or of any if None."""
         self._roles_changed.set()
         live = live_brokers(self._view)

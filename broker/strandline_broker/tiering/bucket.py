@@ -57,7 +57,7 @@ if TYPE_CHECKING:
 
     from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.log.log import Log
-    from strandline_broker.replica.isr_keeper import TopicIdPartition
+    from strandline_broker.problems import PartitionId
     from strandline_broker.replica.manager import ReplicaManager
     from strandline_broker.replica.partition import Partition
     from strandline_broker.seams.clock import Clock
@@ -243,19 +243,19 @@ class Tiering:
         self._clock, self._rng = clock, rng
         self._loop = asyncio.get_running_loop()
         self._executor = threads.pool("tiering")
-        self._archivers: dict[TopicIdPartition, Archiver] = {}
-        self._searches: dict[TopicIdPartition, UploadSearch] = {}
+        self._archivers: dict[PartitionId, Archiver] = {}
+        self._searches: dict[PartitionId, UploadSearch] = {}
         self._listings = Listings(clock, rng)
         # The last epoch of each partition in which something may have been written to the bucket. It guards invariant 4, so
         # an entry is removed only when its topic is purged and can never be written again.
-        self._last_written_epoch: dict[TopicIdPartition, int] = {}
+        self._last_written_epoch: dict[PartitionId, int] = {}
         self._purged_ids = purged_ids
         self._may_lose_records = may_lose_records
         # The purged topics whose epochs and cached objects were already dropped.
         self._forgotten_ids = frozenset[UUID]()
         # When each partition's next scrub is due, and the earliest time at which its archiver may be restarted again.
-        self._scrub_at: dict[TopicIdPartition, float] = {}
-        self._restart_at: dict[TopicIdPartition, float] = {}
+        self._scrub_at: dict[PartitionId, float] = {}
+        self._restart_at: dict[PartitionId, float] = {}
         # The tasks that close former archivers, as an ordered set.
         self._closing: dict[asyncio.Task[None], None] = {}
         self._next_expiry_at = clock.monotonic() + config.log_retention_check_interval_ms / 1000
@@ -353,7 +353,7 @@ class Tiering:
         """Return the archivers, including those of hidden partitions."""
         return list(self._archivers.values())
 
-    def archiver(self, key: TopicIdPartition) -> Archiver | None:
+    def archiver(self, key: PartitionId) -> Archiver | None:
         """Return a partition's archiver, or None if the partition is not tiered or this broker does not lead it."""
         return self._archivers.get(key)
 
@@ -368,18 +368,16 @@ class Tiering:
 
     # -- roles ---------------------------------------------------------------------------------------------------------
 
-    def roles_changed(
-        self, replicas: ReplicaManager, keys: Collection[TopicIdPartition] | None = None
-    ) -> None:
+    def roles_changed(self, replicas: ReplicaManager, keys: Collection[PartitionId] | None = None) -> None:
         """Start and stop archivers to match the leadership of these partitions, or of all if `keys` is None."""
         self._protects_compacted = replicas.protects_compacted
-        led: dict[TopicIdPartition, Partition] = {
+        led: dict[PartitionId, Partition] = {
             key: partition
             for key, partition in replicas.led(keys)
             if partition.tier is not None and partition.is_leader
         }
         # The partitions whose last archiver found another writer's objects in the bucket.
-        contested: set[TopicIdPartition] = set()
+        contested: set[PartitionId] = set()
         affected = list(self._archivers) if keys is None else keys
         for key in affected:
             archiver, partition = self._archivers.get(key), led.get(key)
@@ -397,7 +395,7 @@ class Tiering:
                 self._begin(key, partition, distrusts_epochs=key in contested)
         self._update_searches(replicas, keys)
 
-    def _update_searches(self, replicas: ReplicaManager, keys: Collection[TopicIdPartition] | None) -> None:
+    def _update_searches(self, replicas: ReplicaManager, keys: Collection[PartitionId] | None) -> None:
         """Keep a search for earlier uploads for each aligning leader that has no tier."""
         led = {key: partition for key, partition in replicas.led(keys) if partition.is_leader}
         affected = list(self._searches) if keys is None else keys
@@ -415,7 +413,7 @@ class Tiering:
                 on_found = partial(self._begin, key, partition)
                 self._searches[key] = UploadSearch(partition, bucket, self._listings, on_found)
 
-    def _begin(self, key: TopicIdPartition, partition: Partition, *, distrusts_epochs: bool = False) -> None:
+    def _begin(self, key: PartitionId, partition: Partition, *, distrusts_epochs: bool = False) -> None:
         """Start an archiver. It may write only if the epoch was assigned to this incarnation and is still unused."""
         leadership = partition.leadership
         assert leadership is not None, "this broker leads the partition"
@@ -456,7 +454,7 @@ class Tiering:
         archiver.begin()
         self.on_archiver(archiver)
 
-    def _retire(self, key: TopicIdPartition, archiver: Archiver) -> None:
+    def _retire(self, key: PartitionId, archiver: Archiver) -> None:
         del self._archivers[key]
         self.failures += archiver.failures
         self._close(archiver)
@@ -525,7 +523,7 @@ class Tiering:
         self._next_expiry_at = self._clock.monotonic()
         self._full_until = self._clock.monotonic() + FULL_VOLUME_S
 
-    def _poll_or_restart(self, key: TopicIdPartition, archiver: Archiver) -> None:
+    def _poll_or_restart(self, key: PartitionId, archiver: Archiver) -> None:
         try:
             if not archiver.has_died:
                 self._poll(key, archiver)
@@ -548,14 +546,14 @@ class Tiering:
                 if topic_id not in purged
             }
 
-    def _restart(self, key: TopicIdPartition, archiver: Archiver) -> None:
+    def _restart(self, key: PartitionId, archiver: Archiver) -> None:
         """Replace a failed archiver. As after a broker restart, writing resumes only in a new epoch."""
         self._restart_at[key] = self._clock.monotonic() + RESTART_AFTER_S
         self._retire(key, archiver)
         if archiver.partition.leadership is not None:
             self._begin(key, archiver.partition)
 
-    def _poll(self, key: TopicIdPartition, archiver: Archiver) -> None:
+    def _poll(self, key: PartitionId, archiver: Archiver) -> None:
         partition = archiver.partition
         log = partition.log
         if log.failed or not partition.is_leader:

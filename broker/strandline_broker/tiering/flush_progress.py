@@ -28,7 +28,7 @@ from strandline_tiered.stores.object_store import ObjectStoreError
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from strandline_broker.replica.isr_keeper import TopicIdPartition
+    from strandline_broker.problems import PartitionId
     from strandline_broker.replica.manager import ReplicaManager
     from strandline_broker.replica.partition import Partition
     from strandline_broker.seams.clock import Clock
@@ -113,7 +113,7 @@ class FlushProgress:
         self._tiering = tiering
         self._keeper = keeper
         self._clock = clock
-        self._targets: dict[TopicIdPartition, _Target] = {}
+        self._targets: dict[PartitionId, _Target] = {}
         self._slots = asyncio.Semaphore(_CHECKS_AT_ONCE)
         self._tasks: list[asyncio.Task[None]] = []
         self._metadata = self._start_check(self._verify_metadata)
@@ -195,7 +195,7 @@ class FlushProgress:
             return self._flush_offsets(key, partition)
         return self._flush_records(key, partition)
 
-    def _target(self, key: TopicIdPartition, owner: object, partition: Partition) -> _Target:
+    def _target(self, key: PartitionId, owner: object, partition: Partition) -> _Target:
         target = self._targets.get(key)
         if target is None or target.owner is not owner:
             # Use the log end, because a new leader's high watermark may lag behind the committed records.
@@ -204,7 +204,7 @@ class FlushProgress:
 
     # -- records -------------------------------------------------------------------------------------------------------
 
-    def _flush_records(self, key: TopicIdPartition, partition: Partition) -> _Waiting | _Flushed:
+    def _flush_records(self, key: PartitionId, partition: Partition) -> _Waiting | _Flushed:
         """Roll the active segment, and check whether a confirmed manifest has reached the target."""
         archiver = self._tiering.archiver(key)
         if archiver is None or archiver.has_ended or not archiver.belongs_to(partition):
@@ -242,7 +242,7 @@ class FlushProgress:
 
     # -- group offsets -------------------------------------------------------------------------------------------------
 
-    def _flush_offsets(self, key: TopicIdPartition, partition: Partition) -> _Waiting | _Flushed:
+    def _flush_offsets(self, key: PartitionId, partition: Partition) -> _Waiting | _Flushed:
         """Wait until the transactions below the target are applied, and then for a snapshot that includes them."""
         snapshots = self._keeper.snapshots
         slot = snapshots.slot_of(partition)

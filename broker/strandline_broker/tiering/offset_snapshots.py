@@ -29,7 +29,7 @@ from uuid import UUID
 from strandline_broker.coordinator.slot import Phase
 from strandline_broker.group.requests import ZERO_UUID
 from strandline_broker.log.epochs import LeaderEpochs
-from strandline_broker.problems import Kind, Problems, Tier
+from strandline_broker.problems import Kind, PartitionId, Problems, Tier
 from strandline_broker.tiering.gate import UNDISPUTED, Ownership
 from strandline_cluster.backoff import Backoff
 from strandline_cluster.internal_topics import SHARE_GROUP_STATE
@@ -406,7 +406,7 @@ class Capture:
         return Encoded(encoder.finish(), digest, invalid_count)
 
 
-def _id_of(slot: OffsetsSlot) -> tuple[UUID, int]:
+def _id_of(slot: OffsetsSlot) -> PartitionId:
     return UUID(bytes=slot.partition.topic_id), slot.partition.index
 
 

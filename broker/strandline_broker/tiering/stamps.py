@@ -26,7 +26,7 @@ import contextlib
 import logging
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from strandline_broker.problems import Kind
+from strandline_broker.problems import Kind, PartitionId
 from strandline_broker.tiering import takeover
 from strandline_broker.tiering.gate import GateShut, Ownership
 from strandline_broker.tiering.gate_state import (
@@ -173,7 +173,7 @@ class BucketStamps(Ownership):
         # The stamps below the newest one in the last listing. `run` deletes them.
         self._obsolete: list[BucketStamp] = []
         # The partitions, by topic id and index, whose leader epoch `run` must raise.
-        self._outranked: dict[tuple[UUID, int], _Outranked] = {}
+        self._outranked: dict[PartitionId, _Outranked] = {}
         self._has_work = asyncio.Event()  # wakes `run`
         self._wait = RemovalWait(clock)
         self._wants_listing = asyncio.Event()  # wakes `_watch`

@@ -35,6 +35,7 @@ MAX_ACKNOWLEDGE_TYPES: Final = 4_000_000
 """Most acknowledge types in one request, because checking them blocks the event loop."""
 
 TopicIdPartition = tuple[bytes, int]
+"""A topic id in its 16 bytes on the wire, and a partition index. `problems.PartitionId` has the id as a UUID."""
 """(topic id, partition index)"""
 AcknowledgementBatch = tuple[int, int, bytes]
 """(first offset, last offset, acknowledge types). There is one type for all offsets, or one for each."""

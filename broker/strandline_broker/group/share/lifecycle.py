@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from types import MappingProxyType
-from typing import NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 from uuid import UUID
 
 from strandline_broker.errors import ErrorCode, KafkaError
@@ -26,8 +26,9 @@ from strandline_broker.group.registry import GroupRegistry
 from strandline_broker.group.share.group import ShareGroup
 from strandline_broker.group.share.records import StateTopic, StateTopics
 
-#: A topic id and a partition.
-TopicIdPartition: TypeAlias = tuple[bytes, int]
+if TYPE_CHECKING:
+    from strandline_broker.wire.share import TopicIdPartition
+
 #: A topic name, a topic id and a partition.
 NamedPartition: TypeAlias = tuple[str, UUID, int]
 

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from strandline_tiered.formats.keys import PointName
 
     # By topic id and slice index.
-    _Slices = dict[tuple[UUID, int], PartitionSet]
+    _Slices = dict[PartitionId, PartitionSet]
 
 LIST_TIMEOUT_S = 10.0
 FOLLOWING = "copied by a mirror"

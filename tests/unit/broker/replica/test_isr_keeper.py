@@ -17,7 +17,8 @@ from tests.harness.replica.tiered_support import Waiter
 
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import Log
-from strandline_broker.replica.isr_keeper import IsrKeeper, TopicIdPartition, decode_attempts
+from strandline_broker.problems import PartitionId
+from strandline_broker.replica.isr_keeper import IsrKeeper, decode_attempts
 from strandline_broker.replica.partition import Alignment, FlushMode, Partition
 from strandline_broker.replica.tier import PartitionTier, Renewal
 from strandline_broker.wire.batch import Record, build_batch
@@ -38,7 +39,7 @@ from strandline_cluster.store import Unavailable
 from strandline_cluster.view import ClusterView
 
 TOPIC_ID = UUID(int=5)
-KEY: TopicIdPartition = (TOPIC_ID, 0)
+KEY: PartitionId = (TOPIC_ID, 0)
 NOW_MS = 1_700_000_000_000
 OWN = ReplicaRef(0, 1)
 
@@ -69,7 +70,7 @@ class Bench:
         self.partition = Partition("t", TOPIC_ID.bytes, 0, log, FlushMode.REPLICATED, 0)
         self.alignment = Alignment.NONE
         self.disk = b""
-        self.unusable: list[TopicIdPartition] = []
+        self.unusable: list[PartitionId] = []
         self.keeper = IsrKeeper(
             store=self.store,
             view=self.view,
@@ -83,7 +84,7 @@ class Bench:
         )
         self.partition._on_store_update = self.keeper.wake
 
-    def _led(self, keys: Any = (KEY,)) -> Iterator[tuple[TopicIdPartition, Partition]]:
+    def _led(self, keys: Any = (KEY,)) -> Iterator[tuple[PartitionId, Partition]]:
         if KEY in keys:
             yield KEY, self.partition
 

@@ -14,7 +14,8 @@ from tests.harness.virtual_run import run
 
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import Log
-from strandline_broker.replica.isr_keeper import IsrKeeper, TopicIdPartition
+from strandline_broker.problems import PartitionId
+from strandline_broker.replica.isr_keeper import IsrKeeper
 from strandline_broker.replica.partition import FlushMode, Partition
 from strandline_cluster.model import LEASE, PARTITION_SET, BrokerLease, BrokerPhase, ReplicaRef
 from strandline_cluster.sqlite_store import SqliteStore
@@ -45,7 +46,7 @@ class Leader:
             run_blocking=_inline,
         )
 
-    def _led(self) -> Iterator[tuple[TopicIdPartition, Partition]]:
+    def _led(self) -> Iterator[tuple[PartitionId, Partition]]:
         yield KEY, self.partition
 
     @asynccontextmanager
