@@ -721,7 +721,6 @@ def note_control_batch(producers: ProducerState, header: BatchHeader, batch: byt
 VERSION = 1
 _HEADER = struct.Struct(">hIi")
 _ENTRY = struct.Struct(">qhiqiqiq")
-_CRC_OFFSET = 2
 _ENTRIES_OFFSET = 6
 _COUNT = struct.Struct(">i")
 MAX_PRODUCERS_WITH_ALL_BATCHES = 1_000

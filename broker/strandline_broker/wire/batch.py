@@ -41,8 +41,6 @@ LAST_OFFSET_DELTA_OFFSET: Final = 23
 BASE_TIMESTAMP_OFFSET: Final = 27
 MAX_TIMESTAMP_OFFSET: Final = 35
 PRODUCER_ID_OFFSET: Final = 43
-PRODUCER_EPOCH_OFFSET: Final = 51
-BASE_SEQUENCE_OFFSET: Final = 53
 RECORD_COUNT_OFFSET: Final = 57
 HEADER_SIZE: Final = 61
 """Bytes before the records; also the size of an empty batch."""
@@ -66,8 +64,6 @@ MAX_SEQUENCE: Final = 0x7FFFFFFF
 
 HEADER: Final = struct.Struct(">qiibIhiqqqhii")
 """The fields of `BatchHeader`."""
-LOG_PREFIX: Final = struct.Struct(">qi")
-"""Base offset and length."""
 _UINT32 = struct.Struct(">I")
 _INT16 = struct.Struct(">h")
 _INT32 = struct.Struct(">i")
