@@ -13,7 +13,6 @@ ignores an outdated one.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import math
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias, TypeVar
 
@@ -29,6 +28,7 @@ from strandline_broker.coordinator.offset_queries import (
 )
 from strandline_broker.group.records import OffsetKey, Skipped
 from strandline_broker.replica.skips import MAX_SKIPS
+from strandline_broker.seams.waiting import wait_for_event_until
 from strandline_cluster.formats import FORMAT_7, FORMAT_8
 from strandline_cluster.mirroring import MIRROR_SOURCE, is_copier_group_of, is_following
 
@@ -115,13 +115,9 @@ class LossChecker:
 
     async def _wait_for_work(self, next_round_at: float) -> bool:
         """Wait for `wake` or for the next periodic round, and return whether that round is due."""
-        is_round = True
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout_at(next_round_at):
-                await self._has_work.wait()
-            is_round = asyncio.get_running_loop().time() >= next_round_at
+        was_woken = await wait_for_event_until(self._has_work, next_round_at)
         self._has_work.clear()
-        return is_round
+        return not was_woken or asyncio.get_running_loop().time() >= next_round_at
 
     def _take_due(self, *, is_round: bool) -> list[tuple[GroupShard, OffsetKey]]:
         """Return all offsets that have moved in a periodic round, and only the urgent ones between rounds."""

@@ -74,6 +74,7 @@ from strandline_broker.log.segment import Segment
 from strandline_broker.log.swap import SegmentSwap, Work, drive, remove_files
 from strandline_broker.problems import Kind, PartitionId
 from strandline_broker.seams.disk import DiskError
+from strandline_broker.seams.waiting import wait_for_event
 
 if TYPE_CHECKING:
     from strandline_broker.log.checkpoints import TopicPartition
@@ -197,11 +198,7 @@ class LogCleaner:
                 await self._back_off()
 
     async def _back_off(self) -> None:
-        try:
-            async with asyncio.timeout(self.config.backoff_ms / 1000):
-                await self._wake.wait()
-        except TimeoutError:
-            pass
+        await wait_for_event(self._wake, self.config.backoff_ms / 1000)
 
     def stop(self) -> None:
         """Abort the running cleaning and make `run` return soon. The caller awaits `run`."""

@@ -37,6 +37,7 @@ from strandline_broker.net.tls import (
     is_certificate_failure,
 )
 from strandline_broker.seams.network import Address, ListenSocket, Network, Stream
+from strandline_broker.seams.waiting import wait_for_event
 from strandline_broker.security.principals import principal_of
 
 logger = logging.getLogger(__name__)
@@ -453,10 +454,7 @@ class Server:
         drain_check = Ticker(self._loop, _MIN_TICK_S, self._check_times)
         try:
             if self._hub.connections:
-                async with asyncio.timeout(grace_ms / 1000):
-                    await self._all_closed.wait()
-        except TimeoutError:
-            pass  # the grace period is over; the remaining connections are closed below
+                await wait_for_event(self._all_closed, grace_ms / 1000)
         finally:
             drain_check.stop()
             for connection in list(self._hub.connections):

@@ -42,6 +42,7 @@ from strandline_broker.replica.bootstraps import Bootstraps
 from strandline_broker.replica.compaction import has_unverifiable_gaps, learn_compaction, missed_removal
 from strandline_broker.replica.follower_session import FollowerSession
 from strandline_broker.replica.remote import TailState
+from strandline_broker.seams.waiting import wait_for_event
 from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.batch import HEADER_SIZE, read_header
 from strandline_broker.wire.fetch import decode_fetch_response, encode_fetch_request
@@ -421,11 +422,7 @@ class LeaderFetcher:
     async def _pause(self, seconds: float) -> None:
         """Wait for `seconds`, or until the fetcher is woken."""
         self._wake.clear()
-        try:
-            async with asyncio.timeout(seconds):
-                await self._wake.wait()
-        except TimeoutError:
-            pass
+        await wait_for_event(self._wake, seconds)
 
     def _take_local_starts(self) -> list[tuple[bytes, int, int]]:
         """Return the local start of each partition that has holds, and stop tracking those whose holds have ended."""

@@ -21,7 +21,6 @@ Only the controller decides whether a broker is dead.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 from typing import TYPE_CHECKING, NamedTuple
 from uuid import UUID
@@ -30,6 +29,7 @@ import orjson
 
 from strandline_broker.log.checksums import verified, with_checksum
 from strandline_broker.problems import PartitionId
+from strandline_broker.seams.waiting import wait_for_event_until
 from strandline_cluster.backoff import Backoff
 from strandline_cluster.model import MALFORMED, PARTITION_SET, BrokerPhase, PartitionState
 from strandline_cluster.patches import patch_partitions
@@ -180,9 +180,7 @@ class IsrKeeper:
             if is_full_scan:
                 self._full_scan_allowed_at = now + self._led_count * _SCAN_PAUSE_PER_PARTITION_S
                 self._full_scan_due_at = now + self._lag_max_s() / 2
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout_at(self._next_full_scan_at()):
-                    await self._wake.wait()
+            await wait_for_event_until(self._wake, self._next_full_scan_at())
             self._wake.clear()
 
     def _next_full_scan_at(self) -> float:

@@ -21,7 +21,6 @@ decides what waits for a repair.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 from dataclasses import dataclass, field
 from functools import partial
@@ -50,6 +49,7 @@ from strandline_broker.replica.isr_keeper import WRITE_TIMEOUT_S
 from strandline_broker.replica.refill import Refill
 from strandline_broker.replica.remote import RemoteCorrupt, RemoteError
 from strandline_broker.replica.repeated_reads import RepeatedReads
+from strandline_broker.seams.waiting import wait_for_event_until
 from strandline_broker.wire.batch import iter_batches
 from strandline_cluster.model import PARTITION_SET
 from strandline_cluster.patches import patch_partitions
@@ -183,9 +183,7 @@ class Repairs(DamageWatcher):
             await self._repeated_reads.check_if_due()
             await self._verify_due_segments()
             await self._repair_due_logs()
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout_at(self._next_work_at()):
-                    await self._wake.wait()
+            await wait_for_event_until(self._wake, self._next_work_at())
 
     async def _verify_due_segments(self) -> None:
         now = self._loop.time()

@@ -26,6 +26,7 @@ from strandline_broker.replica.copy_room import CopyRoom, Room, Urgency
 from strandline_broker.replica.copy_sizes import COPY_SIZE, bytes_from
 from strandline_broker.replica.disk_pressure import NEVER
 from strandline_broker.replica.replacements import Replacements
+from strandline_broker.seams.waiting import wait_for_event
 from strandline_broker.wire.apis import ApiKey
 from strandline_cluster.model import NO_LEADER
 from strandline_cluster.transitions import effective_min_isr
@@ -148,9 +149,7 @@ class CopyAdmission:
                 is_idle = not self.room and self._replacements.is_settled
                 if is_idle:
                     self._close_links()
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(None if is_idle else ROUND_INTERVAL_S):
-                        await self._wake.wait()
+                await wait_for_event(self._wake, None if is_idle else ROUND_INTERVAL_S)
         finally:
             self._close_links()
 

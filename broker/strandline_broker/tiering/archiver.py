@@ -12,7 +12,6 @@ archiver then runs the *alignment*: it makes the log agree with the bucket's man
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 import zlib
 from collections import Counter
@@ -30,6 +29,7 @@ from strandline_broker.replica.compaction import prepare_follower_reset, reset_f
 from strandline_broker.replica.partition import Alignment
 from strandline_broker.replica.remote import RemoteCorrupt, RemoteError
 from strandline_broker.replica.tier import Renewal
+from strandline_broker.seams.waiting import wait_for_event
 from strandline_broker.tiering.compacted import is_refresh_due, rewrite_start
 from strandline_broker.tiering.divergence import has_reused_offsets, last_common_batch_differs, load_offloaded
 from strandline_broker.tiering.download import LeadershipEndedError, LogDownload
@@ -151,9 +151,7 @@ class _Retries:
         self._succeeded = asyncio.Event()
 
     async def wait(self) -> None:
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(self._backoff.next_s()):
-                await self._succeeded.wait()
+        await wait_for_event(self._succeeded, self._backoff.next_s())
 
     def end(self) -> None:
         self._succeeded.set()

@@ -10,13 +10,13 @@ an outage and its end. For an idle bucket this costs one GET per `QUIET_S`, whic
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 
 from strandline_broker.membership.lease_keeper import LeaseLost, micro_time
 from strandline_broker.problems import Kind
+from strandline_broker.seams.waiting import wait_for_event
 from strandline_broker.tasks import in_groups
 from strandline_cluster.model import BUCKET_READY, MAX_MESSAGE, StorageReport
 from strandline_tiered.protocol.machine import ArchiverPhase
@@ -181,9 +181,7 @@ class BucketWatch:
         self._tiering.counts.on_rejected = rejected.set
         while True:
             await asyncio.sleep(MIN_POLL_INTERVAL_S)
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(POLL_INTERVAL_S - MIN_POLL_INTERVAL_S):
-                    await rejected.wait()
+            await wait_for_event(rejected, POLL_INTERVAL_S - MIN_POLL_INTERVAL_S)
             rejected.clear()
             await self.poll()
 

@@ -12,13 +12,13 @@ A revocation by a Kafka client changes an object instead of deleting it, and is 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import itertools
 import logging
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from strandline_broker.problems import Kind, Problems, Tier
+from strandline_broker.seams.waiting import wait_for_event
 from strandline_broker.tiering.flush_duties import DutyTable
 from strandline_broker.tiering.gate import UNDISPUTED, Ownership
 from strandline_cluster.backoff import Backoff
@@ -168,9 +168,7 @@ class ClusterRecorder:
                 failures_in_a_row = 0
                 self._problems.clear(Kind.UPLOADS_FAILING, key=_PROBLEM_KEY)
                 self._backoff.reset()
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(self._idle_s()):
-                        await self._changed.wait()
+                await wait_for_event(self._changed, self._idle_s())
                 await asyncio.sleep(SETTLE_S)
         finally:
             stop_listening()

@@ -22,11 +22,11 @@ This module sends the requests and collects the facts. `gate_state` decides what
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from strandline_broker.problems import Kind, PartitionId
+from strandline_broker.seams.waiting import wait_for_event
 from strandline_broker.tiering import takeover
 from strandline_broker.tiering.gate import GateShut, Ownership
 from strandline_broker.tiering.gate_state import (
@@ -508,9 +508,7 @@ class BucketStamps(Ownership):
         """List the stamps until cancelled, so that an idle cluster also notices a clone or a contest."""
         delay_s = POLL_INTERVAL_S
         while True:
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(delay_s):
-                    await self._wants_listing.wait()
+            await wait_for_event(self._wants_listing, delay_s)
             self._wants_listing.clear()
             try:
                 await self._poll_stamps()
@@ -587,9 +585,7 @@ class BucketStamps(Ownership):
             self._publish()
             if self.rejects_writes and not self.is_shut:
                 delay_s = RETRY_INTERVAL_S  # no event announces that the leaders have compared their logs
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(delay_s):
-                    await self._has_work.wait()
+            await wait_for_event(self._has_work, delay_s)
 
     async def _work(self) -> None:
         await self._take_over_if_accepted()

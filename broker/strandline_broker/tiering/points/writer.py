@@ -16,6 +16,7 @@ import logging
 from typing import TYPE_CHECKING, Any
 
 from strandline_broker.problems import Tier
+from strandline_broker.seams.waiting import wait_for_event
 from strandline_broker.tiering.points.attempt import FOLLOWING, Attempt, CoverageError
 from strandline_broker.tiering.points.messages import AttemptError
 from strandline_cluster.backoff import Backoff
@@ -212,9 +213,7 @@ class PointWriter:
                 await self._pause(pause_s)
 
     async def _pause(self, seconds: float) -> None:
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(seconds):
-                await self._requested.wait()
+        await wait_for_event(self._requested, seconds)
 
     async def _take_turn(self, epoch: int) -> float:
         """Take or withdraw a point, and return the time until the next turn."""

@@ -1,0 +1,25 @@
+"""Waits for an event with a timeout."""
+
+from __future__ import annotations
+
+import asyncio
+
+
+async def wait_for_event(event: asyncio.Event, timeout_s: float | None) -> bool:
+    """Wait until `event` is set, and return False if the timeout passes first. None waits without a limit.
+
+    The event is not cleared. Unlike `asyncio.wait_for` in Python 3.11, this starts no task, and does not suspend the caller
+    if the event is already set.
+    """
+    deadline = None if timeout_s is None else asyncio.get_running_loop().time() + timeout_s
+    return await wait_for_event_until(event, deadline)
+
+
+async def wait_for_event_until(event: asyncio.Event, deadline: float | None) -> bool:
+    """Like `wait_for_event`, but with a deadline in the event loop's time."""
+    try:
+        async with asyncio.timeout_at(deadline):
+            await event.wait()
+    except TimeoutError:
+        return False
+    return True
