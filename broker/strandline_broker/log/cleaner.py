@@ -74,7 +74,7 @@ from strandline_broker.log.segment import Segment
 from strandline_broker.log.swap import SegmentSwap, Work, drive, remove_files
 from strandline_broker.problems import Kind, PartitionId
 from strandline_broker.seams.disk import DiskError
-from strandline_broker.seams.waiting import wait_for_event
+from strandline_broker.seams.waiting import Pacer, wait_for_event
 
 if TYPE_CHECKING:
     from strandline_broker.log.checkpoints import TopicPartition
@@ -243,9 +243,9 @@ class LogCleaner:
         now_ms = self._clock.now_ms()
         self._forget_past_failures()
         candidates: dict[Log, tuple[TopicPartition, Candidate]] = {}
-        for number, (key, log) in enumerate(self._logs.logs.copy().items(), 1):
-            if number % _LOGS_PER_SLICE == 0:
-                await asyncio.sleep(0)
+        pacer = Pacer(_LOGS_PER_SLICE)
+        for key, log in self._logs.logs.copy().items():
+            await pacer.advance()
             if not self._may_clean(key, log):
                 continue
             try:

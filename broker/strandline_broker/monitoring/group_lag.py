@@ -30,6 +30,7 @@ from strandline_broker.monitoring.group_losses import passed_by_share_groups, to
 from strandline_broker.monitoring.share_progress import Progress, ShareProgress
 from strandline_broker.net.peers import PeerError
 from strandline_broker.replica.record_count import RecordCount, batch_limit
+from strandline_broker.seams.waiting import Pacer
 from strandline_cluster.mirroring import MIRROR_SOURCE, is_copier_group_of
 
 if TYPE_CHECKING:
@@ -131,16 +132,13 @@ class GroupLags:
             topic_losses(self._broker, list(self._shares.by_topic())), self._query_leaders()
         )
         lags: list[GroupLag] = []
-        processed = 0
+        pacer = Pacer(_SLICE)
         for group, group_type, topic, offsets, completed in self._committed():
             lag = self._lag(topic, offsets, completed)
             if lag is not None:
                 lost, skipped = losses.lost_in(group, topic), losses.skipped_in(group, topic)
                 lags.append(GroupLag(group, topic, lag, group_type, lost, skipped))
-            processed += len(offsets)
-            if processed >= _SLICE:
-                processed = 0
-                await asyncio.sleep(0)
+            await pacer.advance(len(offsets))
         # Use a thread, because there may be a hundred thousand pairs.
         shown = await asyncio.to_thread(largest, lags, MAX_LAGS)
         share_losses = tuple(passed_by_share_groups(self._broker)[:MAX_LAGS])
@@ -204,15 +202,12 @@ class GroupLags:
     async def _count(self) -> None:
         """Have the leaders count the records after the committed offsets that are due."""
         ends: dict[_Position, int] = {}
-        processed = 0
+        pacer = Pacer(_SLICE)
         for _, _, topic, offsets, _ in self._committed():
             ends.update(self._lagging_positions(topic, offsets))
             if len(ends) >= MAX_TRACKED:
                 break
-            processed += len(offsets)
-            if processed >= _SLICE:
-                processed = 0
-                await asyncio.sleep(0)
+            await pacer.advance(len(offsets))
         self._round += 1
         due: list[_Position] = []
         if ends:
@@ -281,16 +276,13 @@ class GroupLags:
         if len(broker.view.leases) <= 1:
             return
         wanted: dict[int, set[_Partition]] = defaultdict(set)
-        processed = 0
+        pacer = Pacer(_SLICE)
         for _, _, topic, offsets, _ in self._committed():
             for index in offsets:
                 state = broker.view.partition(topic, index)
                 if state is not None and broker.replicas.find(topic, index) is None and state.leader >= 0:
                     wanted[state.leader].add((topic, index))
-            processed += len(offsets)
-            if processed >= _SLICE:
-                processed = 0
-                await asyncio.sleep(0)
+            await pacer.advance(len(offsets))
         requested = set().union(*wanted.values())
         self._remote_ends = {key: end for key, end in self._remote_ends.items() if key in requested}
         await asyncio.gather(*(self._fetch_ends(leader, sorted(subset)) for leader, subset in wanted.items()))

@@ -31,6 +31,7 @@ from strandline_broker.monitoring.metrics import (
 from strandline_broker.monitoring.overview import Overview
 from strandline_broker.monitoring.problem_report import problem_report, verification_report
 from strandline_broker.monitoring.reports import RateSampler, TierReport, report, storage_report
+from strandline_broker.seams.waiting import Pacer
 from strandline_broker.tasks import in_groups
 
 if TYPE_CHECKING:
@@ -279,16 +280,14 @@ class HttpServer:
         if self._broker.replicas.has_retired:
             return
         own_ref = self._broker.own_ref
-        processed = 0
+        pacer = Pacer(_SLICE)
         for topic in tuple(self._broker.view.topics.values()):
             for index, state in topic.partitions_on(own_ref.broker_id):
                 must_be_in_sync = own_ref.broker_id not in (*state.adding, *state.removing)
                 # An ISR entry with an earlier log generation does not count.
                 if must_be_in_sync and own_ref not in state.isr:
                     yield f"{topic.topic_name}-{index}: not in the in-sync replicas"
-                processed += 1
-                if not processed % _SLICE:
-                    await asyncio.sleep(0)
+                await pacer.advance()
 
     async def _show_metrics(self, _: web.Request) -> web.Response:
         return web.Response(body=await self._metrics_body.get(), headers={"Content-Type": _PROMETHEUS_TEXT})

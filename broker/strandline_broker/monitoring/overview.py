@@ -30,6 +30,7 @@ import orjson
 from strandline_broker.errors import KafkaError
 from strandline_broker.monitoring.group_lag import GroupLag, largest
 from strandline_broker.monitoring.group_losses import ShareFailure, failed_in_share_groups
+from strandline_broker.seams.waiting import Pacer
 from strandline_cluster import transitions
 from strandline_cluster.internal_topics import CONSUMER_OFFSETS
 from strandline_cluster.model import (
@@ -488,7 +489,7 @@ class Overview:
         """Collect leaders, replica counts, under-replicated partitions and reassignments from the view, in slices."""
         view = self._broker.view
         layout = _Layout(view.version)
-        processed = 0
+        pacer = Pacer(_SLICE)
         for name, topic in sorted(view.topics.items()):
             leaders, under_replicated = [], []
             hosts = layout.hosts[name] = set()
@@ -503,9 +504,7 @@ class Overview:
                     layout.moving += 1
                     if len(layout.moves) < MAX_MOVES:
                         layout.moves.append(_move_row(name, index, state))
-                processed += 1
-                if not processed % _SLICE:
-                    await asyncio.sleep(0)
+                await pacer.advance()
             layout.topics.append({"name": name, "leaders": leaders, "short": under_replicated})
         return layout
 

@@ -1,4 +1,4 @@
-"""Waits for an event with a timeout."""
+"""Two ways in which a task lets other tasks run: it waits for an event with a timeout, or it pauses during a long loop."""
 
 from __future__ import annotations
 
@@ -23,3 +23,20 @@ async def wait_for_event_until(event: asyncio.Event, deadline: float | None) -> 
     except TimeoutError:
         return False
     return True
+
+
+class Pacer:
+    """Divides a long loop into steps, so that the loop does not block the event loop."""
+
+    __slots__ = ("_items_in_step", "_items_per_step")
+
+    def __init__(self, items_per_step: int) -> None:
+        self._items_per_step = items_per_step
+        self._items_in_step = 0
+
+    async def advance(self, item_count: int = 1) -> None:
+        """Count items toward the current step, and let other tasks run if that completes the step."""
+        self._items_in_step += item_count
+        if self._items_in_step >= self._items_per_step:
+            self._items_in_step = 0
+            await asyncio.sleep(0)

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Protocol
 from strandline_broker.log.inspection import in_thread
 from strandline_broker.log.record_times import RECORDS_WITHOUT_PAUSE, newest_record_ms
 from strandline_broker.replica.remote import RemoteCorrupt, RemoteError, RemoteGone
+from strandline_broker.seams.waiting import Pacer
 from strandline_broker.wire.batch import NO_TIMESTAMP
 from strandline_tiered.formats.manifest import Entry
 
@@ -150,7 +151,7 @@ class ObjectTimes:
 async def _read_object(remote: Objects, entry: Entry, manifest_ms: int) -> int:
     """Return the time from which an object ages. Raises RemoteError."""
     newest_ms = max(entry.max_timestamp, 0)
-    batch_count = 0
+    pacer = Pacer(_BATCHES_PER_TURN)
     has_unknown_time = False
     async for header, batch in remote.batches_of(entry):
         if header.lacks_max_timestamp:
@@ -158,9 +159,7 @@ async def _read_object(remote: Objects, entry: Entry, manifest_ms: int) -> int:
             batch_ms = read() if _is_tiny(header) else await in_thread(read)
             newest_ms = max(newest_ms, batch_ms)
             has_unknown_time |= batch_ms < 0
-        batch_count += 1
-        if batch_count % _BATCHES_PER_TURN == 0:
-            await asyncio.sleep(0)
+        await pacer.advance()
     if has_unknown_time:
         return max(newest_ms, await _written_ms(remote, entry, manifest_ms))
     return newest_ms
