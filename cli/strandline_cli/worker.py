@@ -18,7 +18,7 @@ from strandline_cli.client.protocol.endpoint import Endpoint
 from strandline_cli.errors import CommandError
 from strandline_cluster.model import Object
 from strandline_cluster.store import ClusterStore, NotFound, StoreError
-from strandline_operator.controller.status.worker_status import REPORT_INTERVAL_S, WorkerKind
+from strandline_cluster.workers import REPORT_INTERVAL_S, WorkerKind
 
 logger = logging.getLogger(__name__)
 

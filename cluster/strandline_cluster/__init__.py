@@ -13,5 +13,6 @@ no other Strandline package. The modules by subject:
     access           acl, quotas, tenancy, user_credentials
     the bucket       bucket_spec, bucket_conflict, flush, restore_points, restore_status
     the life cycle   suspension, recovery
+    reports          workers, wording
     compatibility    old_paths
 """

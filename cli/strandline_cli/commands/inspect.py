@@ -53,7 +53,7 @@ from strandline_cluster.reasons import Reason
 from strandline_cluster.sqlite_store import SqliteStore
 from strandline_cluster.store import NotFound
 from strandline_cluster.validation.quantity import parse_time_ms
-from strandline_operator.controller.status.conditions import plural
+from strandline_cluster.wording import plural
 
 T = TypeVar("T")
 Command = Callable[..., Any]

@@ -22,7 +22,7 @@ from strandline_cli.worker import mounted_endpoint, serve_in_pod
 from strandline_cluster.model import MIRROR, Object
 from strandline_cluster.store import ClusterStore, NotFound, StoreError
 from strandline_cluster.validation.quantity import parse_time_ms
-from strandline_operator.controller.status.worker_status import STALE_AFTER_S
+from strandline_cluster.workers import STALE_AFTER_S
 from strandline_operator.kubernetes.worker_pod import SECRETS_DIRECTORY
 
 T = TypeVar("T")

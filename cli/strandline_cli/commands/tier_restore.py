@@ -51,7 +51,7 @@ from strandline_cluster.restore_status import ANNOTATION_RESTORED_AS_OF, Recover
 from strandline_cluster.sqlite_store import SqliteStore
 from strandline_cluster.store import ClusterStore, StoreError
 from strandline_cluster.validation.quantity import format_time, size
-from strandline_operator.controller.status.conditions import first_names
+from strandline_cluster.wording import first_names
 from strandline_operator.controller.world import World
 from strandline_tiered.restore.cluster_catalog import next_attempt, read_clusters
 from strandline_tiered.restore.plan import Choice

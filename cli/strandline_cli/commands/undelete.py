@@ -29,6 +29,7 @@ from strandline_cluster.cluster_settings import has_tiering
 from strandline_cluster.json_patch import apply as apply_patch
 from strandline_cluster.json_patch import pointer
 from strandline_cluster.model import TOPIC, Object, Topic, new_object, topic_object_name
+from strandline_cluster.model.partition_set import DEFAULT_GRACE_PERIOD_MS
 from strandline_cluster.reasons import Reason
 from strandline_cluster.store import ClusterStore, Conflict, NotFound, StoreError
 from strandline_cluster.validation.manifests import validate
@@ -36,12 +37,7 @@ from strandline_cluster.validation.quantity import format_time, parse_duration_m
 from strandline_cluster.validation.schema import ManifestError
 from strandline_operator.controller.topics.adoption import adoption_patch
 from strandline_operator.controller.topics.undelete import describe_deleted, parse_topic_id
-from strandline_operator.controller.world import (
-    ANNOTATION_UNDELETE,
-    DEFAULT_GRACE_PERIOD_MS,
-    TopicSets,
-    World,
-)
+from strandline_operator.controller.world import ANNOTATION_UNDELETE, TopicSets, World
 
 TIMEOUT_S = 30.0
 POLL_INTERVAL_S = 0.2

@@ -15,7 +15,7 @@ from strandline_cli.mirror.status import MirrorStatus
 from strandline_cli.worker import POLL_S, ServedResource
 from strandline_cluster.model import Object
 from strandline_cluster.store import ClusterStore, NotFound
-from strandline_operator.controller.status.mirror_status import COPIER
+from strandline_cluster.workers import COPIER
 
 logger = logging.getLogger(__name__)
 

@@ -21,9 +21,8 @@ from strandline_cli.mirror.status import (
     format_time,
 )
 from strandline_cli.text import plural
-from strandline_operator.controller.status.conditions import first_names
-from strandline_operator.controller.status.mirror_status import PROMOTED
-from strandline_operator.controller.status.worker_status import NOTE, STALLED, WAITING, finding
+from strandline_cluster.wording import first_names
+from strandline_cluster.workers import NOTE, PROMOTED, STALLED, WAITING, finding
 
 # A mirror that is further behind is not ready.
 MAX_LAG_S: Final = 60

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 from strandline_cli.text import plural
 from strandline_cluster.mirroring import is_following
-from strandline_operator.controller.status.conditions import first_names
+from strandline_cluster.wording import first_names
 from strandline_tiered.formats.keys import PartitionKeys
 from strandline_tiered.restore.plan import FoundPartition, FoundTopic, Gap
 

@@ -37,10 +37,10 @@ from strandline_cluster.model import (
     new_partition_set,
     topic_object_name,
 )
+from strandline_cluster.model.partition_set import ANNOTATION_GRACE_PERIOD, DEFAULT_GRACE_PERIOD_MS
 from strandline_cluster.store import AlreadyExists, ClusterStore, Conflict, NotFound, retry_on_conflict
 from strandline_cluster.validation.manifests import validate
 from strandline_cluster.validation.quantity import format_time
-from strandline_operator.controller.world import ANNOTATION_GRACE_PERIOD, DEFAULT_GRACE_PERIOD_MS
 from strandline_tiered.formats.keys import TopicManifestName
 from strandline_tiered.formats.topic_manifest import TopicManifest
 from strandline_tiered.restore.plan import TIERING, OffsetsPlan, Tiers, TopicPlan

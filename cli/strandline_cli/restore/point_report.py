@@ -16,7 +16,7 @@ from strandline_cli.text import plural
 from strandline_cluster.flush import describe
 from strandline_cluster.internal_topics import INTERNAL_TOPICS
 from strandline_cluster.validation.quantity import format_time
-from strandline_operator.controller.status.conditions import first_names
+from strandline_cluster.wording import first_names
 from strandline_tiered.formats.restore_point import Point
 
 _MAX_LISTED = 50

@@ -52,8 +52,8 @@ from strandline_cluster.store import AlreadyExists, Conflict, NotFound, Operatio
 from strandline_cluster.tenancy import DEFAULT_NAMESPACE
 from strandline_cluster.validation.manifests import Document, validate
 from strandline_cluster.validation.schema import ManifestError, Problem, child_path
+from strandline_cluster.wording import first_names
 from strandline_operator.controller.losses import ambiguous_settings, cluster_losses
-from strandline_operator.controller.status.conditions import first_names
 from strandline_operator.controller.topics.adoption import (
     adoption_patch,
     current_replicas,

@@ -31,7 +31,7 @@ from strandline_cluster.model import Object
 from strandline_cluster.model.table import TableIdentity, TableSpec, TableSpecError, TableStatus
 from strandline_cluster.reasons import Reason
 from strandline_cluster.store import ClusterStore, NotFound
-from strandline_operator.controller.status.table_status import WRITER
+from strandline_cluster.workers import WRITER
 from strandline_operator.kubernetes.worker_pod import volume_name
 
 logger = logging.getLogger(__name__)

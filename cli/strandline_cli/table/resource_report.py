@@ -12,7 +12,7 @@ from typing import Any, Final
 from strandline_cli.text import plural
 from strandline_cluster.model.table import OpenTransaction, TableStatus
 from strandline_cluster.validation.quantity import format_time
-from strandline_operator.controller.status.worker_status import NOTE, STALLED, WAITING, finding
+from strandline_cluster.workers import NOTE, STALLED, WAITING, finding
 
 # A commit is overdue after two intervals and this time.
 _COMMIT_GRACE_MS: Final = 60_000

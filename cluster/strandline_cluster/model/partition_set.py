@@ -32,6 +32,9 @@ ANNOTATION_PENDING_RETENTION: Final = f"{GROUP}/pending-retention"
 # An annotation, because earlier CRDs and brokers drop the fields of a spec that they do not know.
 ANNOTATION_DEFAULT_REPLICAS: Final = f"{GROUP}/default-replicas"
 _BUILT_IN_SUFFIX: Final = ",built-in"
+# Copied from the Topic when its deletion starts, because the Topic is gone during the grace period.
+ANNOTATION_GRACE_PERIOD: Final = f"{GROUP}/deletion-grace-period"
+DEFAULT_GRACE_PERIOD_MS: Final = 86_400_000
 
 
 class ReplicaRef(NamedTuple):

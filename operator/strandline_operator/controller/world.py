@@ -36,6 +36,7 @@ from strandline_cluster.model import (
     parse_partitions,
 )
 from strandline_cluster.model.lost_slices import LossReport, LostSlice
+from strandline_cluster.model.partition_set import ANNOTATION_GRACE_PERIOD, DEFAULT_GRACE_PERIOD_MS
 from strandline_cluster.placement import Load
 from strandline_cluster.reasons import Reason
 from strandline_cluster.recovery import recovery_of
@@ -62,9 +63,6 @@ if TYPE_CHECKING:
 
 ANNOTATION_UNDELETE = "strandline.io/undelete"
 ANNOTATION_PAUSED = "strandline.io/paused"
-# Copied from the Topic when its deletion starts, because the Topic is gone during the grace period.
-ANNOTATION_GRACE_PERIOD = "strandline.io/deletion-grace-period"
-DEFAULT_GRACE_PERIOD_MS = 86_400_000
 
 
 @dataclass(frozen=True, slots=True)

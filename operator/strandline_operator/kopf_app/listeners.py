@@ -11,7 +11,8 @@ from typing import Final, NamedTuple
 from strandline_cluster.kubernetes_api import Denied, NotServed
 from strandline_cluster.model import LABEL_CLUSTER, Object
 from strandline_cluster.reasons import Effect, Reason
-from strandline_operator.controller.status.conditions import Problem, first_names
+from strandline_cluster.wording import first_names
+from strandline_operator.controller.status.conditions import Problem
 from strandline_operator.kubernetes.blueprint import NO_AUTHENTICATION, TLS_ROUTE, Blueprint
 from strandline_operator.kubernetes.client import KubernetesClient
 from strandline_operator.kubernetes.exposure import Exposure, open_to

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from strandline_cluster.model import Cluster, Resource
 from strandline_cluster.reasons import Reason
+from strandline_cluster.workers import COPIER
 from strandline_operator.controller.status.conditions import Problem
-from strandline_operator.controller.status.mirror_status import COPIER
 from strandline_operator.kopf_app.workers import WorkerController, no_open_listener
 from strandline_operator.kubernetes.objects import LABEL_MIRRORS_INTO
 from strandline_operator.kubernetes.worker_pod import WorkerPod, open_address, secret_names

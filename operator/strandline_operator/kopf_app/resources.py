@@ -36,14 +36,10 @@ from strandline_cluster.model import (
 from strandline_cluster.reasons import Effect, Reason
 from strandline_cluster.store import Unavailable
 from strandline_cluster.suspension import suspension_of
+from strandline_cluster.wording import plural
 from strandline_operator.controller.actions import Notice
 from strandline_operator.controller.runtime.loop import Controller
-from strandline_operator.controller.status.conditions import (
-    Problem,
-    is_namespace_terminating,
-    plural,
-    rejection,
-)
+from strandline_operator.controller.status.conditions import Problem, is_namespace_terminating, rejection
 from strandline_operator.controller.world import ANNOTATION_PAUSED, is_paused
 from strandline_operator.kopf_app.issuer import Issuance, issue_certificates
 from strandline_operator.kopf_app.listener_cas import expiring_cas

@@ -7,7 +7,8 @@ from collections.abc import Awaitable, Callable, Mapping
 from strandline_cluster.model import LABEL_CLUSTER, ClusterState, Object
 from strandline_cluster.reasons import Reason
 from strandline_cluster.restore_status import ANNOTATION_NEEDS_AUTHORIZATION
-from strandline_operator.controller.status.conditions import Problem, plural
+from strandline_cluster.wording import plural
+from strandline_operator.controller.status.conditions import Problem
 from strandline_operator.kubernetes.blueprint import Blueprint
 from strandline_operator.kubernetes.client import KubernetesClient
 from strandline_operator.kubernetes.plan import Key, Remove, is_owned

@@ -38,10 +38,11 @@ from strandline_cluster.model import (
 from strandline_cluster.reasons import Effect, Reason
 from strandline_cluster.recovery import is_store_older
 from strandline_cluster.transitions import effective_min_isr
+from strandline_cluster.wording import name_brokers
 from strandline_operator.controller.actions import Notice
 from strandline_operator.controller.brokers.elections import expected_brokers
 from strandline_operator.controller.runtime.loop import Controller
-from strandline_operator.controller.status.conditions import Problem, name_brokers
+from strandline_operator.controller.status.conditions import Problem
 from strandline_operator.kubernetes.blueprint import COMPONENT, CONTAINER, FIELD_MANAGER, changed_by_operator
 from strandline_operator.kubernetes.client import KubernetesClient
 from strandline_operator.kubernetes.config_maps import ANNOTATION_CONFIG

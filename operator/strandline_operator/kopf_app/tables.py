@@ -13,8 +13,8 @@ from strandline_cluster.model import CLUSTER_STATE, TABLE, Cluster, ClusterState
 from strandline_cluster.model.table import TableSpec, TableSpecError
 from strandline_cluster.reasons import Reason
 from strandline_cluster.store import ClusterStore, NotFound
+from strandline_cluster.workers import WRITER
 from strandline_operator.controller.status.conditions import Problem
-from strandline_operator.controller.status.table_status import WRITER
 from strandline_operator.kopf_app.workers import WorkerController, no_open_listener
 from strandline_operator.kubernetes.blueprint import OperatorSettings
 from strandline_operator.kubernetes.objects import LABEL_READS_FROM

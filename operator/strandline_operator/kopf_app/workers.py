@@ -26,9 +26,10 @@ from strandline_cluster.model import CLUSTER, Cluster, Object, Resource
 from strandline_cluster.reasons import Effect, Listing, Reason
 from strandline_cluster.store import ClusterStore, NotFound, Operation, StoreError, Unavailable
 from strandline_cluster.validation.quantity import parse_time_ms
+from strandline_cluster.workers import REPORT_INTERVAL_S, WorkerKind
 from strandline_operator.controller.runtime.work_queue import Key, Result, WorkQueue
 from strandline_operator.controller.status.conditions import Problem, rejection
-from strandline_operator.controller.status.worker_status import REPORT_INTERVAL_S, WorkerKind, worker_status
+from strandline_operator.controller.status.worker_status import worker_status
 from strandline_operator.kopf_app.metrics import Observed, ObservedByCluster
 from strandline_operator.kubernetes.blueprint import OperatorSettings
 from strandline_operator.kubernetes.client import KubernetesClient

@@ -10,9 +10,10 @@ from strandline_cluster.cluster_settings import LOAD_WINDOW, setting_or_default
 from strandline_cluster.model import BrokerIdentity, RebalanceMode
 from strandline_cluster.reasons import Reason
 from strandline_cluster.validation.quantity import parse_time_ms
+from strandline_cluster.wording import first_names
 from strandline_operator.controller.brokers.elections import expected_brokers
 from strandline_operator.controller.brokers.planner import HOT_LOAD, NO_LOADS, Loads, Sizes
-from strandline_operator.controller.status.conditions import Problem, first_names
+from strandline_operator.controller.status.conditions import Problem
 from strandline_operator.controller.world import World
 
 MAX_MOVES: Final = 20

@@ -38,7 +38,7 @@ from strandline_cluster.placement import (
     with_successor,
 )
 from strandline_cluster.validation.quantity import size
-from strandline_operator.controller.status.conditions import name_brokers, plural
+from strandline_cluster.wording import name_brokers, plural
 
 MOVES_MAX: Final = 2000
 """The limit for one plan, which must fit into an object's status."""

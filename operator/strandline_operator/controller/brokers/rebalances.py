@@ -32,10 +32,11 @@ from strandline_cluster.model import (
 from strandline_cluster.model.rebalance import CAUSE_OVERLOAD, LABEL_CAUSE
 from strandline_cluster.reasons import Effect, Listing, Reason
 from strandline_cluster.validation.quantity import format_time, parse_time_ms, size
+from strandline_cluster.wording import plural
 from strandline_operator.controller.actions import Action, Create, Delete, Patch, Priority, StatusWrite
 from strandline_operator.controller.brokers import balancing, planner
 from strandline_operator.controller.brokers.reassignments import blocker, can_begin, is_copied, max_moving
-from strandline_operator.controller.status.conditions import Problem, conditions, internal_error, plural
+from strandline_operator.controller.status.conditions import Problem, conditions, internal_error
 from strandline_operator.controller.topics import default_replicas
 from strandline_operator.controller.world import World
 

@@ -35,6 +35,7 @@ from strandline_cluster.reasons import Effect, Reason
 from strandline_cluster.recovery import is_store_older, named_brokers, recovery_of
 from strandline_cluster.suspension import suspension_of
 from strandline_cluster.validation.quantity import format_time
+from strandline_cluster.wording import name_brokers
 from strandline_operator.controller.actions import Action, Create, Delete, Patch
 from strandline_operator.controller.brokers.balancing import hot_partitions
 from strandline_operator.controller.brokers.reassignments import Urgency, blocker
@@ -48,7 +49,7 @@ from strandline_operator.controller.brokers.rebalances import (
 from strandline_operator.controller.brokers.shared_machines import shared_machines
 from strandline_operator.controller.bucket.restore import is_restored
 from strandline_operator.controller.rollback.hold import newest_cluster
-from strandline_operator.controller.status.conditions import Problem, name_brokers
+from strandline_operator.controller.status.conditions import Problem
 from strandline_operator.controller.topics.slices import patch_slice
 from strandline_operator.controller.world import World, is_paused
 

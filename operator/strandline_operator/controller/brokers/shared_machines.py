@@ -6,7 +6,8 @@ from collections.abc import Iterator, Mapping
 
 from strandline_cluster.reasons import Reason
 from strandline_cluster.transitions import target_of
-from strandline_operator.controller.status.conditions import Problem, first_names, name_brokers
+from strandline_cluster.wording import first_names, name_brokers
+from strandline_operator.controller.status.conditions import Problem
 from strandline_operator.controller.world import World
 
 

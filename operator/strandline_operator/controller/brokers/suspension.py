@@ -30,9 +30,10 @@ from strandline_cluster.json_patch import pointer
 from strandline_cluster.model import ANNOTATION_SUSPENSION, CLUSTER, CLUSTER_STATE, ClusterState
 from strandline_cluster.reasons import Effect, Reason
 from strandline_cluster.suspension import Suspension, SuspensionPhase
+from strandline_cluster.wording import name_brokers
 from strandline_operator.controller.actions import Action, Notice, Patch
 from strandline_operator.controller.bucket.flush import flush_status
-from strandline_operator.controller.status.conditions import Problem, name_brokers
+from strandline_operator.controller.status.conditions import Problem
 from strandline_operator.controller.world import World, is_paused
 
 FLUSH_TIMEOUT_MS: Final = 600_000

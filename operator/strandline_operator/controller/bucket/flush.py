@@ -39,7 +39,7 @@ from strandline_cluster.model import (
 from strandline_cluster.patches import swap_annotation
 from strandline_cluster.store import ClusterStore, Unavailable, retry_on_conflict
 from strandline_cluster.validation.quantity import format_time
-from strandline_operator.controller.status.conditions import plural
+from strandline_cluster.wording import plural
 
 T = TypeVar("T")
 

@@ -29,8 +29,9 @@ from strandline_cluster.restore_status import (
     RestorePhase,
     RestoreStatus,
 )
+from strandline_cluster.wording import name_brokers
 from strandline_operator.controller.actions import Action, Notice, Patch
-from strandline_operator.controller.status.conditions import Finding, Problem, name_brokers
+from strandline_operator.controller.status.conditions import Finding, Problem
 from strandline_operator.controller.world import World
 
 RESTORED: Final = "Restored"

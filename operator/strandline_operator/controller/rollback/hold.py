@@ -30,9 +30,10 @@ from strandline_cluster.model import (
 from strandline_cluster.reasons import Effect, Reason
 from strandline_cluster.recovery import is_accepted, recovery_patch
 from strandline_cluster.tenancy import encode_tenants
+from strandline_cluster.wording import first_names
 from strandline_operator.controller.actions import Action, Notice, Patch
 from strandline_operator.controller.losses import cluster_losses
-from strandline_operator.controller.status.conditions import Problem, first_names
+from strandline_operator.controller.status.conditions import Problem
 from strandline_operator.controller.users import tenants
 from strandline_operator.controller.world import World
 

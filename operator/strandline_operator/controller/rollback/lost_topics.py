@@ -33,8 +33,9 @@ from strandline_cluster.model.lost_slices import (
 from strandline_cluster.patches import patch_annotation
 from strandline_cluster.reasons import Effect, Reason
 from strandline_cluster.recovery import is_accepted
+from strandline_cluster.wording import first_names, name_brokers, plural
 from strandline_operator.controller.actions import Action, Notice, Patch
-from strandline_operator.controller.status.conditions import Problem, first_names, name_brokers, plural
+from strandline_operator.controller.status.conditions import Problem
 from strandline_operator.controller.topics.ownership import heir_of
 from strandline_operator.controller.topics.undelete import parse_topic_id
 from strandline_operator.controller.world import TopicSets, World

@@ -40,10 +40,11 @@ from strandline_cluster.reasons import Effect, Reason
 from strandline_cluster.recovery import frozen_views, is_store_older, named_brokers, next_era, recovery_patch
 from strandline_cluster.restore_status import ANNOTATION_RESTORE
 from strandline_cluster.store import Operation
+from strandline_cluster.wording import name_brokers
 from strandline_operator.controller.actions import Action, Create, Notice, Patch, StatusWrite
 from strandline_operator.controller.bucket import restore
 from strandline_operator.controller.rollback.lost_topics import expected_writers
-from strandline_operator.controller.status.conditions import Problem, conditions, flipped, name_brokers
+from strandline_operator.controller.status.conditions import Problem, conditions, flipped
 from strandline_operator.controller.status.summaries import status_patch
 from strandline_operator.controller.world import World
 

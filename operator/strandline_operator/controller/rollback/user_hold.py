@@ -16,8 +16,8 @@ from typing import NamedTuple
 
 from strandline_cluster.acl import AclRule, PatternType, Permission
 from strandline_cluster.model import MAX_RULES
+from strandline_cluster.wording import first_names
 from strandline_operator.controller.rollback.hold import describe_change, held_problem
-from strandline_operator.controller.status.conditions import first_names
 from strandline_operator.controller.users.user_plans import Plan, StoredRules, owner_namespace
 
 

@@ -40,6 +40,7 @@ from strandline_cluster.model import (
     PartitionSet,
     Topic,
 )
+from strandline_cluster.model.partition_set import DEFAULT_GRACE_PERIOD_MS
 from strandline_cluster.recovery import is_store_older, recovery_of
 from strandline_cluster.store import ClusterStore, NotFound, StoreError, Unavailable
 from strandline_cluster.view import CONTROLLER_KINDS, ClusterView
@@ -65,7 +66,6 @@ from strandline_operator.controller.topics.pending_retention import Delay
 from strandline_operator.controller.topics.undelete import topics_to_replace
 from strandline_operator.controller.users.tenants import confinements, tenant_statuses
 from strandline_operator.controller.world import (
-    DEFAULT_GRACE_PERIOD_MS,
     Inventory,
     TopicSets,
     World,

@@ -22,16 +22,11 @@ from strandline_cluster.model import (
     PRODUCERS_THROTTLED,
 )
 from strandline_cluster.reasons import POSITIVE, Effect, Reason
+from strandline_cluster.wording import first_names, name_brokers, plural
 from strandline_operator.controller.actions import Notice
 from strandline_operator.controller.status import health
 from strandline_operator.controller.status.cluster_entries import cluster_entries
-from strandline_operator.controller.status.conditions import (
-    Finding,
-    Problem,
-    first_names,
-    name_brokers,
-    plural,
-)
+from strandline_operator.controller.status.conditions import Finding, Problem
 from strandline_operator.controller.status.pressure_cause import explain_pressure
 from strandline_operator.controller.status.topic_sizes import (
     HANGING,

@@ -23,7 +23,8 @@ from uuid import UUID
 
 from strandline_cluster.reasons import Effect, Listing, Reason
 from strandline_cluster.validation.quantity import format_time, parse_time_ms
-from strandline_operator.controller.status.conditions import Problem, first_names, name_brokers
+from strandline_cluster.wording import first_names, name_brokers
+from strandline_operator.controller.status.conditions import Problem
 
 MAX_TEXT: Final = 1200
 """The length limit of each text in a report."""

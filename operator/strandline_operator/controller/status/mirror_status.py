@@ -1,33 +1,13 @@
-"""What a Mirror's status takes from the report of its copier (see `worker_status`). Pure."""
+"""The status of a Mirror in `strandline dev`, which starts no copier. For Kubernetes, see `worker_status`."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any, Final
-
-from strandline_cluster.model import MIRROR, Resource
+from strandline_cluster.model import Resource
 from strandline_cluster.reasons import Reason
 from strandline_cluster.store import ClusterStore
 from strandline_cluster.view import ClusterView
 from strandline_operator.controller.runtime.objects import Outcome
-from strandline_operator.controller.status.conditions import Problem, plural
-from strandline_operator.controller.status.worker_status import WorkerKind
-
-PROMOTED: Final = "Promoted"
-
-
-def _ready_message(report: Mapping[str, Any]) -> str:
-    return f"{plural(report.get('topicCount', 0), 'topic')}, {report.get('promotedTopics', 0)} promoted"
-
-
-COPIER: Final = WorkerKind(
-    kind=MIRROR,
-    role="copier",
-    work="the copy",
-    not_reporting=Reason.COPIER_NOT_REPORTING,
-    copied_fields={"topics": "topicCount", "lag": "lag", "lagSeconds": "lagSeconds"},
-    ready_message=_ready_message,
-)
+from strandline_operator.controller.status.conditions import Problem
 
 
 async def reject_without_kubernetes(_mirror: Resource, _view: ClusterView, _store: ClusterStore) -> Outcome:

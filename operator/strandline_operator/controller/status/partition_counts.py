@@ -16,11 +16,9 @@ from strandline_cluster.model import (
 )
 from strandline_cluster.reasons import Reason
 from strandline_cluster.transitions import Live, effective_min_isr, is_reassigning, required_factor
+from strandline_cluster.wording import first_names
 from strandline_operator.controller.rollback.lost_replicas import has_lost_all, loss_incident
-from strandline_operator.controller.status.conditions import (
-    Problem,
-    first_names,
-)
+from strandline_operator.controller.status.conditions import Problem
 from strandline_operator.controller.status.topic_sizes import (
     BucketTotal,
 )

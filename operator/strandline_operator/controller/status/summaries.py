@@ -19,6 +19,7 @@ from strandline_cluster.model import (
     Topic,
 )
 from strandline_cluster.reasons import Effect, Reason
+from strandline_cluster.wording import name_brokers
 from strandline_operator.controller.actions import Notice, Patch, Priority
 from strandline_operator.controller.brokers import suspension
 from strandline_operator.controller.brokers.reassignments import factor_overrides, progress
@@ -33,11 +34,7 @@ from strandline_operator.controller.status.bucket_conditions import (
     topic_problems,
 )
 from strandline_operator.controller.status.cluster_entries import cluster_entries
-from strandline_operator.controller.status.conditions import (
-    Problem,
-    conditions,
-    name_brokers,
-)
+from strandline_operator.controller.status.conditions import Problem, conditions
 from strandline_operator.controller.status.partition_counts import Tally, count, partition_problems
 from strandline_operator.controller.status.topic_sizes import (
     topic_columns,

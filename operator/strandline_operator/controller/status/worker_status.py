@@ -1,66 +1,22 @@
-"""Derives the status of a Mirror or a Table from the report of its worker. Pure.
+"""Derives the status of a Mirror or a Table from the report of its worker (see `strandline_cluster.workers`). Pure.
 
-A *worker* is the pod that runs one resource: a Mirror's copier, or a Table's writer. It writes a *report* of its progress
-to one field of the status, such as `status.copier`, and the operator writes all other fields. Those describe the present,
-so they never repeat a report that is stale or whose pod is down.
+The worker writes its report to one field of the status, and the operator writes all other fields. Those describe the
+present, so they never repeat a report that is stale or whose pod is down.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Mapping, Sequence
 from typing import Any, Final, cast
 
 from strandline_cluster.model import Resource
 from strandline_cluster.reasons import Effect, Listing, Reason
+from strandline_cluster.workers import NOTE, STALE_AFTER_S, STALLED, WAITING, WorkerKind
 from strandline_operator.controller.status.conditions import Problem, conditions
 
-# A worker reports at least this often.
-REPORT_INTERVAL_S: Final = 15.0
-STALE_AFTER_S: Final = 4 * REPORT_INTERVAL_S
-# The severities of a report's findings.
-STALLED: Final = "Stalled"
-WAITING: Final = "Waiting"
-NOTE: Final = "Note"
 _EFFECTS: Final = {STALLED: Effect.BLOCKED, WAITING: Effect.WAITING, NOTE: Effect.WARNING}
-_MAX_MESSAGE: Final = 1000
 # With one of these problems, the worker does not run, however recent its report is.
 _DOWN: Final = (Reason.PODS_NOT_RUNNING, Reason.SUSPENDED, Reason.RESTORING, Reason.TEMPORARY_CLUSTER)
-
-
-@dataclass(frozen=True, slots=True)
-class WorkerKind:
-    """A kind whose objects each have a worker."""
-
-    kind: str
-    role: str
-    """What messages call the worker. It also names the container and the status field with the report."""
-    work: str
-    """What messages call the worker's activity, such as "the copy"."""
-    not_reporting: Reason
-    copied_fields: Mapping[str, str]
-    """The status fields that repeat a current report, each with its name in the report."""
-    ready_message: Callable[[Mapping[str, Any]], str]
-    """Returns the message of a true `Ready` condition for a report."""
-
-    @property
-    def component(self) -> str:
-        """The kind as it appears in labels, object names and commands."""
-        return self.kind.lower()
-
-    @property
-    def operator_fields(self) -> tuple[str, ...]:
-        """The status fields that the operator writes."""
-        return ("observedGeneration", "phase", "conditions", *self.copied_fields)
-
-    def child_name(self, name: str) -> str:
-        """Return the name of the Deployment and the other objects that run the resource `name`."""
-        return f"{name}-{self.component}"
-
-
-def finding(reason: str, message: str, severity: str) -> dict[str, str]:
-    """Return an entry of a report's `findings`."""
-    return {"reason": str(reason), "message": message[:_MAX_MESSAGE], "severity": severity}
 
 
 def worker_status(

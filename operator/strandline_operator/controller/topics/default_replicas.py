@@ -32,8 +32,9 @@ from strandline_cluster.model import (
 )
 from strandline_cluster.reasons import Effect, Reason
 from strandline_cluster.transitions import is_reassigning, target_of
+from strandline_cluster.wording import plural
 from strandline_operator.controller.actions import Notice, Patch
-from strandline_operator.controller.status.conditions import Problem, plural
+from strandline_operator.controller.status.conditions import Problem
 from strandline_operator.controller.topics.adoption import current_replicas
 from strandline_operator.controller.world import TopicSets, World
 

@@ -36,15 +36,17 @@ from strandline_cluster.model import (
     Topic,
     derive_topic_id,
 )
+from strandline_cluster.model.partition_set import ANNOTATION_GRACE_PERIOD, DEFAULT_GRACE_PERIOD_MS
 from strandline_cluster.placement import ANNOTATION_REPLICA_ASSIGNMENT, parse_assignment
 from strandline_cluster.reasons import Effect, Reason
 from strandline_cluster.store import Operation
 from strandline_cluster.tenancy import Tenant, Usage
 from strandline_cluster.validation.quantity import format_time, parse_duration_ms
+from strandline_cluster.wording import first_names, plural
 from strandline_operator.controller.actions import Action, Delete, Notice, Patch, Priority, permit_during_hold
 from strandline_operator.controller.bucket.restore_as_of import retention_problem
 from strandline_operator.controller.rollback import lost_topics
-from strandline_operator.controller.status.conditions import Problem, first_names, plural
+from strandline_operator.controller.status.conditions import Problem
 from strandline_operator.controller.status.first_sync import allow_late_cluster
 from strandline_operator.controller.topics import default_replicas, ownership
 from strandline_operator.controller.topics.adoption import (
@@ -63,14 +65,7 @@ from strandline_operator.controller.topics.undelete import (
     undelete_target,
 )
 from strandline_operator.controller.users.tenants import admission_problem, remove_superseded
-from strandline_operator.controller.world import (
-    ANNOTATION_GRACE_PERIOD,
-    ANNOTATION_UNDELETE,
-    DEFAULT_GRACE_PERIOD_MS,
-    TopicSets,
-    World,
-    is_paused,
-)
+from strandline_operator.controller.world import ANNOTATION_UNDELETE, TopicSets, World, is_paused
 
 
 @dataclass(slots=True)

@@ -10,8 +10,9 @@ from typing import Final
 
 from strandline_cluster.internal_topics import INTERNAL_TOPICS
 from strandline_cluster.reasons import Reason
+from strandline_cluster.wording import first_names, plural
 from strandline_operator.controller.bucket import restore
-from strandline_operator.controller.status.conditions import Problem, first_names, plural
+from strandline_operator.controller.status.conditions import Problem
 from strandline_operator.controller.users import tenants
 from strandline_operator.controller.world import World
 

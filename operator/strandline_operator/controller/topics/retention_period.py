@@ -31,9 +31,10 @@ from strandline_cluster.retention_grace import (
     parse_approval,
 )
 from strandline_cluster.validation.quantity import duration_in_words, format_time
+from strandline_cluster.wording import first_names, name_brokers
 from strandline_operator.controller.actions import Action, Notice, Patch
 from strandline_operator.controller.bucket import restore
-from strandline_operator.controller.status.conditions import Problem, first_names, name_brokers
+from strandline_operator.controller.status.conditions import Problem
 from strandline_operator.controller.users import tenants
 from strandline_operator.controller.world import World
 

@@ -19,19 +19,14 @@ from uuid import UUID
 from strandline_cluster import transitions
 from strandline_cluster.model import GROUP, TOPIC, Topic, derive_topic_id
 from strandline_cluster.model.declaration import is_tracked
+from strandline_cluster.model.partition_set import ANNOTATION_GRACE_PERIOD
 from strandline_cluster.patches import patch_annotation
 from strandline_cluster.reasons import Effect, Reason
 from strandline_cluster.validation.quantity import format_time
 from strandline_operator.controller.actions import Action, Notice, Patch
 from strandline_operator.controller.status.conditions import Problem
 from strandline_operator.controller.topics.slices import patch_slice
-from strandline_operator.controller.world import (
-    ANNOTATION_GRACE_PERIOD,
-    ANNOTATION_UNDELETE,
-    TopicSets,
-    World,
-    is_paused,
-)
+from strandline_operator.controller.world import ANNOTATION_UNDELETE, TopicSets, World, is_paused
 
 ANNOTATION_REPLACES: Final = f"{GROUP}/undelete-replaces"
 """The id of the new topic that a request of "true" is to replace. Once deleted, it would be the last deleted topic."""

@@ -17,7 +17,8 @@ from strandline_cluster.model import LEASE, GroupDeclaration, User
 from strandline_cluster.reasons import Reason
 from strandline_cluster.tenancy import Tenant, Tenants
 from strandline_cluster.topic_config import InvalidTopicConfig, config_strings
-from strandline_operator.controller.status.conditions import Problem, name_brokers
+from strandline_cluster.wording import name_brokers
+from strandline_operator.controller.status.conditions import Problem
 
 MAX_GROUPS_PER_USER: Final = 20
 # The widest range that a broker can be configured with. Each broker clamps the duration to its own range.

@@ -17,8 +17,9 @@ from strandline_cluster.model import (
 )
 from strandline_cluster.reasons import Effect, Reason
 from strandline_cluster.tenancy import Confinement, Usage
+from strandline_cluster.wording import first_names
 from strandline_operator.controller.actions import Action, Delete, Patch, permit_during_hold
-from strandline_operator.controller.status.conditions import Problem, first_names
+from strandline_operator.controller.status.conditions import Problem
 from strandline_operator.controller.world import World
 
 _NAMED_NAMESPACES: Final = 5

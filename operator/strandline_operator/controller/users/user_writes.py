@@ -45,10 +45,11 @@ from strandline_cluster.user_credentials import (
     free_bytes,
     read_credentials,
 )
+from strandline_cluster.wording import first_names
 from strandline_operator.controller.actions import Notice
 from strandline_operator.controller.rollback.lost_access import AccessMemory
 from strandline_operator.controller.rollback.user_hold import UserHold
-from strandline_operator.controller.status.conditions import Problem, first_names
+from strandline_operator.controller.status.conditions import Problem
 from strandline_operator.controller.users import group_plans
 from strandline_operator.controller.users.client_users import ClientUsers, describe_loss, next_client_users
 from strandline_operator.controller.users.user_passwords import SCRAM_SHA_256

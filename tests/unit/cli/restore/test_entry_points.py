@@ -20,6 +20,7 @@ from strandline_cluster.model import (
     ClusterState,
     new_object,
 )
+from strandline_cluster.model.partition_set import ANNOTATION_GRACE_PERIOD
 from strandline_cluster.restore_status import (
     ANNOTATION_RESTORE,
     ANNOTATION_RESTORED_AT,
@@ -28,7 +29,6 @@ from strandline_cluster.restore_status import (
 )
 from strandline_cluster.sqlite_store import SqliteStore
 from strandline_cluster.user_credentials import UserEntry, client_key, entries_of, read_credentials
-from strandline_operator.controller.world import ANNOTATION_GRACE_PERIOD
 from strandline_tiered.formats.cluster_record import (
     BlockedFlush,
     ClusterRecord,
