@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from strandline_cli.client.connection import Option, check_encoding
+from strandline_cli.client.name_arguments import check_encoding
+from strandline_cli.client.options import Option
 from strandline_cli.output import warn
 from strandline_cli.retention_text import retention_notes
 from strandline_cli.text import note

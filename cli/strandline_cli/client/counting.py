@@ -15,13 +15,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import click
 
-from strandline_cli.client.connection import (
-    RECORD_TIMEOUT_S,
-    NoResponseError,
-    Target,
-    is_end,
-    permitted_topics,
-)
+from strandline_cli.client.connection import RECORD_TIMEOUT_S, Target
+from strandline_cli.client.lookups import permitted_topics
 from strandline_cli.client.offsets import LOOKAHEAD_OFFSETS, name_offsets
 from strandline_cli.client.positions import (
     Kind,
@@ -31,6 +26,7 @@ from strandline_cli.client.positions import (
     list_offsets,
     resolve,
 )
+from strandline_cli.client.results import NoResponseError, is_end
 
 if TYPE_CHECKING:
     from confluent_kafka import Consumer, Message

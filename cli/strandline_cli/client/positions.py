@@ -14,8 +14,9 @@ from typing import TYPE_CHECKING, Any, Final, Literal
 
 import click
 
-from strandline_cli.client.connection import TIMEOUT_S, NoResponseError, is_error, result_of
+from strandline_cli.client.connection import TIMEOUT_S
 from strandline_cli.client.offsets import name_offsets
+from strandline_cli.client.results import NoResponseError, is_error, result_of
 from strandline_cli.output import warn
 from strandline_cluster.validation.quantity import format_time, parse_duration_ms
 

@@ -20,8 +20,11 @@ import click
 
 from strandline_cli.client.admin import protocol_admin
 from strandline_cli.client.admin.acls import Acl, create_acls, delete_acls, list_acls
-from strandline_cli.client.connection import Target, check_encoding, cluster_options, names_of
+from strandline_cli.client.completion import names_of
+from strandline_cli.client.connection import Target
 from strandline_cli.client.denials import needs
+from strandline_cli.client.name_arguments import check_encoding
+from strandline_cli.client.options import cluster_options
 from strandline_cli.commands.words import Commands, is_spelled
 from strandline_cli.output import (
     confirm,

@@ -11,7 +11,8 @@ from urllib.parse import urlsplit
 
 import click
 
-from strandline_cli.client.connection import Target, cluster_options
+from strandline_cli.client.connection import Target
+from strandline_cli.client.options import cluster_options
 from strandline_cli.client.reset_command import cluster_options_of
 from strandline_cli.console import address
 from strandline_cli.console.objects import StoreObjects

@@ -18,24 +18,16 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from strandline_cli.client.connection import (
-    RECORD_TIMEOUT_S,
-    TIMEOUT_S,
-    NoResponseError,
-    Option,
-    Target,
-    check_name,
-    cluster_options,
-    explain,
-    find_topic,
-    is_end,
-    names_of,
-    topic_argument,
-)
+from strandline_cli.client.completion import names_of
+from strandline_cli.client.connection import RECORD_TIMEOUT_S, TIMEOUT_S, Target
 from strandline_cli.client.counting import find_older, locate
 from strandline_cli.client.denials import needs
+from strandline_cli.client.lookups import find_topic
+from strandline_cli.client.name_arguments import check_name, topic_argument
 from strandline_cli.client.offsets import name_offsets
+from strandline_cli.client.options import Option, cluster_options
 from strandline_cli.client.positions import Kind, Partition, Position, PositionType, list_offsets
+from strandline_cli.client.results import NoResponseError, explain, is_end
 from strandline_cli.commands.consume_losses import GapWatch, watch_group_start, watch_start
 from strandline_cli.commands.consume_records import COLUMNS, Formatter, record_filter
 from strandline_cli.commands.words import has_option

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import click
 
-from strandline_cli.client.connection import read_headers
+from strandline_cli.client.results import read_headers
 from strandline_cli.output import printable, warn
 from strandline_cli.schemas import key_types
 from strandline_cli.schemas.records import Decoder, Part, json_line

@@ -15,7 +15,9 @@ from uuid import UUID
 
 import click
 
-from strandline_cli.client.connection import Option, Target, cluster_options, topic_argument
+from strandline_cli.client.connection import Target
+from strandline_cli.client.name_arguments import topic_argument
+from strandline_cli.client.options import Option, cluster_options
 from strandline_cli.client.positions import Kind, Position, PositionType
 from strandline_cli.commands.tier_bucket import ACCESS_OPTIONS, BucketChoice, opened
 from strandline_cli.export.extra import require_arrow

@@ -17,16 +17,12 @@ import click
 from strandline_cli.client.admin.all_groups import AllGroups, connect
 from strandline_cli.client.admin.group_configs import describe_configs
 from strandline_cli.client.admin.topics import describe_settings
-from strandline_cli.client.connection import (
-    Target,
-    check_name,
-    cluster_options,
-    find_topic,
-    is_permitted_on_cluster,
-    names_of,
-    permitted_topics,
-)
+from strandline_cli.client.completion import names_of
+from strandline_cli.client.connection import Target
 from strandline_cli.client.denials import advice, needs
+from strandline_cli.client.lookups import find_topic, is_permitted_on_cluster, permitted_topics
+from strandline_cli.client.name_arguments import check_name
+from strandline_cli.client.options import cluster_options
 from strandline_cli.client.reset_command import ClusterOptions, current_cluster_options, reset_command
 from strandline_cli.errors import CommandError
 from strandline_cli.output import dry_run_option, output_option, plural, print_object, printable, warn

@@ -17,19 +17,14 @@ import click
 
 from strandline_cli.client.admin.all_groups import AllGroups, connect
 from strandline_cli.client.admin.groups import DEAD, SHARE, Group, Offsets, no_group
-from strandline_cli.client.connection import (
-    TIMEOUT_S,
-    Option,
-    Target,
-    check_name,
-    cluster_options,
-    find_topic,
-    names_argument,
-    names_of,
-)
+from strandline_cli.client.completion import names_of
+from strandline_cli.client.connection import TIMEOUT_S, Target
 from strandline_cli.client.counting import locate
 from strandline_cli.client.denials import needs
+from strandline_cli.client.lookups import find_topic
+from strandline_cli.client.name_arguments import check_name, names_argument
 from strandline_cli.client.offsets import describe_lost_partitions
+from strandline_cli.client.options import Option, cluster_options
 from strandline_cli.client.positions import (
     Kind,
     Partition,

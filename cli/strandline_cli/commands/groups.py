@@ -15,17 +15,14 @@ import click
 from strandline_cli.client.admin.all_groups import AllGroups, connect
 from strandline_cli.client.admin.group_configs import alter_configs, describe_configs
 from strandline_cli.client.admin.groups import SHARE, Group, no_group
+from strandline_cli.client.completion import names_of
 from strandline_cli.client.config_options import config_option, parse_changes, unset_option
-from strandline_cli.client.connection import (
-    Target,
-    check_name,
-    cluster_options,
-    is_permitted_on_cluster,
-    names_argument,
-    names_of,
-    result_of,
-)
+from strandline_cli.client.connection import Target
 from strandline_cli.client.denials import needs, user_of
+from strandline_cli.client.lookups import is_permitted_on_cluster
+from strandline_cli.client.name_arguments import check_name, names_argument
+from strandline_cli.client.options import cluster_options
+from strandline_cli.client.results import result_of
 from strandline_cli.commands.group_description import (
     GroupDescription,
     description_json,

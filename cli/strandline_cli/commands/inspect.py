@@ -17,7 +17,10 @@ from typing import Any, NamedTuple, TypeVar
 import click
 
 from strandline_cli.client.admin.topic_contents import PartitionContents, TopicContents
-from strandline_cli.client.connection import TIMEOUT_S, Target, cluster_options, names_argument, result_of
+from strandline_cli.client.connection import TIMEOUT_S, Target
+from strandline_cli.client.name_arguments import names_argument
+from strandline_cli.client.options import cluster_options
+from strandline_cli.client.results import result_of
 from strandline_cli.commands import topic_contents
 from strandline_cli.commands.words import Commands
 from strandline_cli.output import (

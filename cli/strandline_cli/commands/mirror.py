@@ -23,7 +23,8 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 import click
 
-from strandline_cli.client.connection import Command, Target, cluster_options, target_of
+from strandline_cli.client.connection import Target
+from strandline_cli.client.options import Command, cluster_options, target_of
 from strandline_cli.client.protocol.endpoint import Endpoint
 from strandline_cli.commands.manifest_file import read_manifest
 from strandline_cli.commands.mirror_resource import MirrorResource, serve

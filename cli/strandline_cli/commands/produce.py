@@ -25,18 +25,12 @@ from typing import TYPE_CHECKING, Any, BinaryIO
 import click
 
 from strandline_cli.client.admin.expiry import TopicExpiry
-from strandline_cli.client.connection import (
-    TIMEOUT_S,
-    Option,
-    Target,
-    cluster_options,
-    explain,
-    is_error,
-    no_topic,
-    result_of,
-    topic_argument,
-)
+from strandline_cli.client.connection import TIMEOUT_S, Target
 from strandline_cli.client.denials import advice, needs
+from strandline_cli.client.lookups import no_topic
+from strandline_cli.client.name_arguments import topic_argument
+from strandline_cli.client.options import Option, cluster_options
+from strandline_cli.client.results import explain, is_error, result_of
 from strandline_cli.commands.produce_input import (
     BINARY,
     MAX_RECORD_BYTES,

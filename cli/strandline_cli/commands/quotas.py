@@ -17,8 +17,9 @@ import click
 
 from strandline_cli.client.admin import protocol_admin
 from strandline_cli.client.admin.quotas import Entity, Quota, alter_quota, list_quotas
-from strandline_cli.client.connection import Target, cluster_options
+from strandline_cli.client.connection import Target
 from strandline_cli.client.denials import needs
+from strandline_cli.client.options import cluster_options
 from strandline_cli.commands.words import Commands
 from strandline_cli.output import WIDE, output_option, print_object, print_table, printable, warn
 from strandline_cluster.validation.quantity import size

@@ -21,7 +21,7 @@ from typing import Any
 
 import click
 
-from strandline_cli.client.connection import names_of
+from strandline_cli.client.completion import names_of
 from strandline_cli.client.positions import Partition
 from strandline_cli.commands.inspect import read_slices, store_options, with_store
 from strandline_cli.output import MACHINE_FORMATS, format_table, plural, print_object

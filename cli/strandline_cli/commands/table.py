@@ -15,7 +15,8 @@ from typing import Final
 import click
 
 from strandline_cli.client import settings as client_settings
-from strandline_cli.client.connection import Target, cluster_options, target_of
+from strandline_cli.client.connection import Target
+from strandline_cli.client.options import cluster_options, target_of
 from strandline_cli.client.protocol.endpoint import Endpoint
 from strandline_cli.commands.manifest_file import read_manifest
 from strandline_cli.commands.table_resource import serve

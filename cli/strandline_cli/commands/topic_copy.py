@@ -15,7 +15,10 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from strandline_cli.client import settings as client_settings
-from strandline_cli.client.connection import Target, check_name, cluster_options, names_of
+from strandline_cli.client.completion import names_of
+from strandline_cli.client.connection import Target
+from strandline_cli.client.name_arguments import check_name
+from strandline_cli.client.options import cluster_options
 from strandline_cli.client.positions import Kind, Position, PositionType
 from strandline_cli.output import plural, print_table, printable, warn
 from strandline_cli.progress_line import ProgressLine

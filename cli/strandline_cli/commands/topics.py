@@ -31,20 +31,12 @@ from strandline_cli.client.config_options import (
     parse_changes,
     unset_option,
 )
-from strandline_cli.client.connection import (
-    NoResponseError,
-    Option,
-    Target,
-    UnknownTopicError,
-    cluster_options,
-    find_topic,
-    is_error,
-    names_argument,
-    no_topic,
-    permitted_topics,
-    result_of,
-)
+from strandline_cli.client.connection import Target
 from strandline_cli.client.denials import needs, user_of
+from strandline_cli.client.lookups import find_topic, no_topic, permitted_topics
+from strandline_cli.client.name_arguments import names_argument
+from strandline_cli.client.options import Option, cluster_options
+from strandline_cli.client.results import NoResponseError, UnknownTopicError, is_error, result_of
 from strandline_cli.commands import topic_contents, topic_copy
 from strandline_cli.commands.loss_warnings import confirm_losses, preview_changes, preview_deletion
 from strandline_cli.commands.words import Commands

@@ -19,15 +19,12 @@ from strandline_broker.wire.append_mirrored import MIRRORED_PRODUCER_BIT
 from strandline_cli.client.admin import protocol_admin
 from strandline_cli.client.admin import transactions as queries
 from strandline_cli.client.admin.transactions import OpenWrite, Transaction
-from strandline_cli.client.connection import (
-    TIMEOUT_S,
-    Target,
-    check_name,
-    cluster_options,
-    find_topic,
-    names_of,
-)
+from strandline_cli.client.completion import names_of
+from strandline_cli.client.connection import TIMEOUT_S, Target
 from strandline_cli.client.denials import needs
+from strandline_cli.client.lookups import find_topic
+from strandline_cli.client.name_arguments import check_name
+from strandline_cli.client.options import cluster_options
 from strandline_cli.client.positions import Partition, list_offsets
 from strandline_cli.commands.words import Commands
 from strandline_cli.output import (

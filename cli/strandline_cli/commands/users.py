@@ -41,8 +41,9 @@ from strandline_broker.security.users import (
 )
 from strandline_cli.client.admin import protocol_admin
 from strandline_cli.client.admin import users as remote
-from strandline_cli.client.connection import Target, cluster_options
+from strandline_cli.client.connection import Target
 from strandline_cli.client.denials import needs
+from strandline_cli.client.options import cluster_options
 from strandline_cli.commands.words import Commands
 from strandline_cli.output import output_option, print_object, printable, warn
 from strandline_cli.store.layout import CLUSTER_NAME, DataDir, open_store

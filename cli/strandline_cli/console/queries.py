@@ -21,8 +21,10 @@ from strandline_cli.client.admin import acls, group_configs, topics
 from strandline_cli.client.admin.all_groups import AllGroups
 from strandline_cli.client.admin.groups import SHARE, Group
 from strandline_cli.client.admin.protocol_admin import ProtocolAdmin
-from strandline_cli.client.connection import NoResponseError, Target, explain, failed, is_permitted_on_cluster
+from strandline_cli.client.connection import Target
+from strandline_cli.client.lookups import is_permitted_on_cluster
 from strandline_cli.client.positions import Partition, known_offsets
+from strandline_cli.client.results import NoResponseError, explain, failed
 from strandline_cli.console.results import (
     AclList,
     ClusterSummary,

@@ -21,17 +21,11 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from strandline_cli.client import positions
-from strandline_cli.client.connection import (
-    TIMEOUT_S,
-    NoResponseError,
-    Target,
-    find_topic,
-    is_end,
-    permitted_topics,
-    read_headers,
-)
+from strandline_cli.client.connection import TIMEOUT_S, Target
+from strandline_cli.client.lookups import find_topic, permitted_topics
 from strandline_cli.client.offsets import LOOKAHEAD_OFFSETS
 from strandline_cli.client.positions import Position, known_offsets, list_offsets
+from strandline_cli.client.results import NoResponseError, is_end, read_headers
 from strandline_cli.console import filters, payloads
 from strandline_cli.schemas import key_types
 from strandline_cli.schemas.records import Decoder, Part, is_text, json_line

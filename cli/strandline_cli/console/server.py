@@ -22,8 +22,8 @@ import orjson
 from aiohttp import web
 
 from strandline_broker.monitoring import assets
-from strandline_cli.client.connection import NoResponseError, explain, read_headers
 from strandline_cli.client.reset_command import ClusterOptions
+from strandline_cli.client.results import NoResponseError, explain, read_headers
 from strandline_cli.console import payloads, records, skipping
 from strandline_cli.console.responses import (
     acls_json,

@@ -28,7 +28,7 @@ from tests.harness.share_workers import holding_first_record
 from tests.harness.waiting import wait_for
 
 from strandline_cli.client.admin import topics as admin_topics
-from strandline_cli.client.connection import UnknownTopicError
+from strandline_cli.client.results import UnknownTopicError
 
 DEADLINE_S = 60
 PASSWORD = "geheim =\u00e4"

@@ -13,7 +13,8 @@ import click
 from strandline_broker.wire.apis import ApiKey
 from strandline_cli.client import denials
 from strandline_cli.client.admin.protocol_admin import ProtocolAdmin, error_of
-from strandline_cli.client.connection import TIMEOUT_S, NoResponseError, result_of
+from strandline_cli.client.connection import TIMEOUT_S
+from strandline_cli.client.results import NoResponseError, result_of
 from strandline_cluster import acl
 
 if TYPE_CHECKING:

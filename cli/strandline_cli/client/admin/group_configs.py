@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import click
 
 from strandline_cli.client.config_options import incremental_changes
-from strandline_cli.client.connection import TIMEOUT_S, NoResponseError, is_error, result_of
+from strandline_cli.client.connection import TIMEOUT_S
+from strandline_cli.client.results import NoResponseError, is_error, result_of
 
 if TYPE_CHECKING:
     from confluent_kafka.admin import AdminClient

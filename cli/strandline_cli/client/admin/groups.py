@@ -14,9 +14,10 @@ from strandline_broker.share.failures import FailedRecords
 from strandline_broker.wire.apis import ApiKey
 from strandline_cli.client.admin import topics as admin_topics
 from strandline_cli.client.admin.protocol_admin import ProtocolAdmin, check
-from strandline_cli.client.connection import TIMEOUT_S, Target, explain, result_of
+from strandline_cli.client.connection import TIMEOUT_S, Target
 from strandline_cli.client.counting import lags
 from strandline_cli.client.positions import Partition, known_offsets
+from strandline_cli.client.results import explain, result_of
 from strandline_cluster.mirroring import is_copier_group_of
 
 if TYPE_CHECKING:

@@ -16,9 +16,11 @@ import click
 
 from strandline_cli.client.admin import groups, topics
 from strandline_cli.client.admin.protocol_admin import ProtocolAdmin
-from strandline_cli.client.connection import Target, is_permitted_on_cluster, permitted_topics, result_of
+from strandline_cli.client.connection import Target
 from strandline_cli.client.counting import sample_keys
+from strandline_cli.client.lookups import is_permitted_on_cluster, permitted_topics
 from strandline_cli.client.positions import Partition, known_offsets
+from strandline_cli.client.results import result_of
 from strandline_cli.topic_losses import Cause, Hazard, LogSize, Loss, count_compacted, estimate_excess
 
 if TYPE_CHECKING:

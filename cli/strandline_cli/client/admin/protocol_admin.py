@@ -19,9 +19,10 @@ import click
 from strandline_broker.errors import EncodeError, ErrorCode
 from strandline_broker.wire.apis import ApiKey
 from strandline_cli.client import denials
-from strandline_cli.client.connection import TIMEOUT_S, NoResponseError, Target
+from strandline_cli.client.connection import TIMEOUT_S, Target
 from strandline_cli.client.positions import Partition
 from strandline_cli.client.protocol.errors import RequestError
+from strandline_cli.client.results import NoResponseError
 
 if TYPE_CHECKING:
     from strandline_cli.client.protocol.router import Router

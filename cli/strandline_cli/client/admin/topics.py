@@ -17,18 +17,11 @@ import click
 
 from strandline_broker.wire.apis import ApiKey
 from strandline_cli.client.admin.protocol_admin import ProtocolAdmin
-from strandline_cli.client.connection import (
-    TIMEOUT_S,
-    Target,
-    UnknownTopicError,
-    explain,
-    failed,
-    find_topic,
-    permitted_topics,
-    result_of,
-)
+from strandline_cli.client.connection import TIMEOUT_S, Target
 from strandline_cli.client.counting import lags
+from strandline_cli.client.lookups import find_topic, permitted_topics
 from strandline_cli.client.positions import Partition, known_offsets
+from strandline_cli.client.results import UnknownTopicError, explain, failed, result_of
 from strandline_cluster.mirroring import MIRROR_SOURCE
 
 if TYPE_CHECKING:

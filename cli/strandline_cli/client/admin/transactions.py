@@ -24,8 +24,9 @@ from strandline_cli.client.admin.protocol_admin import (
     check,
     error_of,
 )
-from strandline_cli.client.connection import TIMEOUT_S, Target, explain, failed
+from strandline_cli.client.connection import TIMEOUT_S, Target
 from strandline_cli.client.positions import Partition
+from strandline_cli.client.results import explain, failed
 
 if TYPE_CHECKING:
     from confluent_kafka.admin import AdminClient

@@ -18,8 +18,9 @@ from tests.harness.commands import invoke
 
 from strandline_cli.client.admin import all_groups, groups, protocol_admin, topics
 from strandline_cli.client.admin.acls import Acl
-from strandline_cli.client.connection import Target, explain
+from strandline_cli.client.connection import Target
 from strandline_cli.client.positions import Kind, Position, parse
+from strandline_cli.client.results import explain
 from strandline_cli.commands import acls
 from strandline_cli.commands.produce_input import InputError, read_lines
 from strandline_cli.commands.produce_json import parse_json

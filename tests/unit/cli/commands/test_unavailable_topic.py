@@ -7,7 +7,7 @@ import click
 import pytest
 from confluent_kafka import KafkaError, KafkaException
 
-from strandline_cli.client.connection import permitted_topics
+from strandline_cli.client.lookups import permitted_topics
 from strandline_cli.commands.group_reset import _reject_lost_partitions
 from strandline_cli.commands.produce import _describe
 

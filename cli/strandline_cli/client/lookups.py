@@ -1,0 +1,74 @@
+"""Queries that many commands start with: whether a topic exists, and which permissions the user has."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import TYPE_CHECKING, Any
+
+from strandline_cli.client.connection import TIMEOUT_S
+from strandline_cli.client.results import UnknownTopicError, explain, failed, is_error, result_of
+
+if TYPE_CHECKING:
+    from confluent_kafka import Producer
+    from confluent_kafka.admin import AdminClient
+
+
+_PERMISSION_TIMEOUT_S = 5.0
+
+
+def permitted_topics(admin: AdminClient, names: Collection[str], operation: str) -> set[str]:
+    """Return the topics on which the user has an operation such as READ. The broker logs no denial for this check."""
+    from confluent_kafka import KafkaError, TopicCollection
+
+    if not names:
+        return set()
+    futures = admin.describe_topics(
+        TopicCollection(list(names)), include_authorized_operations=True, request_timeout=TIMEOUT_S
+    )
+    permitted = set()
+    for name, future in futures.items():
+        if is_error(future, KafkaError.UNKNOWN_TOPIC_OR_PART, KafkaError.LEADER_NOT_AVAILABLE):
+            continue
+        allowed = result_of(future).authorized_operations
+        # If the broker does not report operations, the caller must try the operation.
+        if allowed is None or any(entry.name == operation for entry in allowed):
+            permitted.add(name)
+    return permitted
+
+
+def is_permitted_on_cluster(admin: AdminClient, operation: str) -> bool:
+    """Return whether the broker reports that the user has an operation such as DESCRIBE on the cluster.
+
+    librdkafka sends the request to the controller. If that broker is down, the result is False after a short wait.
+    """
+    future = admin.describe_cluster(include_authorized_operations=True, request_timeout=_PERMISSION_TIMEOUT_S)
+    if future.exception() is not None:
+        return False
+    return operation in {permitted.name for permitted in future.result().authorized_operations or ()}
+
+
+def find_topic(admin: AdminClient, name: str) -> Any:
+    """Return the TopicDescription of a topic, without auto-creating the topic. Raises ClickException."""
+    from confluent_kafka import KafkaError, KafkaException, TopicCollection
+
+    try:
+        return admin.describe_topics(TopicCollection([name]), request_timeout=TIMEOUT_S)[name].result()
+    except KafkaException as error:
+        if error.args[0].code() != KafkaError.UNKNOWN_TOPIC_OR_PART:
+            raise failed(f"topic {name}: {explain(error.args[0])}", error.args[0]) from None
+    raise no_topic(admin, name)
+
+
+def no_topic(
+    client: AdminClient | Producer, name: str, *, advise_creation: bool = False
+) -> UnknownTopicError:
+    """Return the error for a topic that does not exist."""
+    from strandline_cluster.validation.schema import did_you_mean
+
+    # The topic may have been created since the failed request, and must not be suggested in place of itself.
+    known = client.list_topics(timeout=TIMEOUT_S).topics.keys() - {name}
+    creation = f", or create it: strandline topics create {name}" if advise_creation else ""
+    return UnknownTopicError(
+        f"there is no topic {name}{did_you_mean(name, known)}; list them with: strandline topics{creation}",
+        name,
+    )
