@@ -18,7 +18,7 @@ from strandline_cli.client.connection import Target
 from strandline_cli.commands.loss_warnings import confirm_losses, preview_changes
 from strandline_cli.commands.words import files
 from strandline_cli.output import safe, warn, yes_option
-from strandline_cli.store.apply_plan import Applied, ApplyPlanner, ObjectChange, manifest_warning
+from strandline_cli.store.apply_plan import ApplyPlanner
 from strandline_cli.store.applying import (
     Planned,
     label_namespaces,
@@ -27,7 +27,9 @@ from strandline_cli.store.applying import (
     write_each,
 )
 from strandline_cli.store.approvals import Approval, plan_approvals, write_approval
+from strandline_cli.store.declarations import manifest_warning
 from strandline_cli.store.layout import DEFAULT_DATA_DIR, INTERNAL_LISTENER, open_store
+from strandline_cli.store.object_change import Applied, ObjectChange
 from strandline_cli.store.passwords import FolderPasswords
 from strandline_cli.store.summary import read_leases
 from strandline_cli.text import note

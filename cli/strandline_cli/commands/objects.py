@@ -300,7 +300,7 @@ def _print_undeclared_logins(users: _Users) -> None:
 
 
 def _warn_about_deleting(obj: Object) -> None:
-    from strandline_cli.store.apply_plan import declared_groups_warning, manifest_warning
+    from strandline_cli.store.declarations import declared_groups_warning, manifest_warning
 
     if consequence := _DELETION_WARNINGS.get(obj["kind"]):
         warn(f"{_resource_name(obj)}: {consequence}")

@@ -26,7 +26,7 @@ from strandline_cli.client.positions import Partition
 from strandline_cli.commands.inspect import read_slices, store_options, with_store
 from strandline_cli.output import MACHINE_FORMATS, format_table, plural, print_object
 from strandline_cli.store import summary
-from strandline_cli.store.apply_plan import ANNOTATION_SOURCE
+from strandline_cli.store.declarations import ANNOTATION_SOURCE
 from strandline_cli.store.layout import CLUSTER_NAME, INTERNAL_LISTENER, DataDir
 from strandline_cli.store.scale_check import empties_more, scale_down_problem, scale_down_warning
 from strandline_cli.store.scale_progress import Snapshot, is_rejected

@@ -599,7 +599,7 @@ def alter(
 
 def _warn_about_changes(target: Target, changes: Sequence[TopicChange]) -> None:
     """Name the settings that reduce a topic's protection, and the manifests that will undo the changes."""
-    from strandline_cli.store.apply_plan import manifest_warning
+    from strandline_cli.store.declarations import manifest_warning
     from strandline_cli.store.stored_cluster import read_local_world
     from strandline_cluster.config_losses import config_losses
 

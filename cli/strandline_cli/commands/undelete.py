@@ -20,7 +20,7 @@ from uuid import UUID
 import click
 
 from strandline_cli.store import summary
-from strandline_cli.store.apply_plan import ANNOTATION_SOURCE
+from strandline_cli.store.declarations import ANNOTATION_SOURCE
 from strandline_cli.store.deleted_topics import undelete_command
 from strandline_cli.store.layout import CLUSTER_NAME, DataDir, open_store
 from strandline_cli.store.stored_cluster import read_world

@@ -348,7 +348,7 @@ async def _write_entry(store: SqliteStore, name: str, entry: UserEntry | None) -
 
 
 def _warn_about_deleting(user: User) -> None:
-    from strandline_cli.store.apply_plan import declared_groups_warning, manifest_warning
+    from strandline_cli.store.declarations import declared_groups_warning, manifest_warning
 
     warn(f"deleting user/{user.name} also deletes its ACLs, including Deny rules")
     if warning := declared_groups_warning(user.name, user.groups):

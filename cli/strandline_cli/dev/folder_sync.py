@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from strandline_cli.dev.loss_guard import LossGuard
-from strandline_cli.store.apply_plan import ANNOTATION_SOURCE, Applied, ApplyPlanner, ObjectChange
+from strandline_cli.store.apply_plan import ApplyPlanner
 from strandline_cli.store.applying import (
     Planned,
     label_namespaces,
@@ -28,7 +28,9 @@ from strandline_cli.store.applying import (
     plan_each,
     write_each,
 )
+from strandline_cli.store.declarations import ANNOTATION_SOURCE
 from strandline_cli.store.namespaces import store_in
+from strandline_cli.store.object_change import Applied, ObjectChange
 from strandline_cluster.model import CLUSTER, TOPIC, Topic
 from strandline_cluster.sqlite_store import SqliteStore
 from strandline_cluster.store import (

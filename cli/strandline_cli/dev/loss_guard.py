@@ -15,9 +15,10 @@ from typing import NamedTuple
 from strandline_cli.client.admin.loss_counts import count_losses
 from strandline_cli.client.connection import Target
 from strandline_cli.retention_text import describe_loss
-from strandline_cli.store.apply_plan import Applied, ApplyPlanner, ObjectChange
+from strandline_cli.store.apply_plan import ApplyPlanner
 from strandline_cli.store.applying import Planned, label_of
 from strandline_cli.store.layout import DEFAULT_DATA_DIR
+from strandline_cli.store.object_change import Applied, ObjectChange
 from strandline_cli.topic_losses import Hazard, Loss, deletions_of
 from strandline_cluster.validation.manifests import ManifestKey
 

@@ -12,7 +12,7 @@ import contextlib
 from typing import Any, Final, NamedTuple
 
 from strandline_broker.server.volume import STATE_FILE
-from strandline_cli.store.apply_plan import ANNOTATION_MANIFEST_NAME, ANNOTATION_SOURCE
+from strandline_cli.store.declarations import ANNOTATION_MANIFEST_NAME, ANNOTATION_SOURCE
 from strandline_cli.store.deleted_cluster import read_deleted_cluster
 from strandline_cli.store.dev_defaults import ANNOTATION_DEV_DEFAULTS
 from strandline_cli.store.layout import DataDir

@@ -13,16 +13,16 @@ import copy
 import json
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
-from enum import StrEnum
+from dataclasses import replace
 from functools import cached_property
 from typing import Any
 
-from strandline_cli.output import escape_json, plural
-from strandline_cli.retention_text import limit_in_words, retention_notes
+from strandline_cli.output import plural
+from strandline_cli.store.declarations import ANNOTATION_MANIFEST_NAME, ANNOTATION_SOURCE
 from strandline_cli.store.dev_defaults import dev_defaults
 from strandline_cli.store.layout import CLUSTER_NAME
 from strandline_cli.store.namespaces import is_namespace_name, put_namespace, store_in
+from strandline_cli.store.object_change import Applied, ObjectChange, config_of
 from strandline_cli.store.scale_check import scale_down_problem, scale_down_warning
 from strandline_cli.store.stored_cluster import read_world
 from strandline_cli.topic_losses import TopicChange
@@ -51,21 +51,13 @@ from strandline_cluster.sqlite_store import SqliteStore
 from strandline_cluster.store import AlreadyExists, Conflict, NotFound, Operation, retry_on_conflict
 from strandline_cluster.tenancy import DEFAULT_NAMESPACE
 from strandline_cluster.validation.manifests import Document, validate
-from strandline_cluster.validation.schema import ManifestError, Problem, child_path
+from strandline_cluster.validation.schema import ManifestError, Problem
 from strandline_cluster.wording import first_names
 from strandline_operator.controller.losses import ambiguous_settings, cluster_losses
-from strandline_operator.controller.topics.adoption import (
-    adoption_patch,
-    current_replicas,
-    kept_retention,
-)
+from strandline_operator.controller.topics.adoption import adoption_patch, current_replicas, kept_retention
 from strandline_operator.controller.topics.undelete import undelete_target
 from strandline_operator.controller.world import ANNOTATION_PAUSED, TopicSets, World
 
-ANNOTATION_SOURCE = "strandline.io/manifest"
-"""The file in the directory of `strandline dev --manifests` that declares an object."""
-ANNOTATION_MANIFEST_NAME = "strandline.io/manifest-name"
-"""The name in the manifest that configured the Cluster last."""
 # The fields of a Cluster that commands write. Any other field came from a manifest.
 _SET_BY_COMMANDS = frozenset(
     ("replicas", "kafkaAdmin", "deletionPolicy", "tiering", "flush", "config", "cordonedBrokers", "drainedBrokers")
@@ -76,36 +68,6 @@ _LABELLED_MANIFEST = json.dumps(
 )
 # The errors of a write whose object has changed since it was planned.
 _CHANGED = (AlreadyExists, Conflict, NotFound)
-
-
-class Applied(StrEnum):
-    """The outcome of applying a manifest."""
-
-    CREATED = "created"
-    CONFIGURED = "configured"
-    UNCHANGED = "unchanged"
-
-
-def declared_groups_warning(name: str, groups: Sequence[Mapping[str, Any]]) -> str | None:
-    """Return what the deletion of a User does to the groups in its `spec.groups`, or None if it has none."""
-    names = [str(group.get("name")) for group in groups]
-    if not names:
-        return None
-    return (
-        f"user/{name} declares the configs of {', '.join(names)}; without them, workers may get aborted records, and "
-        "failed records are dropped without a dead letter"
-    )
-
-
-def manifest_warning(name: str, annotations: Mapping[str, str]) -> str | None:
-    """Return the warning for a change to an object that `strandline dev --manifests` has applied."""
-    source = annotations.get(ANNOTATION_SOURCE)
-    if not source:
-        return None
-    return (
-        f"{source} in the --manifests directory declares {name} too, so the next start undoes this change unless that "
-        "file has it"
-    )
 
 
 def localize(manifest: Object, cluster: str, namespace: str = "") -> Object:
@@ -123,88 +85,6 @@ def localize(manifest: Object, cluster: str, namespace: str = "") -> Object:
     else:
         local["spec"]["clusterRef"]["name"] = cluster
     return local
-
-
-@dataclass(frozen=True, slots=True)
-class ObjectChange:
-    """The change that a manifest makes to an object. `old` is None if the object does not exist yet.
-
-    `warnings` describe the data or protection that the change removes. They are printed before the change is written.
-    """
-
-    old: Object | None
-    new: Object
-    operations: Sequence[Operation] = ()
-    warnings: Sequence[str] = ()
-
-    @property
-    def outcome(self) -> Applied:
-        """Whether the object is created, configured or unchanged."""
-        if self.old is None:
-            return Applied.CREATED
-        return Applied.CONFIGURED if self.operations else Applied.UNCHANGED
-
-    @property
-    def namespace(self) -> str:
-        """The object's namespace, or an empty string for the Cluster's."""
-        return str(self.new["metadata"].get("namespace", ""))
-
-    def retention_notes(self) -> Iterator[str]:
-        """Yield each new retention limit in words: those of a Topic, or a Cluster's defaults and limits for tenants."""
-        before, after = _config_of(self.old), _config_of(self.new)
-        yield from retention_notes(dict(after.items() - before.items()))
-        former_limits = set(_tenant_retention(self.old))
-        yield from (sentence for sentence in _tenant_retention(self.new) if sentence not in former_limits)
-
-    def lines(self) -> list[str]:
-        """Return a diff with the old and new value of each changed field."""
-        kind, name = self.new["kind"].lower(), self.new["metadata"]["name"]
-        label = "/".join(part for part in (kind, self.namespace, name) if part)
-        before, after = _fields(self.old or {}), _fields(self.new)
-        lines = ["--- /dev/null" if self.old is None else f"--- {label}", f"+++ {label}"]
-        for path in sorted({*before, *after}):
-            if before.get(path) == after.get(path):
-                continue
-            if path in before:
-                lines.append(f"-{path}: {before[path]}")
-            if path in after:
-                lines.append(f"+{path}: {after[path]}")
-        return lines
-
-
-def _config_of(obj: Object | None) -> dict[str, str]:
-    return topic_config.config_strings(obj["spec"].get("config")) if obj else {}
-
-
-def _tenant_retention(obj: Object | None) -> Iterator[str]:
-    """Yield each retention limit in a Cluster's `spec.tenants` in words."""
-    if not obj:
-        return
-    for entry in obj["spec"].get("tenants") or ():
-        tenant = f"tenant {entry['namespace']}" if "namespace" in entry else "the selected tenants"
-        limits = entry.get("limits") or {}
-        for field, setting in (("retentionMs", "retention.ms"), ("retentionBytes", "retention.bytes")):
-            limit = limits.get(field)
-            if limit is not None:
-                yield f"limits.{field}={limit} of {tenant} is {limit_in_words(setting, limit)}"
-
-
-def _fields(obj: Object) -> dict[str, str]:
-    """Flatten spec, labels and annotations into a map from field path to JSON value."""
-    values_by_path: dict[str, str] = {}
-    metadata = obj.get("metadata") or {}
-    unvisited: list[tuple[str, Any]] = [
-        ("spec", obj.get("spec")),
-        ("metadata.labels", metadata.get("labels")),
-        ("metadata.annotations", metadata.get("annotations")),
-    ]
-    while unvisited:
-        path, value = unvisited.pop()
-        if isinstance(value, dict) and value:
-            unvisited += [(child_path(path, key), inner) for key, inner in value.items()]
-        elif value is not None:
-            values_by_path[path] = escape_json(json.dumps(value, ensure_ascii=False))
-    return values_by_path
 
 
 class ApplyPlanner:
@@ -291,7 +171,7 @@ class ApplyPlanner:
 
     def _surprises(self, change: ObjectChange) -> Iterator[str]:
         """Yield a warning for each valid value that will not have the effect that its author probably expects."""
-        before, after = _config_of(change.old), _config_of(change.new)
+        before, after = config_of(change.old), config_of(change.new)
         yield from ambiguous_settings(dict(sorted(after.items() - before.items())))
         if change.new["kind"] == USER and "password" in change.new["spec"].get("authentication", {}):
             yield "a local cluster has no Secrets, so it ignores authentication.password and generates a password"

@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 
-from strandline_cli.store.apply_plan import ApplyPlanner, ObjectChange
+from strandline_cli.store.apply_plan import ApplyPlanner
 from strandline_cli.store.namespaces import put_namespace
+from strandline_cli.store.object_change import ObjectChange
 from strandline_cluster.model import CLUSTER, Object
 from strandline_cluster.sqlite_store import SqliteStore
 from strandline_cluster.store import StoreError

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from strandline_cli.store.apply_plan import ObjectChange
 from strandline_cli.store.namespaces import store_in
+from strandline_cli.store.object_change import ObjectChange
 from strandline_cli.topic_losses import TopicChange, deletions_of
 from strandline_cluster.json_patch import pointer
 from strandline_cluster.model import CLUSTER, TOPIC, Object, Topic
