@@ -23,7 +23,7 @@ from strandline_broker.wire.batch import Record, build_batch
 from strandline_tiered.formats.keys import PartitionKeys, SegmentName
 from strandline_tiered.formats.manifest import Entry
 from strandline_tiered.formats.segment_object import ChecksummedLog, Companions, SegmentInfo, build
-from strandline_tiered.reading.verify import check_deeply
+from strandline_tiered.reading.segment_check import check_deeply
 from strandline_tiered.stores.directory_store import DirectoryStore
 from strandline_tiered.stores.object_store import Source, pieces
 

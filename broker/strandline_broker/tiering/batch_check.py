@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from strandline_broker.wire.batch import HEADER_SIZE, MAGIC, crc_ok, read_header
 from strandline_tiered.formats.envelope import FormatError
-from strandline_tiered.reading.verify import WrongIndex
+from strandline_tiered.reading.segment_check import WrongIndex
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -21,7 +21,7 @@ from strandline_tiered.formats.manifest_format import load_page
 from strandline_tiered.protocol.messages import ListAll, Listed, MetadataLost
 from strandline_tiered.protocol.newest_objects import problem_of
 from strandline_tiered.protocol.rules import RULES
-from strandline_tiered.reading.verify import check_deeply, check_segment
+from strandline_tiered.reading.segment_check import check_deeply, check_segment
 from strandline_tiered.stores.object_store import NoSuchObject, ObjectStoreError
 
 if TYPE_CHECKING:

@@ -37,7 +37,7 @@ from strandline_tiered.formats.segment_object import (
     indexes_of,
 )
 from strandline_tiered.protocol.messages import Compaction, RangeUploaded
-from strandline_tiered.reading.verify import check_deeply
+from strandline_tiered.reading.segment_check import check_deeply
 from strandline_tiered.stores.object_store import PIECE_BYTES, CorruptResponse, ObjectStoreError, SourceFailed
 
 if TYPE_CHECKING:

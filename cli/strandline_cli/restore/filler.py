@@ -31,7 +31,7 @@ from strandline_tiered.formats.epochs import epoch_at
 from strandline_tiered.formats.keys import SegmentName
 from strandline_tiered.formats.manifest import Entry, Manifest
 from strandline_tiered.formats.segment_object import Companions, SegmentInfo, build, parse_tail
-from strandline_tiered.reading.verify import READ_BYTES
+from strandline_tiered.reading.segment_check import READ_BYTES
 from strandline_tiered.restore.plan import FoundPartition
 from strandline_tiered.restore.point_objects import derive
 from strandline_tiered.stores.object_store import ObjectStore, PartsSource, pieces

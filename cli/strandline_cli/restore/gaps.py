@@ -22,7 +22,7 @@ from strandline_tiered.formats.epochs import epoch_at
 from strandline_tiered.formats.keys import ManifestName, Name
 from strandline_tiered.formats.manifest import Entry, Manifest, PageRef, Part, PartT
 from strandline_tiered.reading.inspection import newest_manifest, read_manifest, read_page
-from strandline_tiered.reading.verify import check_deeply, check_segment
+from strandline_tiered.reading.segment_check import check_deeply, check_segment
 from strandline_tiered.restore.plan import FoundPartition, Gap
 from strandline_tiered.stores.object_store import NoSuchObject, ObjectStore
 

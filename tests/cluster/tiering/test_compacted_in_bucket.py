@@ -31,7 +31,7 @@ from strandline_tiered.formats.manifest_format import MANIFEST_MAGIC
 from strandline_tiered.formats.segment_object import build, parse_tail
 from strandline_tiered.protocol import machine as protocol
 from strandline_tiered.protocol.rules import RULES
-from strandline_tiered.reading.verify import check_deeply
+from strandline_tiered.reading.segment_check import check_deeply
 from strandline_tiered.stores.object_store import PartsSource
 
 BIG = b"v" * 2_000

@@ -27,7 +27,7 @@ from strandline_tiered.formats.manifest import (
 )
 from strandline_tiered.formats.manifest_format import make_page
 from strandline_tiered.formats.segment_object import FOOTER_BYTES, parse_footer
-from strandline_tiered.reading.verify import check_deeply
+from strandline_tiered.reading.segment_check import check_deeply
 from strandline_tiered.stores.object_store import NoSuchObject, ObjectStore, put_verified
 
 _EARLIER_OBJECTS = 8

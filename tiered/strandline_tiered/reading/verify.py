@@ -3,18 +3,17 @@
 Verification is read-only and needs no broker, but may run while brokers do. If a leader publishes a newer manifest
 during the check, an apparent problem is checked again against that manifest.
 
-The default check compares each segment's size and footer with its entry, using one small request. A *deep* check reads
-every byte and verifies all sections, block checksums and batches. At most `at_once` partitions and `at_once` objects are
-checked at a time, and a deep check holds `READ_BYTES` of each object in memory.
+The default check compares each segment's size and footer with its entry. A *deep* check reads every byte (see
+`segment_check` for both). At most `at_once` partitions and `at_once` objects are checked at a time.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Callable, Collection, Iterator
-from dataclasses import dataclass, field, replace
-from typing import NamedTuple, Protocol
+from collections.abc import AsyncIterator, Callable, Collection
+from dataclasses import dataclass, field
+from typing import NamedTuple
 from uuid import UUID
 
 from strandline_tiered.formats.envelope import FormatError
@@ -27,12 +26,10 @@ from strandline_tiered.formats.keys import (
     PointName,
     SegmentName,
     TopicKeys,
-    parse_partition_prefix,
     points_prefix,
 )
 from strandline_tiered.formats.manifest import Entry, Manifest, PageRef
 from strandline_tiered.formats.restore_point import Point, load_newest_point, load_parts
-from strandline_tiered.formats.segment_object import FOOTER_BYTES, Footer, Tail, parse_footer, parse_tail
 from strandline_tiered.protocol.newest_objects import load_newest_topic_manifest
 from strandline_tiered.reading.inspection import (
     newest_manifest,
@@ -43,6 +40,7 @@ from strandline_tiered.reading.inspection import (
     scan,
 )
 from strandline_tiered.reading.listing import Listing, PartitionListing, TopicListing
+from strandline_tiered.reading.segment_check import MakeLogCheck, WrongIndex, check_deeply, check_segment
 from strandline_tiered.stores.object_store import NoSuchObject, ObjectStore
 from strandline_tiered.stores.workers import for_each
 
@@ -369,118 +367,3 @@ class Verifier:
                 self.totals.unreferenced += 1
                 meaning = f"unreferenced, of leader epoch {name.leader_epoch}: not published yet, or waiting for deletion"
                 self.record(Finding(listing.keys.key(name), meaning, is_damage=False))
-
-
-READ_BYTES = 4 << 20
-"""Number of log bytes that a deep check reads at a time."""
-
-
-class WrongIndex(FormatError):  # noqa: N818 - names what was found
-    """An object's batches are intact, but its offset index or time index contradicts them."""
-
-
-class LogCheck(Protocol):
-    """Validates the log of one segment incrementally."""
-
-    def expect_indexes(self, tail: Tail) -> None:
-        """Also compare the batches with the object's indexes. Call it before `feed`."""
-        ...
-
-    def feed(self, data: memoryview) -> None:
-        """Consume the next bytes. Raises FormatError for an invalid batch."""
-        ...
-
-    def end(self) -> None:
-        """Finish the check. Raises FormatError if the log ends within a batch, and WrongIndex."""
-        ...
-
-
-MakeLogCheck = Callable[[Entry], LogCheck]
-"""Creates the check for an entry's segment."""
-
-
-def contradictions(entry: Entry, keys: PartitionKeys, footer: Footer) -> Iterator[str]:
-    """Yield the differences between a footer and its entry in the manifest of `keys`."""
-    # The footer names the partition that wrote the object. That is the origin, if the entry has one.
-    owner = parse_partition_prefix(entry.origin) if entry.origin else keys
-    assert owner is not None, "decoded manifests have origins that parse"
-    info = footer.info
-    for field_name, in_footer, in_manifest in (
-        ("topic id", info.topic_id, owner.topic_id),
-        ("partition", info.partition, owner.partition),
-        ("leader epoch", info.leader_epoch, entry.name.leader_epoch),
-        ("base offset", info.base_offset, entry.name.base_offset),
-        # A repair may have replaced only the last records of an object.
-        ("end offset", min(info.end_offset, entry.end_offset), entry.end_offset),
-        ("first timestamp", info.base_timestamp, entry.base_timestamp),
-        ("largest timestamp", info.max_timestamp, entry.max_timestamp),
-        ("bytes of log", footer.log_bytes, entry.log_bytes),
-        ("aborted transactions", footer.has_aborted, entry.has_aborted_transactions),
-    ):
-        if in_footer != in_manifest:
-            yield f"its {field_name}: {in_footer} in the footer, {in_manifest} in the manifest"
-
-
-async def check_segment(store: ObjectStore, keys: PartitionKeys, entry: Entry, *, key: str = "") -> None:
-    """Compare an object's size and footer with its entry. `key` overrides the entry's key.
-
-    Raises FormatError, NoSuchObject, Rejected, Unavailable.
-    """
-    key = key or entry.key(keys)
-    start = max(entry.object_bytes - FOOTER_BYTES, 0)
-    # Request one extra byte to detect an object that is too long.
-    data = await store.get(key, start, entry.object_bytes + 1)
-    _expect_size(entry, start + len(data))
-    _expect_footer(entry, keys, parse_footer(data, entry.object_bytes))
-
-
-async def check_deeply(
-    store: ObjectStore,
-    keys: PartitionKeys,
-    entry: Entry,
-    make_check: MakeLogCheck | None,
-    *,
-    key: str = "",
-    with_indexes: bool = False,
-) -> int:
-    """Read a whole object, verify it against its entry and its checksums, and return the number of bytes read.
-
-    Without `make_check`, the batches are not parsed. A wrong index makes reads slower but loses no record, so the
-    indexes are checked only if `with_indexes` is set. Raises FormatError, NoSuchObject, Rejected, Unavailable.
-    """
-    key = key or entry.key(keys)
-    data = await store.get(key, entry.log_bytes, entry.object_bytes + 1)
-    _expect_size(entry, entry.log_bytes + len(data))
-    tail = parse_tail(data, entry.object_bytes)
-    _expect_footer(entry, keys, tail.footer)
-    # An entry ends before its object if a repair has replaced the object's last records.
-    untruncated_entry = replace(entry, end_offset=tail.footer.info.end_offset)
-    check = make_check(untruncated_entry) if make_check is not None else None
-    if check is not None and with_indexes:
-        check.expect_indexes(tail)
-    # Checksums cover whole blocks, so each read is a whole number of blocks.
-    step_bytes = max(1, READ_BYTES // tail.footer.block_bytes) * tail.footer.block_bytes
-    for start in range(0, entry.log_bytes, step_bytes):
-        end = min(start + step_bytes, entry.log_bytes)
-        piece = await store.get(key, start, end)
-        if len(piece) != end - start:
-            raise FormatError(f"it ends within its log, at {start + len(piece)}")
-        tail.check(start, piece)
-        if check is not None:
-            check.feed(memoryview(piece))
-    if check is not None:
-        check.end()
-    return entry.object_bytes
-
-
-def _expect_size(entry: Entry, size: int) -> None:
-    if size < entry.object_bytes:
-        raise FormatError(f"it is shorter than the {entry.object_bytes} bytes in the manifest")
-    if size > entry.object_bytes:
-        raise FormatError(f"it is longer than the {entry.object_bytes} bytes in the manifest")
-
-
-def _expect_footer(entry: Entry, keys: PartitionKeys, footer: Footer) -> None:
-    differences = list(contradictions(entry, keys, footer))
-    if differences:
-        raise FormatError("; ".join(differences))

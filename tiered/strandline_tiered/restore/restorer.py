@@ -43,7 +43,7 @@ from strandline_tiered.formats.topic_manifest import TopicManifest, encode_topic
 from strandline_tiered.protocol.newest_objects import load_newest_offsets, load_newest_topic_manifest
 from strandline_tiered.reading.inspection import newest_manifest, read_manifest, read_page, scan
 from strandline_tiered.reading.listing import Listing, PartitionListing, TopicListing
-from strandline_tiered.reading.verify import READ_BYTES, MakeLogCheck, check_deeply, check_segment
+from strandline_tiered.reading.segment_check import READ_BYTES, MakeLogCheck, check_deeply, check_segment
 from strandline_tiered.restore.plan import (
     FoundPartition,
     FoundTopic,

@@ -35,7 +35,7 @@ from strandline_broker.wire.fetch import TierStart
 from strandline_tiered.formats.keys import ClaimName, ManifestName, SegmentName
 from strandline_tiered.protocol.machine import ArchiverPhase
 from strandline_tiered.reading.chunk_cache import ChunkCache
-from strandline_tiered.reading.verify import check_deeply
+from strandline_tiered.reading.segment_check import check_deeply
 
 
 def successor() -> Partition:

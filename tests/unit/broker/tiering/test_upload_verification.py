@@ -21,7 +21,7 @@ from strandline_broker.tiering.uploader import FileSource, GuardedFile, SegmentU
 from strandline_broker.wire.batch import read_header
 from strandline_tiered.formats.segment_object import ChecksummedLog, build, parse_tail
 from strandline_tiered.protocol.messages import Upload
-from strandline_tiered.reading.verify import WrongIndex, check_deeply
+from strandline_tiered.reading.segment_check import WrongIndex, check_deeply
 from strandline_tiered.stores.object_store import PIECE_BYTES, PartsSource, pieces
 
 

@@ -1,0 +1,133 @@
+"""Checks one segment object against its entry in a manifest.
+
+`check_segment` compares the object's size and footer with the entry, using one small request. `check_deeply` reads every
+byte and verifies all sections and block checksums. It holds `READ_BYTES` of the log in memory at a time.
+
+This package does not parse record batches, so a caller that wants them verified supplies a `LogCheck`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+from typing import Protocol
+
+from strandline_tiered.formats.envelope import FormatError
+from strandline_tiered.formats.keys import PartitionKeys, parse_partition_prefix
+from strandline_tiered.formats.manifest import Entry
+from strandline_tiered.formats.segment_object import FOOTER_BYTES, Footer, Tail, parse_footer, parse_tail
+from strandline_tiered.stores.object_store import ObjectStore
+
+READ_BYTES = 4 << 20
+"""Number of log bytes that a deep check reads at a time."""
+
+
+class WrongIndex(FormatError):  # noqa: N818 - names what was found
+    """An object's batches are intact, but its offset index or time index contradicts them."""
+
+
+class LogCheck(Protocol):
+    """Validates the log of one segment incrementally."""
+
+    def expect_indexes(self, tail: Tail) -> None:
+        """Also compare the batches with the object's indexes. Call it before `feed`."""
+        ...
+
+    def feed(self, data: memoryview) -> None:
+        """Consume the next bytes. Raises FormatError for an invalid batch."""
+        ...
+
+    def end(self) -> None:
+        """Finish the check. Raises FormatError if the log ends within a batch, and WrongIndex."""
+        ...
+
+
+MakeLogCheck = Callable[[Entry], LogCheck]
+"""Creates the check for an entry's segment."""
+
+
+def contradictions(entry: Entry, keys: PartitionKeys, footer: Footer) -> Iterator[str]:
+    """Yield the differences between a footer and its entry in the manifest of `keys`."""
+    # The footer names the partition that wrote the object. That is the origin, if the entry has one.
+    owner = parse_partition_prefix(entry.origin) if entry.origin else keys
+    assert owner is not None, "decoded manifests have origins that parse"
+    info = footer.info
+    for field_name, in_footer, in_manifest in (
+        ("topic id", info.topic_id, owner.topic_id),
+        ("partition", info.partition, owner.partition),
+        ("leader epoch", info.leader_epoch, entry.name.leader_epoch),
+        ("base offset", info.base_offset, entry.name.base_offset),
+        # A repair may have replaced only the last records of an object.
+        ("end offset", min(info.end_offset, entry.end_offset), entry.end_offset),
+        ("first timestamp", info.base_timestamp, entry.base_timestamp),
+        ("largest timestamp", info.max_timestamp, entry.max_timestamp),
+        ("bytes of log", footer.log_bytes, entry.log_bytes),
+        ("aborted transactions", footer.has_aborted, entry.has_aborted_transactions),
+    ):
+        if in_footer != in_manifest:
+            yield f"its {field_name}: {in_footer} in the footer, {in_manifest} in the manifest"
+
+
+async def check_segment(store: ObjectStore, keys: PartitionKeys, entry: Entry, *, key: str = "") -> None:
+    """Compare an object's size and footer with its entry. `key` overrides the entry's key.
+
+    Raises FormatError, NoSuchObject, Rejected, Unavailable.
+    """
+    key = key or entry.key(keys)
+    start = max(entry.object_bytes - FOOTER_BYTES, 0)
+    # Request one extra byte to detect an object that is too long.
+    data = await store.get(key, start, entry.object_bytes + 1)
+    _expect_size(entry, start + len(data))
+    _expect_footer(entry, keys, parse_footer(data, entry.object_bytes))
+
+
+async def check_deeply(
+    store: ObjectStore,
+    keys: PartitionKeys,
+    entry: Entry,
+    make_check: MakeLogCheck | None,
+    *,
+    key: str = "",
+    with_indexes: bool = False,
+) -> int:
+    """Read a whole object, verify it against its entry and its checksums, and return the number of bytes read.
+
+    Without `make_check`, the batches are not parsed. A wrong index makes reads slower but loses no record, so the
+    indexes are checked only if `with_indexes` is set. Raises FormatError, NoSuchObject, Rejected, Unavailable.
+    """
+    key = key or entry.key(keys)
+    data = await store.get(key, entry.log_bytes, entry.object_bytes + 1)
+    _expect_size(entry, entry.log_bytes + len(data))
+    tail = parse_tail(data, entry.object_bytes)
+    _expect_footer(entry, keys, tail.footer)
+    # An entry ends before its object if a repair has replaced the object's last records.
+    untruncated_entry = replace(entry, end_offset=tail.footer.info.end_offset)
+    check = make_check(untruncated_entry) if make_check is not None else None
+    if check is not None and with_indexes:
+        check.expect_indexes(tail)
+    # Checksums cover whole blocks, so each read is a whole number of blocks.
+    step_bytes = max(1, READ_BYTES // tail.footer.block_bytes) * tail.footer.block_bytes
+    for start in range(0, entry.log_bytes, step_bytes):
+        end = min(start + step_bytes, entry.log_bytes)
+        piece = await store.get(key, start, end)
+        if len(piece) != end - start:
+            raise FormatError(f"it ends within its log, at {start + len(piece)}")
+        tail.check(start, piece)
+        if check is not None:
+            check.feed(memoryview(piece))
+    if check is not None:
+        check.end()
+    return entry.object_bytes
+
+
+def _expect_size(entry: Entry, size: int) -> None:
+    if size < entry.object_bytes:
+        raise FormatError(f"it is shorter than the {entry.object_bytes} bytes in the manifest")
+    if size > entry.object_bytes:
+        raise FormatError(f"it is longer than the {entry.object_bytes} bytes in the manifest")
+
+
+def _expect_footer(entry: Entry, keys: PartitionKeys, footer: Footer) -> None:
+    differences = list(contradictions(entry, keys, footer))
+    if differences:
+        raise FormatError("; ".join(differences))
