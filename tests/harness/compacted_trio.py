@@ -19,8 +19,9 @@ from strandline_cluster import model
 from strandline_tiered.formats.keys import ManifestName, SegmentName, parse_key
 from strandline_tiered.formats.manifest import Manifest
 from strandline_tiered.formats.manifest_format import decode_manifest
+from strandline_tiered.restore.cluster_reader import read_cluster
 from strandline_tiered.restore.plan import Choice, OffsetsPlan, plan_topics
-from strandline_tiered.restore.restorer import BucketRestore, read_cluster
+from strandline_tiered.restore.restorer import BucketRestore
 from strandline_tiered.stores.object_store import ObjectStore
 
 CONFIG = {

@@ -42,7 +42,7 @@ from strandline_cluster.restore_status import ANNOTATION_RESTORE, RestorePhase, 
 from strandline_cluster.user_credentials import UserEntry, change_credentials, client_key
 from strandline_operator.controller.bucket.flush import request_flush
 from strandline_tiered.restore.cluster_catalog import register_restore
-from strandline_tiered.restore.restorer import read_cluster
+from strandline_tiered.restore.cluster_reader import read_cluster
 
 AUTHORIZATION = {"type": "simple", "superUsers": ["ANONYMOUS"]}
 RULES = [

@@ -22,6 +22,7 @@ from strandline_cluster.restore_status import RecoveryTarget
 from strandline_tiered.formats.envelope import FormatError
 from strandline_tiered.formats.keys import PartitionKeys, TopicKeys
 from strandline_tiered.reading.inventory_check import MissingObject
+from strandline_tiered.restore.cluster_reader import READS_AT_ONCE, has_changed, read_cluster, read_partition
 from strandline_tiered.restore.plan import (
     INTERNAL_TOPICS,
     Choice,
@@ -35,13 +36,7 @@ from strandline_tiered.restore.plan import (
     plan_topics,
     with_sequence,
 )
-from strandline_tiered.restore.restorer import (
-    READS_AT_ONCE,
-    BucketRestore,
-    has_changed,
-    read_cluster,
-    read_partition,
-)
+from strandline_tiered.restore.restorer import BucketRestore
 from strandline_tiered.stores.object_store import ObjectStore
 from strandline_tiered.stores.workers import run_workers
 

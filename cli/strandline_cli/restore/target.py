@@ -24,9 +24,9 @@ from strandline_tiered.formats.flush_digest import contents_digest
 from strandline_tiered.formats.keys import PartitionKeys, TopicKeys
 from strandline_tiered.formats.restore_point import Point, load_newest_point
 from strandline_tiered.reading.inventory_check import InventoryCheck
+from strandline_tiered.restore.cluster_reader import read_cluster
 from strandline_tiered.restore.plan import INTERNAL_TOPICS, FoundTopic
 from strandline_tiered.restore.point_restore import at_point, write_after_expiry
-from strandline_tiered.restore.restorer import read_cluster
 from strandline_tiered.stores.object_store import NoSuchObject
 
 POINT_UNUSABLE = "PointUnusable"

@@ -52,7 +52,7 @@ from strandline_tiered.formats.keys import (
 )
 from strandline_tiered.formats.offsets_snapshot import TopicPartition
 from strandline_tiered.protocol.newest_objects import load_newest_record
-from strandline_tiered.restore.restorer import read_cluster
+from strandline_tiered.restore.cluster_reader import read_cluster
 
 
 class Flushing:

@@ -14,7 +14,7 @@ from strandline_tiered.formats.keys import ManifestName, TopicManifestName, pars
 from strandline_tiered.formats.manifest import Spilled, apply
 from strandline_tiered.formats.manifest_format import encode_manifest, make_page
 from strandline_tiered.formats.topic_manifest import decode_topic_manifest, encode_topic_manifest
-from strandline_tiered.restore.restorer import read_cluster
+from strandline_tiered.restore.cluster_reader import read_cluster
 
 DAY_MS = 86_400_000
 

@@ -33,8 +33,9 @@ from strandline_cluster.internal_topics import SHARE_GROUP_STATE, partition_for
 from strandline_tiered.formats.keys import SegmentName, parse_key
 from strandline_tiered.formats.offsets_snapshot import decode_offsets
 from strandline_tiered.formats.topic_manifest import decode_topic_manifest
+from strandline_tiered.restore.cluster_reader import read_cluster
 from strandline_tiered.restore.plan import Choice, plan_offsets, plan_topics
-from strandline_tiered.restore.restorer import BucketRestore, read_cluster
+from strandline_tiered.restore.restorer import BucketRestore
 from strandline_tiered.stores.object_store import PartsSource
 
 if TYPE_CHECKING:

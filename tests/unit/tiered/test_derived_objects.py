@@ -10,7 +10,7 @@ from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.replica.tiered_support import KEYS, archived, led
 
 from strandline_tiered.formats.point_cut import Cut, Derivation
-from strandline_tiered.restore.restorer import SegmentCopier
+from strandline_tiered.restore.segment_copier import SegmentCopier
 from strandline_tiered.stores.object_store import SourceFailed
 
 

@@ -22,8 +22,9 @@ from tests.harness.tiered.restore_support import tiers
 from strandline_broker.tiering.batch_check import BatchCheck
 from strandline_tiered.formats.envelope import FormatError
 from strandline_tiered.reading.verify import Totals, Verifier
+from strandline_tiered.restore.cluster_reader import read_cluster
 from strandline_tiered.restore.plan import Choice, OffsetsPlan, TopicsPlan, plan_offsets, plan_topics
-from strandline_tiered.restore.restorer import BucketRestore, Progress, read_cluster
+from strandline_tiered.restore.restorer import BucketRestore, Progress
 from strandline_tiered.stores.object_store import (
     NoSuchObject,
     ObjectInfo,

@@ -26,6 +26,7 @@ from strandline_cluster.internal_topics import SHARE_GROUP_STATE, partition_for,
 from strandline_tiered.formats.epochs import EpochStart
 from strandline_tiered.formats.keys import OffsetsName, TopicKeys
 from strandline_tiered.formats.offsets_snapshot import CommittedOffset, OffsetsSnapshot, TopicPartition
+from strandline_tiered.restore.cluster_reader import read_cluster
 from strandline_tiered.restore.plan import (
     Choice,
     GroupReport,
@@ -35,7 +36,6 @@ from strandline_tiered.restore.plan import (
     plan_offsets,
     plan_topics,
 )
-from strandline_tiered.restore.restorer import read_cluster
 
 RESTORED_MS = FIRST_MS + 5_000_000
 

@@ -30,8 +30,8 @@ from strandline_tiered.formats.keys import (
 )
 from strandline_tiered.formats.manifest import Entry, PageRef, check
 from strandline_tiered.formats.manifest_format import decode_manifest, decode_page, encode_manifest, load_page
+from strandline_tiered.restore.cluster_reader import read_cluster
 from strandline_tiered.restore.plan import Choice, FoundPartition, FoundTopic, TopicsPlan, plan_topics
-from strandline_tiered.restore.restorer import read_cluster
 
 NEW_ORDERS = TopicKeys(NEW, ORDERS.topic, ORDERS.topic_id)
 

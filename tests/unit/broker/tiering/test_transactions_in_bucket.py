@@ -22,8 +22,9 @@ from strandline_broker.replica.remote import RemoteLog
 from strandline_tiered.formats.keys import PartitionKeys, TopicKeys
 from strandline_tiered.formats.manifest import Entry
 from strandline_tiered.reading.verify import Finding, Verifier
+from strandline_tiered.restore.cluster_reader import read_cluster
 from strandline_tiered.restore.plan import Choice, plan_topics
-from strandline_tiered.restore.restorer import BucketRestore, read_cluster
+from strandline_tiered.restore.restorer import BucketRestore
 
 ABORTED, COMMITTED = 1, 2
 

@@ -30,7 +30,7 @@ from strandline_operator.controller.brokers.elections import _list_numbers
 from strandline_tiered.formats.cluster_record import ClusterRecord, Contents, encode_record
 from strandline_tiered.formats.keys import RecordName, TopicKeys
 from strandline_tiered.restore.cluster_catalog import read_clusters
-from strandline_tiered.restore.restorer import read_cluster
+from strandline_tiered.restore.cluster_reader import read_cluster
 from strandline_tiered.stores.object_store import Rejected, Unavailable
 
 RULE = {

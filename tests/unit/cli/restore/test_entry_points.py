@@ -38,7 +38,7 @@ from strandline_tiered.formats.cluster_record import (
 )
 from strandline_tiered.formats.flush_digest import contents_digest
 from strandline_tiered.formats.keys import RecordName, TopicKeys
-from strandline_tiered.restore.restorer import read_cluster
+from strandline_tiered.restore.cluster_reader import read_cluster
 from strandline_tiered.stores.directory_store import DirectoryStore
 
 DENY = {"principal": "User:eve", "permission": "Deny", "operation": "All", "resourceType": "Topic"}

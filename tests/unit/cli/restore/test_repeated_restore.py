@@ -13,7 +13,7 @@ from strandline_tiered.formats.cluster_record import ClusterRecord
 from strandline_tiered.formats.keys import TopicKeys
 from strandline_tiered.formats.topic_manifest import FINAL
 from strandline_tiered.restore.cluster_catalog import register_restore
-from strandline_tiered.restore.restorer import read_cluster
+from strandline_tiered.restore.cluster_reader import read_cluster
 from strandline_tiered.stores.directory_store import DirectoryStore
 
 PAYMENTS = TopicKeys(OLD, "payments", UUID(int=6))
