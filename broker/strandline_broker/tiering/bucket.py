@@ -45,7 +45,7 @@ from strandline_tiered.protocol.effects import BucketEffects
 from strandline_tiered.protocol.machine import ArchiverPhase
 from strandline_tiered.protocol.messages import PageNeeded
 from strandline_tiered.protocol.newest_objects import load_newest_offsets
-from strandline_tiered.reading.chunk_cache import DiskCache
+from strandline_tiered.reading.disk_cache import DiskCache
 from strandline_tiered.stores.counting_store import CountingStore
 from strandline_tiered.stores.object_store import ObjectStoreError
 from strandline_tiered.stores.open_store import open_bucket

@@ -50,7 +50,7 @@ if TYPE_CHECKING:
     from strandline_tiered.formats.epochs import History
     from strandline_tiered.formats.keys import PartitionKeys
     from strandline_tiered.formats.manifest import Manifest
-    from strandline_tiered.reading.chunk_cache import DiskCache
+    from strandline_tiered.reading.disk_cache import DiskCache
     from strandline_tiered.reading.losses import Loss
     from strandline_tiered.stores.object_store import ObjectStore
 

@@ -13,7 +13,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from tests.harness.tiered.store_contract import pattern, run
 
-from strandline_tiered.reading.chunk_cache import MAX_PENDING, ChunkCache, ChunkName, DiskCache
+from strandline_tiered.reading.chunk_cache import ChunkCache, ChunkName
+from strandline_tiered.reading.disk_cache import MAX_PENDING, DiskCache
 
 
 def name(number: int, key: str = "k") -> ChunkName:

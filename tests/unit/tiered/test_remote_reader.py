@@ -25,7 +25,7 @@ from tests.harness.tiered.virtual_time import virtually
 
 from strandline_tiered.formats.envelope import FormatError
 from strandline_tiered.formats.segment_object import build
-from strandline_tiered.reading.chunk_cache import DiskCache
+from strandline_tiered.reading.disk_cache import DiskCache
 from strandline_tiered.reading.remote_reader import ATTEMPTS, ReaderConfig, RemoteReader, SegmentRef
 from strandline_tiered.stores.object_store import NoSuchObject, PartsSource, Unavailable, pieces
 

@@ -35,7 +35,8 @@ from uuid import UUID
 
 from strandline_tiered.formats.envelope import FormatError
 from strandline_tiered.formats.segment_object import BLOCK_BYTES, Tail, parse_tail
-from strandline_tiered.reading.chunk_cache import MAX_PENDING, ChunkCache, ChunkName, DiskCache
+from strandline_tiered.reading.chunk_cache import ChunkCache, ChunkName
+from strandline_tiered.reading.disk_cache import MAX_PENDING, DiskCache
 from strandline_tiered.reading.scans import GROWTH, Scan, Scans
 from strandline_tiered.stores.object_store import ObjectStore, Unavailable
 

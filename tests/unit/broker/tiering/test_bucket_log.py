@@ -31,7 +31,7 @@ from strandline_broker.wire.batch import iter_batches, iter_records
 from strandline_tiered.formats.manifest import Entry, Spilled, apply
 from strandline_tiered.formats.manifest_format import make_page
 from strandline_tiered.formats.segment_object import Companions, build, parse_footer
-from strandline_tiered.reading.chunk_cache import DiskCache
+from strandline_tiered.reading.disk_cache import DiskCache
 from strandline_tiered.stores.object_store import PartsSource, pieces
 
 
