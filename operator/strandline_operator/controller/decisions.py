@@ -63,8 +63,9 @@ from strandline_operator.controller.status.deadlines import next_deadline_ms, pl
 from strandline_operator.controller.status.partition_counts import Tally, count
 from strandline_operator.controller.status.summaries import cluster_status, status_patch, topic_status
 from strandline_operator.controller.topics.internal_topics import InternalOutcome, decide_internal
-from strandline_operator.controller.topics.lifecycle import Outcome, decide_purges, decide_topic
+from strandline_operator.controller.topics.lifecycle import Outcome, decide_topic
 from strandline_operator.controller.topics.pending_retention import Delay, with_retention_writes
+from strandline_operator.controller.topics.purges import decide_purges
 from strandline_operator.controller.topics.retained_topics import is_retained, retained_problems
 from strandline_operator.controller.topics.retention_period import decide_period
 from strandline_operator.controller.topics.slices import Placer

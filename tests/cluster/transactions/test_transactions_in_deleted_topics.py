@@ -131,7 +131,7 @@ def test_a_transaction_completes_when_its_partition_no_longer_exists(tmp_path, g
 
 def test_a_transaction_completes_after_its_topic_id_left_the_list_of_purged_ids(tmp_path, monkeypatch):
     monkeypatch.setattr(purged, "MAX_PURGED_IDS", 1)
-    monkeypatch.setattr("strandline_operator.controller.topics.lifecycle.MAX_PURGED_IDS", 1)
+    monkeypatch.setattr("strandline_operator.controller.topics.purges.MAX_PURGED_IDS", 1)
 
     async def scenario():
         async with trio(tmp_path) as three:

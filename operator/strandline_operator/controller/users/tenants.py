@@ -16,7 +16,7 @@ from strandline_cluster.model import (
     Topic,
 )
 from strandline_cluster.reasons import Effect, Reason
-from strandline_cluster.tenancy import Confinement, Usage
+from strandline_cluster.tenancy import Confinement, Tenant, Usage
 from strandline_cluster.wording import first_names
 from strandline_operator.controller.actions import Action, Delete, Patch, permit_during_hold
 from strandline_operator.controller.status.conditions import Problem
@@ -186,3 +186,11 @@ def _join_first(items: list[str], separator: str) -> str:
     if len(items) > len(shown):
         shown.append(f"{len(items) - len(shown)} more")
     return separator.join(shown)
+
+
+def limiting_tenant(world: World, topic: Topic) -> Tenant | None:
+    """Return the tenant whose limits apply to an admitted Topic."""
+    tenants, name = world.tenancy.tenants, topic.topic_name
+    if topic.is_foreign:
+        return tenants[topic.meta.namespace]
+    return tenancy.tenant_of_topic(tenants, name, world.recorded_owner(name))
