@@ -219,7 +219,10 @@ def plan(
         remark=_remark(objective, len(draft.moved), later, spread_before, draft.spread()),
         later=later,
         move_bytes=move_bytes,
-        load={b: (max(0.0, load_before[b]), max(0.0, draft.load[b])) for b in measured_ids},
+        load={
+            broker_id: (max(0.0, load_before[broker_id]), max(0.0, draft.load[broker_id]))
+            for broker_id in measured_ids
+        },
     )
 
 
@@ -272,8 +275,16 @@ class _Partition:
     def is_hot(self) -> bool:
         return self.load.leader >= HOT_LOAD
 
+    @property
+    def is_mostly_local(self) -> bool:
+        """Whether a new replica must copy more than half of its long-term size from another broker."""
+        return 2 * self.copied > self.stored
+
     def load_on(self, broker_id: int) -> float:
         return self.load.leader if broker_id == self.after[0] else self.load.follower
+
+    def replicas_without(self, broker_id: int) -> list[int]:
+        return [replica for replica in self.after if replica != broker_id]
 
     def move(self) -> Move:
         return Move(self.topic, self.number, self.before, self.after, self.reason)
@@ -297,20 +308,29 @@ class _Draft:
         self._objective = objective
         self._max_moves = objective.max_moves or MOVES_MAX
         self._emptied = objective.emptied
-        self._brokers = tuple(sorted(b for b in objective.brokers if b.broker_id not in objective.emptied))
+        self._brokers = tuple(
+            sorted(broker for broker in objective.brokers if broker.broker_id not in objective.emptied)
+        )
+        # The ids of the brokers that are not emptied.
         self._remaining = tuple(broker.broker_id for broker in self._brokers)
         # The brokers that accept new replicas.
-        self._targets = tuple(b for b in self._remaining if b not in objective.cordoned)
+        self._targets = tuple(
+            broker_id for broker_id in self._remaining if broker_id not in objective.cordoned
+        )
         self._domains = Domains(objective.brokers)
         # The bytes that each remaining broker still admits. A negative value is a shortage.
-        self._room: dict[int, float] = {b: sizes.free.get(b, math.inf) for b in self._remaining}
+        self._room: dict[int, float] = {
+            broker_id: sizes.free.get(broker_id, math.inf) for broker_id in self._remaining
+        }
         self._counts = Load()
         # The bytes on each broker.
         self._stored: Counter[int] = Counter()
         # The number of replicas by broker and topic.
         self._held: Counter[tuple[int, str]] = Counter()
         self._slices = SliceShares() if uses_groups(len(self._remaining)) else None
-        self.load = defaultdict(float, {b: _quantize(load) for b, load in loads.other.items()})
+        self.load = defaultdict(
+            float, {broker_id: _quantize(load) for broker_id, load in loads.other.items()}
+        )
         """The load of each broker while the preferred replicas lead."""
         self._load_ceiling = math.inf
         self._partitions = list(_read_partitions(partition_sets, sizes, loads))
@@ -318,9 +338,14 @@ class _Draft:
         for partition in self._partitions:
             self._count(partition, 1)
         # The weights of a byte and of a replica in a broker's fullness, which averages 2.
-        count = max(1, len(self._remaining))
-        self._per_byte = count / max(self._stored.total(), count * _MIN_AVERAGE_BYTES)
-        self._per_replica = count / max(self._counts.replicas.total(), 1)
+        broker_count = max(1, len(self._remaining))
+        self._per_byte = broker_count / max(self._stored.total(), broker_count * _MIN_AVERAGE_BYTES)
+        self._per_replica = broker_count / max(self._counts.replicas.total(), 1)
+        # The weighted bytes and replicas of an average broker. `_even_out` sets them before it moves a replica.
+        self._average_bytes = 0.0
+        self._average_replicas = 0.0
+        # By topic, the number of its replicas on an average broker. `_even_out` sets it too.
+        self._share: dict[str, float] = {}
         # By topic, the first partition with a replica that no remaining broker can take.
         self._unplaceable: dict[str, _Partition] = {}
         # By topic, a new replication factor that exceeds the number of remaining brokers.
@@ -333,20 +358,22 @@ class _Draft:
     def spread(self) -> int:
         """Return the largest deviation from the average in percent. Cordoned brokers below the average are ignored."""
         furthest = 0.0
-        for loads, least in ((self._stored, _MIN_AVERAGE_BYTES), (self._counts.replicas, 1e-9)):
-            average = sum(loads[b] for b in self._remaining) / max(1, len(self._remaining))
+        for amounts, min_average in ((self._stored, _MIN_AVERAGE_BYTES), (self._counts.replicas, _EPSILON)):
+            average = sum(amounts[broker_id] for broker_id in self._remaining) / max(1, len(self._remaining))
             for broker_id in self._remaining:
-                off = (loads[broker_id] - average) / max(average, least)
-                if off > 0 or broker_id in self._targets:
-                    furthest = max(furthest, abs(off))
+                deviation = (amounts[broker_id] - average) / max(average, min_average)
+                if deviation > 0 or broker_id in self._targets:
+                    furthest = max(furthest, abs(deviation))
         return round(100 * furthest)
 
     def shared_nodes(self) -> int:
         """Return how many partitions have two replicas on one machine."""
-        node = self._domains.node
-        return sum(
-            len({node(b) for b in partition.after}) < len(partition.after) for partition in self._partitions
-        )
+        shared_count = 0
+        for partition in self._partitions:
+            nodes = {self._domains.node(broker_id) for broker_id in partition.after}
+            if len(nodes) < len(partition.after):
+                shared_count += 1
+        return shared_count
 
     def change_factors(self, factors: Mapping[UUID, int]) -> None:
         """Give partitions the replicas that their topic's new replication factor will give them."""
@@ -374,15 +401,17 @@ class _Draft:
         leaving = [
             partition for partition in self._partitions if not self._emptied.isdisjoint(partition.after)
         ]
-        for partition in sorted(leaving, key=lambda p: (-p.stored, p.topic, p.number)):
-            for source in [b for b in partition.after if b in self._emptied]:
-                staying = [b for b in partition.after if b not in self._emptied]
-                targets = [b for b in self._targets if b not in staying]
+        leaving.sort(key=lambda partition: (-partition.stored, partition.topic, partition.number))
+        for partition in leaving:
+            sources = [broker_id for broker_id in partition.after if broker_id in self._emptied]
+            for source in sources:
+                staying = [broker_id for broker_id in partition.after if broker_id not in self._emptied]
+                targets = [broker_id for broker_id in self._targets if broker_id not in staying]
                 if targets:
                     target = self._best(partition, targets, staying)
                     self._move(partition, source, target, f"broker {source} is emptied")
                 elif self._may_shrink(partition, len(staying)):
-                    self._put(partition, tuple(b for b in partition.after if b != source))
+                    self._put(partition, tuple(partition.replicas_without(source)))
                     self._record_move(partition, f"broker {source} is emptied")
                 else:
                     self._unplaceable.setdefault(partition.topic, partition)
@@ -431,16 +460,22 @@ class _Draft:
 
     def separate(self) -> None:
         """Move replicas that needlessly share a machine or a rack."""
-        nodes = len({self._domains.node(b) for b in self._remaining})
-        racks = len({self._domains.rack(b) for b in self._remaining})
+        nodes = len({self._domains.node(broker_id) for broker_id in self._remaining})
+        racks = len({self._domains.rack(broker_id) for broker_id in self._remaining})
         for partition in self._partitions:
             if not partition.free or not self._is_crowded(partition.after, nodes, racks):
                 continue
             for source in sorted(partition.after, key=self._fullness, reverse=True):
-                others = [b for b in partition.after if b != source]
+                others = partition.replicas_without(source)
                 sharing = self._domains.sharing(others)
-                targets = [b for b in self._targets if b not in others and self._room[b] >= partition.stored]
-                target = self._best(partition, targets, others) if targets else source
+                targets = [
+                    broker_id
+                    for broker_id in self._targets
+                    if broker_id not in others and self._room[broker_id] >= partition.stored
+                ]
+                if not targets:
+                    continue
+                target = self._best(partition, targets, others)
                 if sharing(target) < sharing(source):
                     shares_node = sharing(source)[0] > 0
                     machine = f"machine {self._domains.node(source)}"
@@ -449,8 +484,8 @@ class _Draft:
 
     def _is_crowded(self, replicas: Sequence[int], nodes: int, racks: int) -> bool:
         """Return whether the replicas could be spread better over this many machines and racks."""
-        used_nodes = [self._domains.node(b) for b in replicas]
-        used_racks = [self._domains.rack(b) for b in replicas]
+        used_nodes = [self._domains.node(broker_id) for broker_id in replicas]
+        used_racks = [self._domains.rack(broker_id) for broker_id in replicas]
         return _is_uneven(used_nodes, nodes) or _is_uneven(used_racks, racks)
 
     def balance(self) -> None:
@@ -482,11 +517,15 @@ class _Draft:
         overloaded: set[int] = set()
         # Each move lowers the sum of the squared loads, so the loop ends.
         while True:
-            overloaded.update(b for b in self._remaining if self.load[b] > limit)
-            sources = sorted((b for b in overloaded if self.load[b] > aim), key=lambda b: (-self.load[b], b))
+            overloaded.update(broker_id for broker_id in self._remaining if self.load[broker_id] > limit)
+            sources = [broker_id for broker_id in overloaded if self.load[broker_id] > aim]
+            sources.sort(key=lambda broker_id: (-self.load[broker_id], broker_id))
             moved = False
             for source in sources:
-                while self.load[source] > aim and self._hand_over_leadership(source, held[source]):
+                while self.load[source] > aim:
+                    has_handed_over = self._hand_over_leadership(source, held[source])
+                    if not has_handed_over:
+                        break
                     moved = True
             if not moved and may_copy:
                 for source in sources:
@@ -495,7 +534,7 @@ class _Draft:
                 return
 
     def _load_above_average(self, margin: float) -> float:
-        average = sum(self.load[b] for b in self._remaining) / max(1, len(self._remaining))
+        average = sum(self.load[broker_id] for broker_id in self._remaining) / max(1, len(self._remaining))
         return average + margin * max(average, _MIN_AVERAGE_LOAD)
 
     def _relief(self, partition: _Partition, source: int, target: int, load: float) -> float:
@@ -522,7 +561,7 @@ class _Draft:
         if best is None or best.gain < BUSY_LOAD / 2:
             return False
         _, partition, target = best
-        self._put(partition, (target, *(b for b in partition.after if b != target)))
+        self._put(partition, (target, *partition.replicas_without(target)))
         self._record_move(partition, _RELIEF)
         return True
 
@@ -531,7 +570,7 @@ class _Draft:
         targets = sorted(self._targets, key=self.load.__getitem__)
         candidates = []
         for partition in held[source]:
-            sharing = self._domains.sharing([b for b in partition.after if b != source])
+            sharing = self._domains.sharing(partition.replicas_without(source))
             for target in targets:
                 if (
                     target not in partition.after
@@ -558,28 +597,33 @@ class _Draft:
         """Move replicas from brokers above the average to brokers below it. Return whether a replica moved."""
         if self.spread() <= LIMIT_PERCENT:
             return False
-        count = len(self._remaining)
-        self._average = (
-            sum(self._stored[b] for b in self._remaining) * self._per_byte / count,
-            sum(self._counts.replicas[b] for b in self._remaining) * self._per_replica / count,
-        )
-        of_topic = Counter(partition.topic for partition in self._partitions for _ in partition.after)
-        self._share = {topic: replicas / count for topic, replicas in of_topic.items()}
+        self._measure_averages()
         # Partitions that are mostly in the bucket come first. The rest are not sorted by size, so that large and small ones
         # move alike and bytes and counts are balanced together.
-        order = sorted(
-            (partition for partition in self._partitions if partition.free and not partition.is_hot),
-            key=lambda p: (2 * p.copied > p.stored, p.topic, p.number),
-        )
+        order = [partition for partition in self._partitions if partition.free and not partition.is_hot]
+        order.sort(key=lambda partition: (partition.is_mostly_local, partition.topic, partition.number))
         moved = False
         for stage in _STAGES:
+            aim_percent = _AIM_PERCENT if stage.worth > 1 else LIMIT_PERCENT
             for _ in range(_ROUNDS_MAX):
-                if self.spread() <= (_AIM_PERCENT if stage.worth > 1 else LIMIT_PERCENT):
+                if self.spread() <= aim_percent:
                     return moved
                 if not self._even_out_once(order, stage):
                     break
                 moved = True
         return moved
+
+    def _measure_averages(self) -> None:
+        """Record what each remaining broker would hold if the replicas were spread evenly."""
+        broker_count = len(self._remaining)
+        total_bytes = sum(self._stored[broker_id] for broker_id in self._remaining)
+        total_replicas = sum(self._counts.replicas[broker_id] for broker_id in self._remaining)
+        self._average_bytes = total_bytes * self._per_byte / broker_count
+        self._average_replicas = total_replicas * self._per_replica / broker_count
+        replicas_by_topic: Counter[str] = Counter()
+        for partition in self._partitions:
+            replicas_by_topic[partition.topic] += len(partition.after)
+        self._share = {topic: replicas / broker_count for topic, replicas in replicas_by_topic.items()}
 
     def _even_out_once(self, order: Sequence[_Partition], stage: _Stage) -> bool:
         """Move replicas off each broker, the fullest first, while that helps. Return whether a replica moved."""
@@ -591,7 +635,8 @@ class _Draft:
         for source in sorted(self._remaining, key=self._fullness, reverse=True):
             if max(self._deviation(source)) <= 0:
                 continue
-            targets = sorted((b for b in self._targets if min(self._deviation(b)) < 0), key=self._fullness)
+            targets = [broker_id for broker_id in self._targets if min(self._deviation(broker_id)) < 0]
+            targets.sort(key=self._fullness)
             for partition in held[source]:
                 target = self._choose_target(partition, source, targets, stage)
                 if target is not None:
@@ -612,17 +657,17 @@ class _Draft:
         if self._held[source, partition.topic] - share <= stage.off_share:
             return None
         bytes_, replica = partition.stored * self._per_byte, self._per_replica
-        least = max(_EPSILON, stage.worth * (bytes_ + replica))
-        gain = self._gain(source, -bytes_, -replica)
-        if gain + bytes_ + replica < least:
-            return None
-        sharing = self._domains.sharing([b for b in partition.after if b != source])
+        min_gain = max(_EPSILON, stage.worth * (bytes_ + replica))
+        source_gain = self._gain(source, -bytes_, -replica)
+        if source_gain + bytes_ + replica < min_gain:
+            return None  # No target can gain more than the weight of the replica.
+        sharing = self._domains.sharing(partition.replicas_without(source))
         for target in targets:
             if (
                 target not in partition.after
                 and share - self._held[target, partition.topic] > stage.off_share
                 and self._room[target] >= partition.stored
-                and gain + self._gain(target, bytes_, replica) >= least
+                and source_gain + self._gain(target, bytes_, replica) >= min_gain
                 and sharing(target) <= sharing(source)
                 and self._keeps_load(partition, source, target)
             ):
@@ -632,8 +677,8 @@ class _Draft:
     def _deviation(self, broker_id: int) -> tuple[float, float]:
         """Return how far a broker is above the average in bytes and in replicas, as fractions of the average."""
         return (
-            self._stored[broker_id] * self._per_byte - self._average[0],
-            self._counts.replicas[broker_id] * self._per_replica - self._average[1],
+            self._stored[broker_id] * self._per_byte - self._average_bytes,
+            self._counts.replicas[broker_id] * self._per_replica - self._average_replicas,
         )
 
     def _gain(self, broker_id: int, bytes_: float, replicas: float) -> float:
@@ -655,16 +700,22 @@ class _Draft:
         for topic, partitions in moved.items():
             self._order(partitions, led[topic], MOVES_MAX)
         self._order(self.moved, self._counts.leaders, MOVES_MAX)
-        leaders = [self._counts.leaders[b] for b in self._remaining]
-        average = sum(leaders) / max(1, len(leaders))
-        off = max((abs(count - average) for count in leaders), default=0)
-        if among_all and (self.moved or off > max(1, average * LIMIT_PERCENT / 100)):
+        if among_all and (self.moved or self._has_uneven_leaders()):
             # Under load, the number of leaders is not worth the pause of a coordinator.
             fixed = INTERNAL_TOPICS if self._has_busy else ()
-            others = [p for p in self._partitions if p.free and p.topic not in fixed]
+            others = [
+                partition for partition in self._partitions if partition.free and partition.topic not in fixed
+            ]
             self._order(others, self._counts.leaders, self._max_moves - len(self.moved))
         self._forget_returned()
         self._order_followers()
+
+    def _has_uneven_leaders(self) -> bool:
+        """Return whether a broker's number of leaders is off the average by more than one, and by more than the limit."""
+        leader_counts = [self._counts.leaders[broker_id] for broker_id in self._remaining]
+        average = sum(leader_counts) / max(1, len(leader_counts))
+        largest_deviation = max((abs(count - average) for count in leader_counts), default=0)
+        return largest_deviation > max(1, average * LIMIT_PERCENT / 100)
 
     def _order_followers(self) -> None:
         """Spread the successors of each leader, among the partitions that move anyway."""
@@ -721,13 +772,14 @@ class _Draft:
         sharing, room = self._domains.sharing(others), self._room
         return min(
             targets,
-            key=lambda b: (
-                room[b] < partition.stored,
-                sharing(b),
-                b not in partition.in_sync,
-                self.load[b] if partition.busy else 0.0,
-                self._slices is not None and not self._slices.is_short(partition.topic, partition.number, b),
-                self._fullness(b),
+            key=lambda broker_id: (
+                room[broker_id] < partition.stored,
+                sharing(broker_id),
+                broker_id not in partition.in_sync,
+                self.load[broker_id] if partition.busy else 0.0,
+                self._slices is not None
+                and not self._slices.is_short(partition.topic, partition.number, broker_id),
+                self._fullness(broker_id),
             ),
         )
 
@@ -737,10 +789,13 @@ class _Draft:
     def _move(self, partition: _Partition, source: int, target: int, reason: str) -> None:
         if partition.busy:
             # The new replica takes over the role, so that no third broker's load changes.
-            self._put(partition, tuple(target if b == source else b for b in partition.after))
+            self._put(
+                partition,
+                tuple(target if broker_id == source else broker_id for broker_id in partition.after),
+            )
         else:
             # The new replica comes last, so that a broker that already has the records leads.
-            self._put(partition, (*(b for b in partition.after if b != source), target))
+            self._put(partition, (*partition.replicas_without(source), target))
         if target in self._room:
             self._room[target] -= partition.stored
         self._record_move(partition, reason)
@@ -791,7 +846,7 @@ def _read_partitions(
 ) -> Iterator[_Partition]:
     """Yield the partitions of visible topics in a deterministic order. An unknown size counts as the average."""
     typical = sum(sizes.stored.values()) // max(1, len(sizes.stored))
-    for slice_ in sorted(partition_sets, key=lambda s: (s.topic_name, s.slice_index, s.name)):
+    for slice_ in sorted(partition_sets, key=attrgetter("topic_name", "slice_index", "name")):
         if slice_.deleting:
             continue
         for number, state in enumerate(slice_.partitions, slice_.first_partition):
