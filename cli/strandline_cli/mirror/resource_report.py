@@ -1,6 +1,15 @@
-"""Turns a copier's status into the report that a Mirror stores in `status.copier`. Pure.
+"""Builds the report that the copier's pod stores in the field `status.copier` of its Mirror resource.
 
-The report is the status's JSON, cut to a size that an API server can store, with totals and findings that cover everything.
+The *copier* copies topics from a source cluster to a target cluster, and describes its progress in a `MirrorStatus`.
+That status lists every partition, so it can be too large for a Kubernetes object. `build_report` therefore makes a
+report with three parts:
+
+- Totals and a phase, which cover all topics.
+- *Findings*, which also cover all topics. A finding is a reason, a message and a severity. The operator derives the
+  conditions of the Mirror from the findings.
+- The details of as many topics and partitions as fit, with preference for those that a user must look at.
+
+`LagClock` supplies the lag in seconds, which decides whether the mirror is ready. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -26,15 +35,17 @@ from strandline_cluster.workers import NOTE, PROMOTED, STALLED, WAITING, finding
 
 # A mirror that is further behind is not ready.
 MAX_LAG_S: Final = 60
-# etcd stores at most 1.5 MiB per object, and every report is a new version of the Mirror.
+# The bytes of JSON that topics, partitions and the names of promoted topics may take in a report. etcd stores at most 1.5
+# MiB per object, and every report is a new version of the Mirror.
 _TOPIC_BYTES: Final = 200_000
 _PARTITION_BYTES: Final = 400_000
 _PROMOTED_NAME_BYTES: Final = 300_000
 # The number of listed partitions in topics that have no problem and were not promoted with `force`.
 _ORDINARY_PARTITIONS: Final = 100
-_MAX_LIST: Final = 20
+# The limit for other lists, such as the problems of a topic.
+_MAX_LIST_ENTRIES: Final = 20
 # The copier retries these, and they may end without a user. Other problems are reported as stalled.
-_TRANSIENT: Final = (
+_TRANSIENT_REASONS: Final = (
     Reason.SOURCE_UNAVAILABLE,
     Reason.TARGET_UNAVAILABLE,
     Reason.SOURCE_REJECTED,
@@ -52,17 +63,27 @@ class _Mark(NamedTuple):
     end: int
     observed_ms: int
     complete_ms: int | None
-    """The time of the newest end offset that the copier has reached."""
+    """The target has every record that the source had at this time. None until the copier has reached a mark."""
 
 
 class LagClock:
-    """Measures the lag in time. Offsets do not show that a mirror keeps up, because a busy source is always ahead."""
+    """Measures how many seconds a mirror is behind its source.
+
+    A lag in offsets does not show whether a mirror keeps up, because a busy source is always ahead. The clock therefore
+    keeps a *mark* for each partition: an end offset of the source, and the time when the source reported it. If the
+    source ended at offset 500 at 12:00:00 and the copier has passed 500, the partition is complete as of 12:00:00. The
+    clock then sets a new mark at the source's current end.
+    """
 
     def __init__(self) -> None:
         self._marks: dict[tuple[str, int], _Mark] = {}
 
     def measure(self, status: MirrorStatus) -> int | None:
-        """Return N such that every record that the source had N seconds ago is copied, or None if that is unknown."""
+        """Advance the marks, and return the lag in seconds of the partition that is furthest behind.
+
+        A result of N means that the target has every record that the source had N seconds ago. Promoted topics are
+        ignored. The result is None if a partition has not reached its first mark, or if there is nothing to measure.
+        """
         marks: dict[tuple[str, int], _Mark] = {}
         complete_times_ms: list[int] = []
         is_known = True
@@ -105,7 +126,13 @@ def build_report(
     lag_s: int | None,
     promoted_names: Collection[str] = (),
 ) -> dict[str, Any]:
-    """Return the value of `status.copier`. `recorded_promotions` reads `promoted_names` back."""
+    """Return the value of `status.copier`.
+
+    `generation` is the generation of the Mirror that `spec` comes from, and `lag_s` is the result of
+    `LagClock.measure`. `promoted_names` are the topics that are known to be promoted. The report keeps them for the
+    next copier, which gets them from `recorded_promotions`.
+    """
+    # A promotion is pending if it has begun, or if the spec requests it and it is not complete.
     pending = [
         topic
         for topic in status.topics
@@ -114,7 +141,7 @@ def build_report(
     ]
     findings = list(_findings(status, pending, lag_s))
     topics = _listed_topics(status, {topic.name for topic in pending})
-    report = _shortened(status.to_json()) | {
+    report = _with_short_lists(status.to_json()) | {
         "observedGeneration": generation,
         "phase": _phase(status, findings, is_promoting=bool(pending), lag_s=lag_s),
         "topicCount": len(status.topics),
@@ -135,14 +162,22 @@ def build_report(
 
 
 def recorded_promotions(report: Mapping[str, Any]) -> set[str]:
-    """Return the topics that a report records as promoted."""
+    """Return the topics that a report records as promoted.
+
+    If a user deletes a promoted topic, the target no longer shows that it was promoted. A new copier needs these names
+    so that it does not copy such a topic again.
+    """
     # An earlier copier or CRD has no `promotedNames`.
     listed = {entry["name"] for entry in report.get("topics", ()) if entry["state"] == TopicState.PROMOTED}
     return listed.union(report.get("promotedNames", ()))
 
 
 def _names_that_fit(status: MirrorStatus, promoted_names: Collection[str]) -> list[str]:
-    """Return as many names as fit. Existing topics come last, because their settings show the promotion."""
+    """Return as many names of promoted topics as fit into the report, in sorted order.
+
+    Topics that still exist in the target are omitted first, because a new copier can see the promotion in their
+    settings.
+    """
     in_target = {topic.name for topic in status.topics if topic.partitions}
     names = []
     remaining_bytes = _PROMOTED_NAME_BYTES
@@ -193,14 +228,16 @@ def _findings(
 
 
 def _severity(reason: Reason, *, is_promoted: bool) -> str:
+    """Return whether a problem is only worth a note, may end by itself, or has stalled the mirror."""
     if reason is Reason.SETTINGS_DIFFER:
         return NOTE
     if reason is Reason.SOURCE_UNAVAILABLE and is_promoted:
         return NOTE  # A promoted mirror no longer needs its source.
-    return WAITING if reason in _TRANSIENT else STALLED
+    return WAITING if reason in _TRANSIENT_REASONS else STALLED
 
 
 def _forced_message(forced: list[TopicStatus]) -> str:
+    """Describe which records the target may lack because these topics were promoted with `force`."""
     rows = [row for topic in forced for row in topic.partitions]
     times = [row.observed_ms for row in rows if row.observed_ms is not None]
     text = f"{first_names([topic.name for topic in forced])}: promoted with force"
@@ -216,6 +253,7 @@ def _forced_message(forced: list[TopicStatus]) -> str:
 def _phase(
     status: MirrorStatus, findings: list[dict[str, str]], *, is_promoting: bool, lag_s: int | None
 ) -> str:
+    """Summarize the mirror in one word. It is "Copying" until it has caught up once, and "Following" afterwards."""
     if status.promoted:
         return PROMOTED
     if any(entry["severity"] == STALLED for entry in findings):
@@ -248,7 +286,7 @@ def _listed_topics(status: MirrorStatus, pending: set[str]) -> list[dict[str, An
     free_partition_bytes = _PARTITION_BYTES
     free_ordinary_rows = _ORDINARY_PARTITIONS
     for topic in ranked:
-        entry = _shortened(topic.to_json() | {"partitions": []})
+        entry = _with_short_lists(topic.to_json() | {"partitions": []})
         free_topic_bytes -= len(orjson.dumps(entry))
         if free_topic_bytes < 0:
             break
@@ -270,11 +308,16 @@ def _listed_topics(status: MirrorStatus, pending: set[str]) -> list[dict[str, An
     return sorted(listed, key=lambda entry: entry["name"])
 
 
-def _shortened(fields: dict[str, Any]) -> dict[str, Any]:
-    """Cut the lists among the fields. A list of texts ends with the number of omitted entries."""
+def _with_short_lists(fields: dict[str, Any]) -> dict[str, Any]:
+    """Return a copy of a JSON object in which each list is cut to `_MAX_LIST_ENTRIES` entries.
+
+    A list of strings that was cut gets a last entry such as "and 5 more".
+    """
     shortened = dict(fields)
     for name, value in fields.items():
-        if isinstance(value, list) and len(value) > _MAX_LIST:
-            omission_note = [f"and {len(value) - _MAX_LIST} more"] if isinstance(value[0], str) else []
-            shortened[name] = value[:_MAX_LIST] + omission_note
+        if isinstance(value, list) and len(value) > _MAX_LIST_ENTRIES:
+            omission_note = (
+                [f"and {len(value) - _MAX_LIST_ENTRIES} more"] if isinstance(value[0], str) else []
+            )
+            shortened[name] = value[:_MAX_LIST_ENTRIES] + omission_note
     return shortened

@@ -25,6 +25,7 @@ from strandline_cli.mirror.state import Mirror, Partition, logger
 from strandline_cli.mirror.status import Problem, Reason
 
 _IDLE_RETRY_S: Final = 1
+"""When to look again at a partition that has no source topic, or whose topic copy is complete."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,9 +44,11 @@ class _SourceLog:
     start: int
     end: int
     leader_epoch: int
-    """The epoch before the offsets were requested. A verification is valid only for this epoch."""
+    """The source's leader epoch before the offsets were requested. A new leader may have truncated the log, so the
+    verification is valid only for this epoch.
+    """
     requested_at: float
-    """Seconds on the monotonic clock."""
+    """When the offsets were requested, in seconds on the monotonic clock."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +61,12 @@ class _Seam:
 
 
 async def resume(mirror: Mirror, partition: Partition) -> None:
-    """Mark a partition as ready to be copied, or record the problem that prevents it."""
+    """Verify that the source's log continues the target's, so that the partition may be copied.
+
+    On success, `Partition.verified_epoch` is set, which allows the copier to fetch. Otherwise the partition gets a
+    problem and a time for the next attempt. Failed requests and unreadable batches are recorded in the same way, and
+    are not raised.
+    """
     try:
         await _resume(mirror, partition)
     except RequestError as error:
@@ -101,7 +109,7 @@ async def _resume(mirror: Mirror, partition: Partition) -> None:
     partition.observe_source(source.end, source.requested_at, mirror.clock)
     problem = history_problem or _check_remaining_records(partition, source, seam)
     if problem is not None and problem.reason is Reason.RECORDS_EXPIRED:
-        problem = await _check_availability(mirror, partition, problem)
+        problem = await _check_missing_records(mirror, partition, problem)
     if problem is not None:
         partition.fail(problem, mirror.clock.monotonic())
     elif topic.source is not None and topic.source.id == source_topic.id:
@@ -133,6 +141,10 @@ async def _read_source_log(mirror: Mirror, partition: Partition) -> _SourceLog:
 async def _read_seam(
     mirror: Mirror, partition: Partition, source_topic: TopicInfo, source: _SourceLog, target: _TargetLog
 ) -> _Seam:
+    """Read the target's last batch, and the source's batch at the same offset.
+
+    If the target is empty, there is nothing to compare, and neither batch is read.
+    """
     target_batch = source_batch = None
     last_copied = target.end - 1
     if last_copied >= target.start:
@@ -148,14 +160,19 @@ async def _read_seam(
     return _Seam(target_batch, source_batch)
 
 
-async def _check_availability(mirror: Mirror, partition: Partition, expired: Problem) -> Problem | None:
-    """Return the problem of a partition whose next records the source does not serve. `expired` applies to a deletion."""
+async def _check_missing_records(mirror: Mirror, partition: Partition, expired: Problem) -> Problem | None:
+    """Return the problem of a source that does not serve the next records, or None if the copy may skip them.
+
+    The source may have deleted the records, and then the result is normally `expired`. The records may also be damaged
+    or unavailable, which a repair can end. Raises RequestError.
+    """
     key, copy = partition.source_key, mirror.spec.copy
     extent = calls.result_of((await calls.list_extents(mirror.source, [key]))[key])
     needed_from = max(partition.copied or 0, partition.state.first_offset or 0)
     needed_until = extent.end if partition.state.cut is None else partition.state.cut
     gap = gaps.first_gap(range(needed_from, needed_until), extent)
     if gap is None:
+        # The previous response showed missing records and this one does not, so the verification must be repeated.
         raise RequestError(Side.SOURCE, "the log start is changing", ErrorCode.OFFSET_NOT_AVAILABLE)
     if gap.cause is not Cause.UNAVAILABLE:
         topic = partition.topic
@@ -210,9 +227,12 @@ def _updated_checkpoint(
         if header.leader_epoch != checkpoint.epoch:
             checkpoint = checkpoint._replace(epoch=header.leader_epoch, epoch_start=header.base_offset)
     if checkpoint.complete_ms is None and seam.target_batch is not None:
-        # The missing records were written after the last one that the target has.
+        # It is unknown when the copy was last complete. The records that remain to be copied were written after the last
+        # one that the target has, so the timestamp of that record serves as the estimate.
         last_copied_ms = max(batch.read_header(seam.target_batch).max_timestamp, 0)
         checkpoint = checkpoint._replace(complete_ms=min(last_copied_ms, checkpoint.observed_ms or 0))
+    # A topic copy must include everything that the source has now. With `first_offset` set, a later deletion in the
+    # source stalls the copy instead of being skipped.
     if checkpoint.cut is not None and checkpoint.first_offset is None:
         checkpoint = checkpoint._replace(first_offset=min(source.start, checkpoint.cut))
     return checkpoint
@@ -222,6 +242,7 @@ def _updated_checkpoint(
 
 
 def _record_target(partition: Partition, target: _TargetLog) -> None:
+    """Store the target's offsets in the partition."""
     if target.end < partition.state.offset:
         # The target has lost records, so the time of the last catch-up no longer applies.
         partition.state = partition.state._replace(complete_ms=None)
@@ -230,6 +251,7 @@ def _record_target(partition: Partition, target: _TargetLog) -> None:
 
 
 def _record_success(partition: Partition, checkpoint: Checkpoint, source: _SourceLog, now: float) -> None:
+    """Mark the partition as verified for the source's current leader epoch."""
     if checkpoint.problem is not None and checkpoint.problem.reason in rules.CHANGED_HISTORY:
         # The logs differed earlier, and now they match again.
         checkpoint = checkpoint._replace(problem=None)

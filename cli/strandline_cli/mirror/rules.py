@@ -1,4 +1,7 @@
-"""The copier's decisions (design section 6.9). Pure: no request, no clock and no state.
+"""The decisions of the copier, which copies topics from a *source* cluster to the same offsets of a *target* cluster.
+
+The other modules of this package send the requests, and call these functions with the results. The functions send no
+request, read no clock and keep no state. Design section 6.9 has the background.
 
 | section | decides |
 |---|---|
@@ -8,8 +11,17 @@
 | promotion | what a promotion waits for, and what a forced one gives up |
 | ACLs | which rules to create and to delete in the target |
 
-A `position` is the end offset of the target's log. A `cut` is the offset at which a topic copy ends. The target is never
-truncated, so a partition *stalls* (stops copying, and reports a problem) whenever the source's history is in doubt.
+These terms are used throughout:
+
+- The *position* is the end offset of the target's log, where the next append begins.
+- The *cut* is the offset at which `strandline topics copy` stops. An ordinary mirror has no cut.
+- The *checkpoint* (the parameter `stored`) is what the copier remembers about a partition across restarts.
+- A partition *stalls* when it stops copying and reports a `Problem`. The target is never truncated, so a partition
+  stalls whenever the source's history is in doubt.
+- A *promotion* ends the copying of a topic and opens it to producers. A *guarded* promotion waits until nothing can be
+  lost, and a *forced* one does not wait.
+
+A parameter `name` that is used only in messages is the name of the partition, such as "orders-0".
 """
 
 from __future__ import annotations
@@ -43,8 +55,11 @@ from strandline_cluster.topic_config import TOPIC_CONFIGS, InvalidTopicConfig
 QUIET_S: Final = 10.0
 """A guarded promotion waits until the source has received nothing for this long."""
 COPY_AGAIN: Final = "delete the topic in the target to copy it again, or promote it with force"
+"""The advice at the end of a stalled partition's message."""
 CHANGED_HISTORY: Final = (Reason.DIVERGED, Reason.SOURCE_TRUNCATED)
+"""The reasons which mean that the source no longer has the records that were copied from it."""
 _LENGTH: Final = slice(batch.LENGTH_OFFSET, batch.LOG_OVERHEAD)
+"""The bytes of a batch's length field."""
 _CLOCK_SKEW_MS: Final = 300_000
 """How far the clock of the target's brokers may be ahead of the copier's."""
 
@@ -96,7 +111,11 @@ def copied_settings(source: Mapping[str, Setting]) -> dict[str, str]:
 
 
 def changed_settings(wanted: Mapping[str, str], target: Mapping[str, Setting]) -> dict[str, str]:
-    """Return the settings to change in the target. `max.message.bytes` only grows, because old batches may need it."""
+    """Return the wanted settings that the target does not have yet.
+
+    A reduction of `max.message.bytes` is left out, because the source may still have older, larger batches to be
+    copied.
+    """
     changes = {
         name: value for name, value in wanted.items() if name not in target or target[name].value != value
     }
@@ -109,9 +128,11 @@ def changed_settings(wanted: Mapping[str, str], target: Mapping[str, Setting]) -
 
 
 def is_repartition_topic(name: str, settings: Mapping[str, str]) -> bool:
-    """Return whether Kafka Streams deletes this topic's records as soon as it has processed them.
+    """Return whether this is a repartition topic of Kafka Streams, whose deleted records the copier may skip.
 
-    No copier can keep ahead of that, and no application needs those records. Retention could delete unprocessed ones.
+    Kafka Streams deletes these records as soon as it has processed them. No copier can keep ahead of that, and no
+    application needs them again. A topic with a retention limit does not qualify, because retention could also delete
+    records that were never processed.
     """
     has_retention = any(settings.get(limit) != "-1" for limit in ("retention.ms", "retention.bytes"))
     return name.endswith("-repartition") and settings.get("cleanup.policy") == "delete" and not has_retention
@@ -121,7 +142,7 @@ def is_repartition_topic(name: str, settings: Mapping[str, str]) -> bool:
 
 
 class Chunk(NamedTuple):
-    """Whole batches to append."""
+    """Consecutive whole batches from one fetch response, which the copier appends to the target."""
 
     records: Buffer
     end: int
@@ -129,17 +150,25 @@ class Chunk(NamedTuple):
     epoch: int | None = None
     """The source's leader epoch of the last batch."""
     epoch_start: int | None = None
+    """The offset of the first batch in this chunk that has that epoch."""
     first_gap: int | None = None
-    """The first offset that has no record."""
+    """Where the first gap in the offsets may begin, or None if there is no gap. A gap can hide a removed tombstone."""
     is_empty: bool = False
     """Whether compaction has removed the records of all these batches."""
 
 
 def take_batches(name: str, records: Buffer, position: int, cut: int | None) -> Chunk | Problem | None:
-    """Return the part of a fetch response that continues a log which ends at `position`, or None if there is none.
+    """Select the batches of a fetch response that continue the target's log, which ends at `position`.
 
-    Nothing from `cut` on is taken. Empty batches after the last record are left for the next chunk, because the target
-    merges them with the gap that follows. A problem is returned once the batches before it are copied.
+    The result is one of:
+
+    - A `Chunk` to append. It has nothing from `cut` on; a batch that spans the cut is rebuilt without its later records.
+    - A `Problem`, if the next batch cannot be copied. Intact batches before a damaged one are returned first, so the
+      damage is reported by the next call.
+    - None, if the response has no complete new batch.
+
+    Compaction can leave batches without records. Such batches after the last record are left for the next chunk,
+    because the target merges them with the gap that follows.
     """
     view = memoryview(records)
     start = stop = 0  # The batches that are taken so far are `view[start:stop]`.
@@ -185,7 +214,11 @@ def take_batches(name: str, records: Buffer, position: int, cut: int | None) -> 
 
 
 def _read_header(name: str, records: memoryview, offset: int) -> batch.BatchHeader | Problem | None:
-    """Return the header of the first batch if that is intact, or None if it is incomplete."""
+    """Check the first batch of `records`, and return its header.
+
+    Return None if the batch is incomplete, which is normal at the end of a fetch response. Return a problem if the
+    batch is damaged or has an old format. `offset` is used only in the message.
+    """
     if len(records) <= batch.MAGIC_OFFSET:
         return None
     # The checksum does not cover the format version, so a correct checksum reveals a damaged version.
@@ -237,7 +270,13 @@ def _truncated(data: memoryview, header: batch.BatchHeader, cut: int) -> bytes:
 
 
 def may_lack_tombstones(complete_ms: int | None, now_ms: int, settings: Mapping[str, str]) -> bool:
-    """Return whether a source with these settings may have removed a tombstone that was written after `complete_ms`."""
+    """Return whether compaction in the source may have removed a tombstone before the copier could read it.
+
+    The target has everything that the source had at `complete_ms`. The source keeps a later tombstone for
+    `delete.retention.ms`, so the copy is safe only while it is less far behind than that. If `complete_ms` is None, the
+    copy may be any time behind. `INCOMPLETE_MS` means that the limit was exceeded earlier, whatever the settings are
+    now.
+    """
     if complete_ms == INCOMPLETE_MS:
         return True
     if "compact" not in settings.get("cleanup.policy", ""):
@@ -248,9 +287,10 @@ def may_lack_tombstones(complete_ms: int | None, now_ms: int, settings: Mapping[
 def check_tombstones(
     name: str, gap: int | None, complete_ms: int | None, now_ms: int, settings: Mapping[str, str]
 ) -> Problem | None:
-    """Return a problem if compaction may have removed a tombstone or a marker for a record that the target has.
+    """Return a problem if compaction may have removed a tombstone or a transaction marker that the target needs.
 
-    The source keeps both for `delete.retention.ms`, and their removal leaves a gap.
+    Without the tombstone, a deleted key would keep its old value in the target. A removal always leaves a gap in the
+    offsets, so there is no problem if `gap`, the first such offset in the fetched batches, is None.
     """
     if gap is None or not may_lack_tombstones(complete_ms, now_ms, settings):
         return None
@@ -305,6 +345,7 @@ def compare_batches(target_batch: Buffer | None, source_batch: Buffer | None) ->
 
 def _identity(header: batch.BatchHeader) -> tuple[int, ...]:
     """Return the header fields that must be equal in a batch and its copy."""
+    # The target's leader sets this bit in every copied producer id, so it is set on both sides for the comparison.
     producer = header.producer_id | MIRRORED_PRODUCER_BIT
     return header.base_offset, producer, header.producer_epoch, header.base_sequence, header.is_control
 
@@ -325,18 +366,22 @@ class Evidence(NamedTuple):
     ends_with_marker: bool = False
     """Whether the target's last batch is a transaction marker. A recovery from the bucket can write one."""
     epoch_end: EpochEnd | None = None
-    """The source's newest epoch up to the checkpoint's, and that epoch's end offset (OffsetForLeaderEpoch)."""
+    """The source's response to OffsetForLeaderEpoch for the checkpoint's epoch, or None if no request was sent. It
+    names the newest epoch that is not later than the requested one, and the offset at which that epoch ends.
+    """
 
 
 def check_history(name: str, stored: Checkpoint, evidence: Evidence) -> Problem | None:
-    """Return a problem unless the source's log continues the target's.
+    """Return a problem if the source no longer has the history that the target has copied.
 
-    Equal batches are proof. The epoch decides only if the batches cannot be compared, because a second copier or a restore
-    can leave an old checkpoint.
+    That happens, for example, after an unclean leader election in the source. If the target's last batch equals the
+    source's batch at that offset, the logs match. The checkpoint's leader epoch is consulted only otherwise, because a
+    second copier or a restore can leave an old checkpoint.
     """
     position = evidence.position
     if evidence.comparison is Comparison.SAME or position == 0:
         return None
+    # The logs were found to differ earlier. Only equal batches can refute that, so the partition remains stalled.
     if stored.problem is not None and stored.problem.reason in CHANGED_HISTORY:
         return stored.problem
     common_end = _common_end(stored, evidence)
@@ -371,7 +416,10 @@ def _common_end(stored: Checkpoint, evidence: Evidence) -> int:
 
 
 def check_retention(name: str, position: int, stored: Checkpoint, available_from: int) -> Problem | None:
-    """Return a problem if the source has deleted records that the target needs."""
+    """Return a problem if the source has deleted records that the target needs.
+
+    `available_from` is the first offset that the source still serves.
+    """
     if position == 0 and stored.first_offset is None:
         return None  # The copy has not begun, so it starts wherever the source does.
     needed_from = max(position, stored.first_offset or 0)
@@ -401,20 +449,25 @@ def _retention_limit(settings: Mapping[str, str], name: str) -> float:
 def judge_log_start(
     stored: Checkpoint, start: int, retained_from: int, source: Mapping[str, str], target: Mapping[str, str]
 ) -> Checkpoint:
-    """Return the checkpoint for a target whose log begins at `start`. `source` and `target` are the topic's settings.
+    """Decide whether the target has deleted records that the source retains, and return the checkpoint with the result.
 
-    `retained_from` is the source's first record that has not expired by time. Offsets do not show whether a size limit or
-    compaction has removed later ones, so these explain a deletion unless the target's retention is shorter.
+    The target's log begins at `start`. `retained_from` is the source's first record that has not expired by time.
+    `source` and `target` are the topic's settings in the two clusters.
+
+    A deletion up to `retained_from` is expected, and moves `expired_below`. A deletion beyond it is also accepted if
+    the source has a size limit or compaction, because offsets do not show what those have removed. That excuse does not
+    apply if the target's retention is shorter than the source's. An unexplained deletion sets `missing_below`, which
+    blocks a guarded promotion.
     """
     expired_below = stored.expired_below or 0
     if max(retained_from, expired_below) < start:
-        is_sized = _retention_limit(source, "retention.bytes") < math.inf
+        has_size_limit = _retention_limit(source, "retention.bytes") < math.inf
         is_compacted = "compact" in source.get("cleanup.policy", "")
-        keeps_less = any(
+        target_keeps_less = any(
             _retention_limit(target, name) < _retention_limit(source, name)
             for name in ("retention.ms", "retention.bytes")
         )
-        if keeps_less or not (is_sized or is_compacted):
+        if target_keeps_less or not (has_size_limit or is_compacted):
             return stored._replace(missing_below=start)
         if retained_from < (stored.missing_below or 0):
             return stored  # corrected settings bring no record back
@@ -436,7 +489,11 @@ def deleted_in_target(name: str, stored: Checkpoint) -> Problem | None:
 
 
 def blockers(topic: str, partitions: Iterable[tuple[PartitionStatus, float]]) -> list[Problem]:
-    """Return what a guarded promotion waits for, once per reason. Each partition comes with its source's idle time."""
+    """Return what a guarded promotion of a topic waits for. An empty list means that no partition blocks it.
+
+    Each element of `partitions` is a partition's status and the seconds for which its source has received no records.
+    Problems with the same reason are merged into the first one, whose message then counts the others.
+    """
     by_reason: dict[Reason, list[Problem]] = {}
     for partition, quiet_s in partitions:
         problem = _blocker(f"{topic}-{partition.partition}", partition, quiet_s)
@@ -484,7 +541,7 @@ def losses(topic: str, partitions: Iterable[PartitionStatus]) -> Iterator[str]:
 
 
 def without_advice(problem: Problem) -> str:
-    """Return the part of a problem's message that says what has happened."""
+    """Return the part of a message that says what has happened. The advice follows the first semicolon."""
     return problem.message.partition(";")[0]
 
 
@@ -502,9 +559,11 @@ def aborted(topic: str, partitions: Iterable[PartitionStatus]) -> Iterator[str]:
 
 
 def narrow(rule: AclRule, spec: MirrorSpec) -> set[AclRule]:
-    """Return rules that have the effect of `rule` on the selected names, and none on other names.
+    """Restrict an ACL of the source to the names that the mirror selects, and return the resulting rules.
 
-    A transactional id counts as selected if a selector of topics or groups matches it.
+    For example, if the mirror selects the prefix "shop.", a rule for all topics becomes a rule for the prefix "shop.".
+    A rule for "shop.orders" is unchanged, and a rule for "billing" yields nothing. The spec has no selectors for
+    transactional ids, so an id counts as selected if a selector of topics or groups matches it.
     """
     selectors = {
         ResourceType.TOPIC: spec.topics,
@@ -523,7 +582,10 @@ def narrow(rule: AclRule, spec: MirrorSpec) -> set[AclRule]:
 
 
 def rejection_of(rule: AclRule) -> str | None:
-    """Return why the target rejects a rule. Kafka stores any text as a host, for example."""
+    """Return why the target would reject a rule, or None if it accepts the rule.
+
+    The source can have such rules because Kafka validates less. It stores any text as a host, for example.
+    """
     try:
         check_rule(rule)
     except ValueError as error:
@@ -532,18 +594,21 @@ def rejection_of(rule: AclRule) -> str | None:
 
 
 def may_omit(rule: AclRule) -> bool:
-    """Return whether a target without a rule still denies everything that the rule denies in the source.
+    """Return whether the target can do without a rule and still deny everything that the source denies.
 
-    Kafka compares a rule's host with the client's address, so a host name never matches. An address range may.
+    Omitting an Allow rule never grants access. A Deny rule may be omitted only if its sole fault is that its host is a
+    host name. Kafka compares the host with the client's address, so that rule never matches in the source either. A
+    rule with an address range may match, so it must not be omitted.
     """
     is_host_name = "/" not in rule.host and rejection_of(rule._replace(host=WILDCARD)) is None
     return rule.permission is Permission.ALLOW or (is_host_name and rejection_of(rule) is not None)
 
 
 def wanted_rules(selected: Iterable[AclRule]) -> set[AclRule]:
-    """Return the rules that the target needs for the source's narrowed rules.
+    """Return the rules that the target should have, given the source's rules as `narrow` returns them.
 
-    A placeholder stands in for a rule that the target rejects, because a name without any rule may be open to everyone.
+    A name without any rule may be open to everyone, so a placeholder rule stands in for a rule that the target rejects.
+    A rejected rule that is not safe to omit remains in the result, so that the failure to create it is reported.
     """
     wanted = set()
     for rule in selected:
@@ -556,9 +621,10 @@ def wanted_rules(selected: Iterable[AclRule]) -> set[AclRule]:
 
 
 def safe_revocations(in_target: set[AclRule], missing: set[AclRule], surplus: set[AclRule]) -> list[AclRule]:
-    """Return the surplus Allow rules to delete although the `missing` rules cannot be created.
+    """Return the Allow rules among `surplus` that can be deleted although the `missing` rules could not be created.
 
-    A rule stays if it may be the last one for a name that has rules in the source.
+    Access that the source has revoked should end in the target even then. But a name without any rule may be open to
+    everyone, so an Allow rule stays if it may be the last rule for a name that has rules in the source.
     """
     revoked = [rule for rule in surplus if rule.permission is Permission.ALLOW]
     remaining = {(rule.resource_type, pattern_of(rule)) for rule in in_target.difference(revoked)}
@@ -578,14 +644,20 @@ def safe_revocations(in_target: set[AclRule], missing: set[AclRule], surplus: se
 def surplus_rules(
     in_target: set[AclRule], wanted: set[AclRule], spec: MirrorSpec, user: str | None
 ) -> set[AclRule]:
-    """Return the target's rules within the selection that the source lacks, except those of the copier's own user."""
+    """Return the target's rules that apply only to selected names and are not wanted, so that they can be deleted.
+
+    The rules of `user`, as which the copier connects, are never returned, so the copier cannot revoke its own access.
+    """
     return {
         rule for rule in in_target - wanted if rule in narrow(rule, spec) and rule.principal != f"User:{user}"
     }
 
 
 def covered_rules(candidates: Iterable[AclRule], declared: Iterable[AclRule]) -> set[AclRule]:
-    """Return the Allow rules among `candidates` that allow no more than one of the `declared` rules does."""
+    """Return the Allow rules among `candidates` that allow no more than one of the `declared` rules does.
+
+    The `declared` rules are those of User resources. The copier keeps no copy of access that they already grant.
+    """
     allowing: dict[tuple[str, ResourceType], list[AclRule]] = {}
     for rule in declared:
         if rule.permission is Permission.ALLOW:
@@ -620,7 +692,12 @@ def _covers(wide: Selector, other: Selector) -> bool:
 
 
 def is_frozen(rule: AclRule, promoted: Collection[Selector]) -> bool:
-    """Return whether a requested or completed promotion has ended the copying of a rule."""
+    """Return whether the copier must leave a rule alone because of a requested or completed promotion.
+
+    To prepare a promotion, a user may deny writes in the source, and such a rule must not reach the target. A rule for
+    topics is frozen if it applies to any topic in `promoted`. Rules for groups and transactional ids are frozen by any
+    promotion.
+    """
     if rule.resource_type is not ResourceType.TOPIC:
         return bool(promoted)
     return overlaps(rule, promoted)
@@ -643,16 +720,23 @@ def acl_changes(
     """
     frozen = {rule for rule in missing | surplus if is_frozen(rule, promoted)}
     # Rules of other resource types are either all frozen, or none is.
-    on_topics = {rule for rule in frozen if rule.resource_type is ResourceType.TOPIC}
-    denied = {pattern_of(rule) for rule in on_topics & missing if rule.permission is Permission.DENY}
-    revoked = {pattern_of(rule) for rule in on_topics & surplus if rule.permission is Permission.ALLOW}
-    restricted = denied | revoked
+    frozen_on_topics = {rule for rule in frozen if rule.resource_type is ResourceType.TOPIC}
+    frozen_denials = {
+        pattern_of(rule) for rule in frozen_on_topics & missing if rule.permission is Permission.DENY
+    }
+    frozen_revocations = {
+        pattern_of(rule) for rule in frozen_on_topics & surplus if rule.permission is Permission.ALLOW
+    }
+    frozen_restrictions = frozen_denials | frozen_revocations
+    # A new Deny rule and the removal of an Allow rule only restrict access, so they never have to wait.
     to_create = {
-        rule for rule in missing - frozen if rule.permission is Permission.DENY or not overlaps(rule, denied)
+        rule
+        for rule in missing - frozen
+        if rule.permission is Permission.DENY or not overlaps(rule, frozen_denials)
     }
     to_delete = {
         rule
         for rule in surplus - frozen
-        if rule.permission is Permission.ALLOW or not overlaps(rule, restricted)
+        if rule.permission is Permission.ALLOW or not overlaps(rule, frozen_restrictions)
     }
     return to_create, to_delete

@@ -1,4 +1,14 @@
-"""What a copier copies: the spec of a Mirror manifest, from a file or from the resource."""
+"""Parses and validates the spec of a Mirror, which tells the copier what to copy from the source cluster.
+
+The manifest comes from a file or from the Kubernetes resource. Its spec selects names with lists of *selectors*:
+
+    topics: [{prefix: shop.}, {name: orders}]    # the topics to copy
+    groups: [{prefix: ""}]                       # the groups whose offsets are copied; here, all
+    acls: true                                   # also copy the ACLs for these names
+    promote: [{name: orders}]                    # stop copying this topic, and open it to producers
+
+`strandline topics copy` uses the same copier. It has no manifest, and builds a `MirrorSpec` with a `TopicCopy` instead.
+"""
 
 from __future__ import annotations
 
@@ -6,9 +16,10 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
-# `clusterRef`, `source` and `target` are for the operator.
+# The fields that a spec may have. Only the operator reads `clusterRef`, `source` and `target`.
 _FIELDS: Final = ("clusterRef", "source", "target", "topics", "groups", "acls", "promote")
 MAX_SELECTORS: Final = 1000
+"""The maximum length of each list of selectors."""
 
 
 class SpecError(ValueError):
@@ -35,7 +46,11 @@ def selects(selectors: Iterable[Selector], name: str) -> bool:
 
 @dataclass(frozen=True)
 class TopicCopy:
-    """Turns the mirror of one topic into a copy with a new name and an end, which is promoted only when it is complete."""
+    """The additional parameters of `strandline topics copy`.
+
+    An ordinary mirror keeps a topic's name and follows the source until it is promoted. A topic copy can have another
+    name, stops at fixed offsets, and is promoted only when it has reached them.
+    """
 
     name: str
     """The name of the new topic."""
@@ -86,6 +101,7 @@ def _reject_unknown(path: str, fields: Mapping[Any, Any], known: tuple[str, ...]
 
 
 def _flag(path: str, fields: Mapping[str, Any], name: str) -> bool:
+    """Return an optional boolean field, which defaults to False. `path` locates `fields` in the error message."""
     value = fields.get(name)
     if value is not None and not isinstance(value, bool):
         raise SpecError(f"{path}.{name}: expected true or false, without quotes")
@@ -110,7 +126,8 @@ def _selector(list_name: str, index: int, entry: object) -> Selector:
     text = entry[kind]
     if not isinstance(text, str) or (kind == "name" and not text):
         raise SpecError(f"{path}.{kind}: expected text; put a number in quotes")
-    # A group id may contain `*`.
+    # A `*` is probably meant as a wildcard, which would silently select nothing. A group id may really contain `*`, so
+    # for groups only a trailing one is rejected.
     if text.endswith("*") or ("*" in text and list_name != "groups"):
         raise SpecError(f'{path}.{kind}: patterns are not supported; {{prefix: ""}} selects all names')
     return Selector(text, is_prefix=kind == "prefix", force=_flag(path, entry, "force"))

@@ -1,8 +1,17 @@
-"""What a running copier knows about its topics and partitions. A new copier rebuilds it from the two clusters.
+"""The state that a running copier keeps in memory about its topics and partitions.
 
-A `Mirror` has `Topic`s, which have `Partition`s. The copier's *steps* (records, groups, ACLs, promotions and others) run
-side by side on one event loop, and share these objects. A field that ends with `_at` is a time on the monotonic clock, in
-seconds. A field that ends with `_ms` is a time on the wall clock.
+The *copier* copies topics from a *source* cluster to the same offsets of a *target* cluster. Its work is divided into
+*steps*, which copy records, copy group offsets, promote topics and so on. The steps run concurrently on one event loop,
+and share one `Mirror`, which has `Topic`s, which have `Partition`s.
+
+The copier has no disk, so a new copier rebuilds this state from the two clusters. What the clusters do not show is in
+each partition's *checkpoint*, which the copier commits as a group offset in the target.
+
+A target topic *follows* its source until it is *promoted*, which ends the copying and opens the topic to producers. A
+*topic copy* (`strandline topics copy`) is a mirror of one topic that stops at fixed offsets and may have another name.
+
+A field that ends with `_at` is a time on the monotonic clock, in seconds. A field that ends with `_ms` is a time on the
+wall clock.
 """
 
 from __future__ import annotations
@@ -28,6 +37,8 @@ logger = logging.getLogger(__package__)
 
 _GRACE_S: Final = 5.0
 """A problem that an ordinary failover causes is reported only after this time."""
+# After a failure, the delay doubles from the first value up to the second. A problem that is unlikely to end soon waits
+# for the third.
 _FIRST_RETRY_S: Final = 0.1
 _MAX_RETRY_S: Final = 2.0
 _STALLED_RETRY_S: Final = 10.0
@@ -35,10 +46,11 @@ _STALLED_RETRY_S: Final = 10.0
 
 @dataclass
 class TrackedProblem:
-    """The current problem of something that is retried."""
+    """The current problem of an operation that is retried, and how long the operation has been failing."""
 
     problem: Problem | None = None
     since: float = 0.0
+    """When the current series of failures began, on the monotonic clock. Meaningless while there is no problem."""
 
     def set(self, problem: Problem | None, now: float) -> None:
         """Replace the problem. `since` stays while one problem follows another."""
@@ -47,13 +59,20 @@ class TrackedProblem:
         self.problem = problem
 
     def lasting(self, now: float) -> Problem | None:
-        """Return the problem, unless it may be only a failover or stale metadata."""
+        """Return the problem if it should be reported to the user, or None.
+
+        A failover makes a cluster unavailable for a moment, and stale metadata can make a topic look deleted. These
+        problems are reported only after `_GRACE_S`. All others are reported at once.
+        """
         may_pass = self.problem is not None and self.problem.reason in (*UNAVAILABLE, Reason.SOURCE_DELETED)
         return None if may_pass and now < self.since + _GRACE_S else self.problem
 
 
 class Goal(NamedTuple):
-    """An end offset that the source had at a time."""
+    """An end offset of the source, and when the source reported it.
+
+    Once the target has reached `end`, it has every record that the source had at `observed_ms`.
+    """
 
     end: int
     observed_ms: int
@@ -61,19 +80,27 @@ class Goal(NamedTuple):
 
 @dataclass(eq=False)
 class Partition:
-    """One partition. At most one task works on it, while `busy` is set.
+    """The progress of one partition.
 
-    It is *verified* after `resume` has found that the source's log continues the target's. Any failure ends that.
+    A partition alternates between two states:
+
+        unverified --(`resume` finds that the source's log continues the target's)--> verified
+        verified   --(any failure, or an election in the source)--> unverified
+
+    Records are fetched and appended only while the partition is verified, which means that `verified_epoch` is set. At
+    most one task works on a partition at a time, and `busy` is set meanwhile.
     """
 
     topic: Topic = field(repr=False)
     index: int
     state: Checkpoint = Checkpoint()  # noqa: RUF009 - immutable
-    """The next checkpoint."""
+    """The current checkpoint, which the next `Mirror.save` commits."""
     saved: Checkpoint | None = None
-    """The checkpoint that the target has."""
+    """The checkpoint that this copier last committed or loaded, or None if there is none."""
     record: Checkpoint | None = None
-    """The partition's entry in `PROMOTIONS_GROUP`."""
+    """The partition's entry in `PROMOTIONS_GROUP`, or None. It holds a request to promote the topic, or the final
+    checkpoint that a promotion has written.
+    """
     copied: int | None = None
     """The target's high watermark."""
     stable: int | None = None
@@ -83,15 +110,23 @@ class Partition:
     source_start: int = 0
     """The source's first readable offset."""
     deleted_below: int = 0
-    """The log start in the source's last fetch response. Unlike `source_start`, it does not pass records that are lost."""
+    """The log start offset in the source's last fetch response. The source has deliberately deleted the records below
+    it. `source_start` can be higher, because it also skips records that the source has lost.
+    """
     empty_until: int = 0
-    """The source has only empty batches from `copied` to this offset. The next append covers them with one filler."""
+    """The source has only batches without records from `copied` to this offset. They are not copied individually,
+    because the next append covers their offsets with a single empty batch.
+    """
     source_stable: int | None = None
     """The source's last stable offset."""
     latest_source_end: int | None = None
-    """Unlike `state.source_end`, this continues to change after the promotion."""
+    """The source's last known end offset. Unlike `state.source_end`, it is still updated after the promotion, which
+    reveals producers that continue to write to the source.
+    """
     verified_epoch: int | None = None
-    """The source's leader epoch during the verification. Fetches name it, so an election ends the verification."""
+    """The source's leader epoch during the verification, or None while the partition is unverified. Fetch requests
+    carry this epoch, so they fail after an election, and the partition is verified again.
+    """
     continued_at: float = -math.inf
     """When the partition was last verified or fetched."""
     busy: bool = False
@@ -107,11 +142,13 @@ class Partition:
     tracked: TrackedProblem = field(default_factory=TrackedProblem)
     """The problem of the last attempt. Unlike `state.problem`, it may be an unavailable cluster, and is not stored."""
     changed_at: float = math.inf
-    """When the source's current end offset first arrived."""
+    """When a response first reported `latest_source_end`. The source has been idle from then until `confirmed_at`."""
     confirmed_at: float = -math.inf
     """When the last request that returned this end offset was sent."""
     goal: Goal | None = None
-    """A source end offset with its time. Reaching it moves `complete_ms`, even if the source is always ahead."""
+    """The next end offset to reach, or None between two goals. A busy source is always ahead, so progress in time is
+    measured against this fixed offset. Reaching it advances `state.complete_ms`.
+    """
 
     @property
     def source_key(self) -> Key:
@@ -141,7 +178,10 @@ class Partition:
         )
 
     def observe_source(self, end: int, sent_at: float, clock: Clock) -> None:
-        """Record an end offset from a request that was sent at `sent_at`."""
+        """Record the source's end offset, as returned by a request that was sent at `sent_at`.
+
+        Until a promotion begins its last steps, this also updates the checkpoint, and sets a new goal if there is none.
+        """
         if sent_at < self.confirmed_at:
             return  # The response to a later request has already arrived.
         now = clock.monotonic()
@@ -150,6 +190,7 @@ class Partition:
         self.latest_source_end, self.confirmed_at = end, sent_at
         if self.topic.promoted or self.topic.frozen:
             return
+        # Convert `sent_at` to the wall clock. The offset is certain to include only records from before the request.
         sent_ms = clock.now_ms() - round((now - sent_at) * 1000)
         changed_ms = self.state.changed_ms if end == self.state.source_end else sent_ms
         self.state = self.state._replace(source_end=end, observed_ms=sent_ms, changed_ms=changed_ms)
@@ -175,7 +216,7 @@ class Partition:
         self.goal = None
 
     def succeed(self, due_at: float) -> None:
-        """Record progress, or that there is nothing to copy."""
+        """Clear the problem and the backoff after progress or an empty fetch. The next attempt is due at `due_at`."""
         self.failures = 0
         self.due_at = due_at
         self.tracked.problem = None
@@ -183,7 +224,11 @@ class Partition:
             self.state = self.state._replace(problem=None)
 
     def fail(self, problem: Problem | None, now: float) -> None:
-        """End the verification, and retry later."""
+        """Mark the partition as unverified, and schedule the next verification with a backoff.
+
+        `problem` is None if there is nothing to report. Otherwise it also goes into the checkpoint, so that it survives
+        a restart, unless it is only an unavailable cluster.
+        """
         self.verified_epoch = None
         self.tracked.set(problem, now)
         self.due_at = now + min(_FIRST_RETRY_S * 2 ** min(self.failures, 10), _MAX_RETRY_S)
@@ -199,6 +244,7 @@ class Partition:
         # Another problem must not replace the evidence that the source's history has changed.
         if stored is None or stored.reason not in rules.CHANGED_HISTORY:
             self.state = self.state._replace(problem=problem)
+        # A permission may be granted and damage may be repaired at any moment, so these two keep the short backoff.
         if problem.reason not in (Reason.ACCESS_DENIED, Reason.SOURCE_DAMAGED):
             self.due_at = now + _STALLED_RETRY_S
 
@@ -215,19 +261,27 @@ class Topic:
     source: TopicInfo | None = None
     """The source topic, if it is the one that the target follows or will follow."""
     origin: str = ""
-    """The `mirror.source` for the source's current topic of this name."""
+    """The identity of the source's current topic of this name, as `<cluster id>/<topic id>`, or an empty string if
+    there is none. It differs from `follows` if the source topic was created again.
+    """
     source_settings: Mapping[str, rules.Setting] | None = None
+    """The source topic's effective settings, or None until they are read."""
     target_settings: Mapping[str, rules.Setting] | None = None
+    """The target topic's effective settings, or None until they are read."""
     settings: Mapping[str, str] = field(default_factory=dict)
     """The settings that the target should have."""
     settings_changed_at: float = -math.inf
     """When this copier last saw `settings` change."""
     removed_settings: Mapping[str, str] = field(default_factory=dict)
-    """The last values of settings that the source has removed while this copier ran, until the target has removed them."""
+    """Settings that the source has removed while this copier ran, and that the target must still remove. Each has its
+    last copied value, so that the copier can recognize and keep a value that a user has set in the target.
+    """
     differences: list[str] = field(default_factory=list)
-    """The result of the last periodic comparison."""
+    """How the target differs from the source, in sentences, as of the last periodic comparison."""
     accepted: Mapping[str, str] = field(default_factory=dict)
-    """The last change of the retention settings that the target has accepted, at `accepted_at`, until it takes effect."""
+    """The last change of the retention settings that the target has accepted, at `accepted_at`. A tenant's limit can
+    silently override such a change, which the copier detects when the same change is still needed later.
+    """
     accepted_at: float = 0.0
     partitions: list[Partition] = field(default_factory=list)
     """Empty until the checkpoints are loaded. It includes partitions that only the source has."""
@@ -241,10 +295,14 @@ class Topic:
     step_problems: dict[str, TrackedProblem] = field(default_factory=dict)
     """Failures of requests, by the step that sends them."""
     saving: asyncio.Lock = field(default_factory=asyncio.Lock)
+    """Held while the checkpoints are committed, so that an older commit cannot overwrite a newer one."""
 
     @property
     def follows(self) -> str:
-        """The `mirror.source` of the target topic, or an empty string."""
+        """The identity of the source topic that the target topic copies, from its setting `mirror.source`.
+
+        It is an empty string if the target topic is missing, is not a mirror, or has not been described yet.
+        """
         setting = (self.target_settings or {}).get(MIRROR_SOURCE)
         return setting.value if setting else ""
 
@@ -259,7 +317,7 @@ class Topic:
         return bool(self.partitions) and not self.promoted
 
     def want_settings(self, settings: Mapping[str, str], now: float) -> None:
-        """Replace the settings that the target should have."""
+        """Replace the settings that the target should have, and remember those that the source has removed."""
         if self.settings and settings != self.settings:
             self.settings_changed_at = now
         earlier = {**self.removed_settings, **self.settings}
@@ -267,13 +325,15 @@ class Topic:
         self.settings = settings
 
     def note(self, step: str, problem: Problem | None, now: float) -> None:
-        """Record the outcome of a step."""
+        """Record the problem that a step had with this topic, or clear it if `problem` is None."""
         self.step_problems.setdefault(step, TrackedProblem()).set(problem, now)
 
     def mark_incomplete(self, now_ms: int) -> None:
-        """Mark the partitions that are further behind than the target's `delete.retention.ms`. Catching up ends that.
+        """Flag the partitions that are so far behind that they may have missed a tombstone.
 
-        The target has the settings that a copier last saw in the source. A later change brings no tombstone back.
+        The flag is `INCOMPLETE_MS` in the checkpoint, and it stays until the partition catches up. The check uses the
+        target's `delete.retention.ms`, which is the value that a copier last saw in the source. The source may have a
+        higher value by now, but raising it brings no tombstone back.
         """
         settings = {name: setting.value for name, setting in (self.target_settings or {}).items()}
         for partition in self.partitions:
@@ -297,15 +357,22 @@ class Mirror:
     attempted: set[str] = field(default_factory=set)
     """The steps that have run at least once, with or without success."""
     work: asyncio.Event = field(default_factory=asyncio.Event)
-    """Set when a partition may have become ready for its next step."""
+    """Wakes the loop that copies records. That loop clears the event, starts all work that is due, and waits for the
+    event with a timeout. Other code sets the event when a partition may have become ready, as when a task finishes or a
+    topic is found.
+    """
     copied_bytes: int = 0
     only: Collection[str] | None = None
-    """If set, the creation, records and checkpoints of other topics are left to another copier."""
+    """The names of the topics that this copier handles, or None for all selected topics. The creation, records and
+    checkpoints of other topics are left to another copier.
+    """
     promoted_names: set[str] = field(default_factory=set)
-    """The topics that are known to be promoted. Deleting one also deletes its offsets, so the target cannot show that."""
+    """The topics that are known to be promoted. If a user deletes one, the target loses all evidence of the promotion,
+    and only this set prevents a new copy.
+    """
 
     def note(self, step: str, problem: Problem | None) -> None:
-        """Record the outcome of a step."""
+        """Record that a step has run, with the problem that it had, or with None if it succeeded."""
         self.step_problems.setdefault(step, TrackedProblem()).set(problem, self.clock.monotonic())
         self.attempted.add(step)
 
@@ -332,7 +399,10 @@ class Mirror:
         return (topic for topic in self.handled() if topic.is_following)
 
     def request(self, topic: Topic) -> Selector | None:
-        """Return the request to promote a topic, from the spec or from `strandline mirror promote`."""
+        """Return the selector that requests the promotion of a topic, or None if no promotion is requested.
+
+        A request comes from the spec, or from `strandline mirror promote`, which stores it in the target.
+        """
         if self.spec.copy is not None:
             return Selector(topic.source_name) if self.spec.promote else None
         stored = topic.partitions[0].record if topic.partitions else None
@@ -343,7 +413,11 @@ class Mirror:
         return max(requests, key=lambda selector: selector.force, default=None)
 
     def may_append(self, topic: Topic) -> bool:
-        """Return whether to copy records. Once `force` is requested, another copier may be storing the final ends."""
+        """Return whether the copier may append records to a topic.
+
+        Appending stops during the last steps of a promotion. It also stops as soon as a forced promotion is requested,
+        because another copier may already be storing the final end offsets.
+        """
         request = self.request(topic)
         is_forced = request is not None and request.force
         return not (topic.frozen or topic.promoted or is_forced)

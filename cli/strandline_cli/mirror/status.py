@@ -1,4 +1,12 @@
-"""What a copier reports, and its JSON. None means unknown, and JSON leaves such a field out."""
+"""The status that a mirror's copier reports to the command line and to the Mirror resource.
+
+The *copier* copies topics from a source cluster to a target cluster. A *promotion* ends the copying of a topic and
+opens it to producers. The status is an immutable snapshot with three levels: a `MirrorStatus` has a `TopicStatus` for
+each topic, which has a `PartitionStatus` for each partition. Each level can have `Problem`s.
+
+A number or a time that is None is unknown, as when the source is unreachable. The JSON form omits such a field, so that
+a reader cannot mistake it for zero.
+"""
 
 from __future__ import annotations
 
@@ -45,10 +53,20 @@ class Reason(StrEnum):
 
 
 UNAVAILABLE: Final = (Reason.SOURCE_UNAVAILABLE, Reason.TARGET_UNAVAILABLE)
+"""The reasons which mean only that a cluster does not respond at the moment."""
 
 
 class TopicState(StrEnum):
-    """PENDING -> FOLLOWING -> PROMOTING -> PROMOTED. A topic that is not promoted is STALLED while a partition is."""
+    """The stage of a topic's migration.
+
+    | state | meaning |
+    |---|---|
+    | PENDING | the copying has not begun |
+    | FOLLOWING | the copier appends the source's records to the target |
+    | STALLED | a problem of the topic or of a partition needs attention, or the target lacks authorization |
+    | PROMOTING | a promotion is requested, but not complete |
+    | PROMOTED | the copying has ended, and the topic accepts producers |
+    """
 
     PENDING = "Pending"
     FOLLOWING = "Following"
@@ -87,7 +105,7 @@ class PartitionStatus:
 
     def to_json(self) -> dict[str, Any]:
         """Return the JSON form."""
-        return _known(
+        return _without_unknown(
             partition=self.partition,
             copiedOffset=self.copied,
             sourceEndOffset=self.source_end,
@@ -107,13 +125,13 @@ class TopicStatus:
     state: TopicState
     partitions: tuple[PartitionStatus, ...] = ()
     problems: tuple[Problem, ...] = ()
-    """Problems of the topic as a whole, including SourceStillWritten."""
+    """Problems of the topic as a whole. After a promotion, they include producers that still write to the source."""
     blockers: tuple[Problem, ...] = ()
     """What a promotion without `force` would wait for."""
     forced: bool = False
     """Whether the topic was promoted with `force`."""
     given_up: tuple[str, ...] = ()
-    """What a forced promotion gave up, in sentences."""
+    """Sentences that describe what a forced promotion lost, such as uncopied records and open transactions."""
     differences: tuple[str, ...] = ()
     """How the target differs from the source, apart from the lag. For a promoted topic, as of its promotion."""
     omitted_differences: int = 0
@@ -126,7 +144,7 @@ class TopicStatus:
 
     def to_json(self) -> dict[str, Any]:
         """Return the JSON form."""
-        return _known(
+        return _without_unknown(
             name=self.name,
             state=self.state.value,
             lag=self.lag,
@@ -184,7 +202,7 @@ class MirrorStatus:
 
     def to_json(self) -> dict[str, Any]:
         """Return the JSON form, with every partition."""
-        return _known(
+        return _without_unknown(
             observedAt=format_time(self.observed_ms),
             lag=self.lag,
             copiedBytes=self.copied_bytes,
@@ -210,5 +228,5 @@ def _total(values: list[int | None]) -> int | None:
     return sum(value for value in values if value is not None)
 
 
-def _known(**fields: object) -> dict[str, Any]:
+def _without_unknown(**fields: object) -> dict[str, Any]:
     return {name: value for name, value in fields.items() if value is not None}

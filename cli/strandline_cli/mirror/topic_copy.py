@@ -1,7 +1,20 @@
-"""`strandline topics copy`: a mirror of one topic that has a name of its own and an end (design section 6.10).
+"""Implements `strandline topics copy`, which copies a topic as it was at some time into a new topic.
 
-The *cut* is the first offset of each partition that is not copied. The source may be in the same cluster or in another.
-This module decides what to copy and whether the result may become writable. The copier moves the records.
+A typical use is to recover the state from before an application wrote bad records. The source may be in the same
+cluster or in another. The copy keeps all offsets, and ends in each partition at the *cut*, the first offset that is not
+copied.
+
+The records are moved by the `Copier` of mirrors. This module decides what to copy, and whether the result is usable:
+
+1. `TopicCopier.plan` finds the cut and the settings of the copy, and rejects a copy that would be incomplete.
+2. `TopicCopier.run` runs a copier up to the cut. It then *promotes* the copy, which opens it to producers.
+3. `TopicCopier.result_warnings` describes what the finished copy may lack.
+
+The copier stores the cut in its checkpoints in the target, so an interrupted command resumes with the same cut.
+
+Compaction is the main danger. If a key has one record before the cut and one after it, the source's log cleaner may
+have removed the first, and the copy would lack the key. The command therefore looks for missing offsets below the cut
+of a compacted topic. Design section 6.10 has the background.
 """
 
 from __future__ import annotations
@@ -44,13 +57,16 @@ _FETCH_WAIT_MS: Final = 1000
 _GIVE_UP_S: Final = 120.0
 # A checkpoint may have the problem of an earlier run, so the copier gets this long to make progress.
 _STALLED_S: Final = 3.0
-_RETRIED: Final = (*UNAVAILABLE, Reason.SETTINGS_DIFFER, Reason.SOURCE_DAMAGED, Reason.LAGGING)
-# A partition whose PartitionSet is lost. One that waits for an election keeps its epoch.
-_LOST: Final = Leader(broker=-1, epoch=-1)
+# The problems that may end by themselves, so the command continues to wait. Any other problem ends the command.
+_RETRIED_REASONS: Final = (*UNAVAILABLE, Reason.SETTINGS_DIFFER, Reason.SOURCE_DAMAGED, Reason.LAGGING)
+# What the metadata shows for a partition whose PartitionSet, the resource that records its leader, is lost. A partition
+# that merely waits for an election also has no leader, but keeps its epoch.
+_LOST_LEADER: Final = Leader(broker=-1, epoch=-1)
 _RETENTION: Final = "retention.ms"
 _UPLOADS: Final = "remote.storage.enable"
 _MAX_RETENTION_MS: Final = (1 << 63) - 1
-# A source with a shorter retention may have been restored from a time after the mistake.
+# The command warns about a source whose retention is shorter than this. Such a value may be the very mistake that the
+# user wants to undo, and the copy would inherit it.
 _SHORT_RETENTION_MS: Final = 3_600_000
 _PERMISSIONS: Final = (
     "Read and DescribeConfigs on the source; Create, Read, Write, Delete, DescribeConfigs and AlterConfigs on the new "
@@ -64,10 +80,13 @@ class CopyRequest:
 
     source: str
     name: str
+    """The name of the new topic."""
     until_ms: int | None
-    """None copies everything."""
+    """Each partition is copied up to its first record at or after this time. None copies everything."""
     groups: Mapping[str, str] = field(default_factory=dict)
+    """The new name of each group whose offsets are copied."""
     allow_incomplete: bool = False
+    """Whether to accept a copy that lacks compacted records, or oldest records that are unavailable."""
 
 
 class CopyPlan(NamedTuple):
@@ -87,7 +106,7 @@ class CopyPlan(NamedTuple):
 
 
 class TopicCopier:
-    """Call `plan`, `run` and `close`. The coroutines raise CommandError."""
+    """Performs one copy. Call `plan`, `run`, `result_warnings` and `close` in this order. Failures raise CommandError."""
 
     def __init__(
         self,
@@ -148,11 +167,11 @@ class TopicCopier:
         )
         task = asyncio.create_task(copier.run())
         try:
-            await self._wait(copier, task, lambda status: status.lag == 0, show_progress)
+            await self._wait_for_copier(copier, task, lambda status: status.lag == 0, show_progress)
             # The cleaner may have run since the plan. If the source is still complete, it was complete for the copier.
             await self._check_compaction(plan)
             copier.update(replace(spec, promote=selected))
-            await self._wait(copier, task, lambda status: status.promoted, show_progress)
+            await self._wait_for_copier(copier, task, lambda status: status.promoted, show_progress)
             return await copier.outcome()
         except CommandError as error:
             raise CommandError(
@@ -180,7 +199,11 @@ class TopicCopier:
         return warnings
 
     async def _order_warnings(self, plan: CopyPlan) -> list[str]:
-        """Report older records shortly after the cut. The copy keeps all offsets, so it cannot include them."""
+        """Warn if records from before the requested time lie shortly after the cut.
+
+        Producers choose timestamps, so an older record can follow a newer one. The copy is a prefix of the log, so it
+        cannot include such a record. Only the first `LOOKAHEAD_OFFSETS` offsets after the cut are searched.
+        """
         source, until_ms = self._request.source, self._request.until_ms
         if until_ms is None or plan.cut_ms is None:
             return []
@@ -188,7 +211,7 @@ class TopicCopier:
         older = {}
         for index, cut in plan.ends.items():
             offsets = range(cut, ends[index].offset)[:LOOKAHEAD_OFFSETS]
-            offset = await self._find_older(index, offsets, plan.cut_ms)
+            offset = await self._find_older_record(index, offsets, plan.cut_ms)
             if offset is not None:
                 older[source, index] = offset
         warning = (
@@ -197,7 +220,7 @@ class TopicCopier:
         )
         return [warning] if older else []
 
-    async def _find_older(self, index: int, offsets: range, time_ms: int) -> int | None:
+    async def _find_older_record(self, index: int, offsets: range, time_ms: int) -> int | None:
         """Return the first of these offsets whose record is from before a time, or None."""
         position = offsets.start
         while position < offsets.stop:
@@ -214,13 +237,17 @@ class TopicCopier:
         return None
 
     async def _compaction_warnings(self, plan: CopyPlan) -> list[str]:
-        """Report a gap that is harmless under the source's current settings, which may be newer than the gap."""
+        """Warn about missing offsets that `_check_compaction` has not looked for.
+
+        That check trusts the source's current settings. But a user may have changed them after the cleaner ran, so a
+        gap may still mean that keys are missing.
+        """
         if self._request.allow_incomplete:
             return []
         settings = await self._retrying(self._source_settings)
         if self._may_compact_after_cut(plan, settings):
             return []  # `_check_compaction` covers this case.
-        gap = await self._find_gap(plan, settings)
+        gap = await self._describe_compaction_gap(plan, settings)
         if gap is None:
             return []
         return [
@@ -245,7 +272,7 @@ class TopicCopier:
                 )
         return warnings
 
-    async def _wait(
+    async def _wait_for_copier(
         self,
         copier: Copier,
         task: asyncio.Task[None],
@@ -285,7 +312,7 @@ class TopicCopier:
                 raise CommandError(
                     message.replace(rules.COPY_AGAIN, "pass --allow-incomplete to accept that")
                 )
-            if reason not in _RETRIED:
+            if reason not in _RETRIED_REASONS:
                 raise CommandError(message.removesuffix(f"; {rules.COPY_AGAIN}"))
 
     async def _retrying(self, work: Callable[[], Awaitable[T]]) -> T:
@@ -317,13 +344,14 @@ class TopicCopier:
             raise CommandError(f"there is no topic {source}; list topics with: strandline topics{option}")
 
     async def _plan(self) -> CopyPlan:
+        """Make one attempt to plan the copy, with the current metadata. Raises RequestError or CommandError."""
         request, now_ms = self._request, self._clock.now_ms()
         if self._is_one_cluster and request.source == request.name:
             raise CommandError(
                 "the source and the target are the same cluster, so the copy needs a name of its own"
             )
         leaders = self._source.topics[request.source].leaders
-        lost = [index for index, leader in leaders.items() if leader == _LOST]
+        lost = [index for index, leader in leaders.items() if leader == _LOST_LEADER]
         if lost:
             raise CommandError(describe_lost_partitions(request.source, lost))
         origin = mirror_source(self._source.id or "", self._source.topics[request.source].id_text)
@@ -338,6 +366,7 @@ class TopicCopier:
                 for index in self._target.topics[request.name].leaders
             }
         starts = await self._find_starts(ends, is_resumed=bool(stored_ends))
+        # A search for timestamp 0 returns each partition's first record, and that record's timestamp.
         first_records = await self._list_offsets(0)
         first_timestamps = [
             row.timestamp for index, row in first_records.items() if 0 <= row.offset < ends.get(index, 0)
@@ -387,7 +416,10 @@ class TopicCopier:
         return starts
 
     def _expiry_warnings(self, settings: Mapping[str, str], oldest_age_ms: int) -> list[str]:
-        """Report expired records in another cluster. They are common in one that was restored to an earlier time."""
+        """Warn if a source in another cluster has records that its retention may delete during the copy.
+
+        Such records are common in a cluster that was restored to an earlier time.
+        """
         has_expired = (
             "delete" in settings["cleanup.policy"] and 0 <= int(settings[_RETENTION]) < oldest_age_ms
         )
@@ -398,7 +430,11 @@ class TopicCopier:
         return [warning] if has_expired and not self._is_one_cluster else []
 
     async def _stored_ends(self, origin: str) -> dict[int, int]:
-        """Return the cut of an interrupted copy. Raises CommandError if the name belongs to any other topic."""
+        """Return the cut that an interrupted run has stored, by partition, or an empty dict if there is none.
+
+        `origin` is the value of `mirror.source` that a copy of this source has. Raises CommandError if a topic with the
+        name of the copy exists and is not such an unfinished copy.
+        """
         name = self._request.name
         existing = self._target.topics.get(name)
         if existing is None:
@@ -412,7 +448,8 @@ class TopicCopier:
             stored = checkpoint.decode(committed.offset, committed.metadata, existing.id_text)
             if stored is None:
                 continue
-            # Only a Mirror stores no cut. Resuming its topic would promote a standby.
+            # A checkpoint without a cut was written by a Mirror. This command must not adopt that topic, because it would
+            # promote the topic and so end the mirroring.
             if stored.cut is None:
                 raise CommandError(
                     f"the topic {name} exists already and belongs to a Mirror; choose another name"
@@ -428,18 +465,19 @@ class TopicCopier:
         """
         retention_ms = int(settings[_RETENTION])
         if retention_ms < 0 or "delete" not in settings["cleanup.policy"]:
-            await self._validate(plan, settings)
+            await self._validate_creation(plan, settings)
             return plan
         name, age_ms = self._request.name, max(self._clock.now_ms() - oldest_ms, 0)
         if name in self._target.topics:
+            # An interrupted run has created the copy, which keeps the retention that it got then.
             return plan._replace(settings={_RETENTION: (await self._copy_settings())[_RETENTION].value})
         raised = {_RETENTION: str(min(retention_ms + age_ms, _MAX_RETENTION_MS))}
         try:
-            await self._validate(plan, {**settings, **raised})
+            await self._validate_creation(plan, {**settings, **raised})
         except RequestError as error:
             if error.code != ErrorCode.POLICY_VIOLATION:
                 raise
-            await self._validate(plan, settings)
+            await self._validate_creation(plan, settings)
             expiry = format_time(max(oldest_ms + retention_ms, self._clock.now_ms()))
             warning = f"records of {name} begin to expire at {expiry}, because its retention cannot be raised: {error}"
             return plan._replace(warnings=[*plan.warnings, warning])
@@ -452,13 +490,15 @@ class TopicCopier:
             plan = plan._replace(warnings=[*plan.warnings, warning])
         return plan._replace(settings=raised)
 
-    async def _validate(self, plan: CopyPlan, settings: Mapping[str, str]) -> None:
+    async def _validate_creation(self, plan: CopyPlan, settings: Mapping[str, str]) -> None:
+        """Raise RequestError if the target would not create the copy with these settings. This creates nothing."""
         if self._request.name not in self._target.topics:
             await calls.create_topic(
                 self._target, self._request.name, len(plan.ends), settings, validate_only=True
             )
 
     async def _access_warnings(self) -> list[str]:
+        """Warn if the copy may be less protected than the source, because the command copies no ACLs."""
         source, name = self._request.source, self._request.name
         effect = "With allowEveryoneIfNoAclFound, a topic without ACLs is open to all clients"
         try:
@@ -468,9 +508,9 @@ class TopicCopier:
                 raise
             return [f"ACLs are not copied, so only wildcard and prefixed ACLs apply to {name}. {effect}"]
         if not self._is_one_cluster:
-            is_uncovered = acls is not None and not any(_applies(acl, name) for acl in acls)
+            is_uncovered = acls is not None and not any(_acl_applies_to(acl, name) for acl in acls)
             return [f"ACLs are not copied, and none applies to {name}. {effect}"] if is_uncovered else []
-        lost = [acl for acl in acls or () if _applies(acl, source) and not _applies(acl, name)]
+        lost = [acl for acl in acls or () if _acl_applies_to(acl, source) and not _acl_applies_to(acl, name)]
         return [f"{len(lost)} of the ACLs of {source} do not apply to {name}. {effect}"] if lost else []
 
     async def _check_compaction(self, plan: CopyPlan) -> None:
@@ -480,7 +520,7 @@ class TopicCopier:
         settings = await self._retrying(self._source_settings)
         if not self._may_compact_after_cut(plan, settings):
             return
-        gap = await self._find_gap(plan, settings)
+        gap = await self._describe_compaction_gap(plan, settings)
         if gap is not None:
             raise CommandError(
                 f"compaction has removed {gap}, so keys that changed later may be missing from the copy or have an "
@@ -495,7 +535,9 @@ class TopicCopier:
         is_protected = plan.cut_ms is not None and self._clock.now_ms() < plan.cut_ms + lag_ms
         return is_compacted and not is_protected
 
-    async def _find_gap(self, plan: CopyPlan, settings: Mapping[str, rules.Setting]) -> str | None:
+    async def _describe_compaction_gap(
+        self, plan: CopyPlan, settings: Mapping[str, rules.Setting]
+    ) -> str | None:
         """Describe the first gap below the cut that compaction may have left in a source with these settings."""
         source = self._request.source
         ends = await self._retrying(lambda: self._list_offsets(calls.LATEST))
@@ -506,7 +548,7 @@ class TopicCopier:
                 continue  # Without a later record, compaction has left the last value of every key.
             start = starts[index].offset
             # Whatever the policy is now, earlier compaction may have left a gap anywhere below the cut.
-            offset = await self._scan(index, start, cut, has_retention=has_retention)
+            offset = await self._first_missing_offset(index, start, cut, has_retention=has_retention)
             if offset is not None:
                 return f"records of {source}-{index} at offset {offset}"
             # The cleaner can move the log start of a topic without retention, which also leaves offsets missing.
@@ -514,8 +556,14 @@ class TopicCopier:
                 return f"records of {source}-{index}"
         return None
 
-    async def _scan(self, index: int, position: int, cut: int, *, has_retention: bool) -> int | None:
-        """Return the first offset from `position` to `cut` that has no record, or None. Expired offsets do not count."""
+    async def _first_missing_offset(
+        self, index: int, position: int, cut: int, *, has_retention: bool
+    ) -> int | None:
+        """Read a source partition from `position` up to `cut`, and return the first offset that has no record, or None.
+
+        If the topic has retention, offsets that expire during the scan are skipped, because compaction has not removed
+        them.
+        """
         while position < cut:
             try:
                 batches = await self._retrying(partial(self._fetch, index, position))
@@ -591,7 +639,7 @@ async def _read_settings(cluster: Cluster, topic: str) -> dict[str, rules.Settin
     return settings
 
 
-def _applies(acl: AclRule, topic: str) -> bool:
+def _acl_applies_to(acl: AclRule, topic: str) -> bool:
     if acl.resource_type is not ResourceType.TOPIC:
         return False
     if acl.pattern_type is PatternType.PREFIXED:

@@ -6,8 +6,13 @@
     load       reads the checkpoints of the mirrored topics that a survey has found
     maintain   creates topics and partitions in the target, and changes their settings
 
-Each cluster is surveyed on its own, so that a copier which starts without its source still finds its topics. A target
-topic *follows* the source topic that its setting `mirror.source` names, as `<cluster id>/<topic id>`.
+A *checkpoint* is what the copier has stored in the target about the progress of a partition. A target topic *follows* the
+source topic that its setting `mirror.source` names, as `<cluster id>/<topic id>`, until it is *promoted* and accepts
+producers.
+
+Each cluster is surveyed on its own, so that a copier which starts without its source still finds its topics. Most surveys
+only refresh the leaders of known topics. Every `_DISCOVERY_S`, a *complete* survey also looks for new topics and reads
+all settings again.
 """
 
 from __future__ import annotations
@@ -37,8 +42,8 @@ _DISCOVERY_S: Final = 10.0
 """How often the copier lists all topics and reads their settings."""
 _RETRY_REJECTED_S: Final = 10.0
 _APPLY_S: Final = 5.0
-"""The time until the copier must have seen a setting that the target has accepted."""
-_LIMITED: Final[tuple[str, ...]] = ("cleanup.policy", "retention.ms", "retention.bytes")
+"""How long a setting that the target has accepted may take to appear. After that, it counts as overridden."""
+_RETENTION_SETTINGS: Final[tuple[str, ...]] = ("cleanup.policy", "retention.ms", "retention.bytes")
 """The settings that a tenant's limits apply to. Together they decide what is deleted, so they change together."""
 
 
@@ -47,8 +52,10 @@ class Topics:
 
     def __init__(self, mirror: Mirror) -> None:
         self._mirror = mirror
+        # When the last complete survey of each cluster began. Minus infinity makes the next survey a complete one.
         self._discovered_at = dict.fromkeys(Side, -math.inf)
-        # By name and topic id.
+        # Each topic's settings, or the error from reading them. The key is the topic's name and id, so that a topic which
+        # is created again does not inherit the settings of its predecessor.
         self._settings: dict[Side, dict[tuple[str, bytes], Mapping[str, rules.Setting] | RequestError]] = {
             side: {} for side in Side
         }
@@ -68,17 +75,17 @@ class Topics:
             self._discovered_at[cluster.side] = now
         names = {entry.text for entry in mirror.spec.topics if not entry.is_prefix}
         names |= {name for name in mirror.topics if mirror.selects(name)}
-        selected: Callable[[str], bool] = mirror.selects
+        is_selected: Callable[[str], bool] = mirror.selects
         if cluster.side is Side.TARGET and mirror.spec.copy is not None:
             names = {mirror.spec.copy.name}
-            selected = names.__contains__
+            is_selected = names.__contains__
         lists_all = is_complete and any(entry.is_prefix for entry in mirror.spec.topics)
         try:
-            await cluster.refresh(None if lists_all else names | set(cluster.topics), selected, names)
-            known = self._settings[cluster.side]
+            await cluster.refresh(None if lists_all else names | set(cluster.topics), is_selected, names)
+            cached = self._settings[cluster.side]
             keys = {name: (name, topic.id) for name, topic in cluster.topics.items()}
             names_to_describe = [
-                name for name, key in keys.items() if is_complete or not isinstance(known.get(key), Mapping)
+                name for name, key in keys.items() if is_complete or not isinstance(cached.get(key), Mapping)
             ]
             described = await calls.describe_settings(cluster, names_to_describe)
         except RequestError:
@@ -86,14 +93,18 @@ class Topics:
                 self._discovered_at[cluster.side] = -math.inf
             raise
         # A concurrent survey may have replaced the cached settings during the requests.
-        known = self._settings[cluster.side]
-        kept = {key: known[key] for key in keys.values() if key in known}
+        cached = self._settings[cluster.side]
+        still_listed = {key: cached[key] for key in keys.values() if key in cached}
         refreshed = {keys[name]: settings for name, settings in described.items() if name in keys}
-        self._settings[cluster.side] = kept | refreshed
-        self._match()
+        self._settings[cluster.side] = still_listed | refreshed
+        self._pair_topics()
 
-    def _match(self) -> None:
-        """Pair the topics of the two clusters."""
+    def _pair_topics(self) -> None:
+        """Rebuild `Mirror.topics` from the last surveys of both clusters, and wake the loop that copies records.
+
+        A `Topic` object is kept as long as the id of its target topic is the same. If that topic is created, deleted or
+        replaced, a new object starts without any progress.
+        """
         mirror = self._mirror
         if mirror.target.id is None:
             return
@@ -113,11 +124,12 @@ class Topics:
             known_id = topic.target.id if topic and topic.target else None
             if topic is None or known_id != target_id:
                 topic = Topic(name, mirror.target_name(name), target)
+                # A promoted topic that a user has deleted stays promoted, so that it is not copied again.
                 topic.promoted = target is None and name in mirror.promoted_names
             # A topic never loses partitions, so metadata with fewer partitions is stale.
             if target and (topic.target is None or len(target.leaders) >= len(topic.target.leaders)):
                 topic.target = target
-            self._update(topic)
+            self._apply_surveys(topic)
             if topic.follows and not topic.promoted:
                 mirror.promoted_names.discard(name)  # another copier has begun a new copy
             topics[name] = topic
@@ -138,7 +150,7 @@ class Topics:
                 names.add(name)
         return names
 
-    def _update(self, topic: Topic) -> None:
+    def _apply_surveys(self, topic: Topic) -> None:
         """Apply the results of the last surveys to a topic."""
         mirror, now = self._mirror, self._mirror.clock.monotonic()
         source = mirror.source.topics.get(topic.source_name)
@@ -147,6 +159,8 @@ class Topics:
             self._settings[Side.TARGET].get((topic.name, topic.target.id)) if topic.target else None
         )
         origin = mirror_source(mirror.source.id or "", source.id_text) if source else ""
+        # If the source topic has appeared, disappeared or been replaced, its old settings and verifications no longer
+        # apply.
         if origin != topic.origin:
             topic.origin, topic.source_settings = origin, None
             for partition in topic.partitions:
@@ -173,7 +187,7 @@ class Topics:
         if _has_conflict(topic):
             topic.partitions = []
         elif topic.partitions:
-            self._extend(topic)
+            self._track_new_partitions(topic)
 
     def _mismatch(self, topic: Topic) -> Problem | None:
         """Return why the source topic cannot be copied to the target topic of its name, or None."""
@@ -210,7 +224,8 @@ class Topics:
             return existing or len(self._mirror.spec.copy.ends)
         return max(existing, len(topic.source.leaders) if topic.source else 0)
 
-    def _extend(self, topic: Topic) -> None:
+    def _track_new_partitions(self, topic: Topic) -> None:
+        """Add a `Partition` object for each partition that the target should have. This sends no request."""
         topic.partitions += [
             Partition(topic, index) for index in range(len(topic.partitions), self.partition_count(topic))
         ]
@@ -225,6 +240,7 @@ class Topics:
         await calls.for_each(unloaded, self._load)
 
     async def _load(self, topic: Topic) -> None:
+        """Create a topic's `Partition` objects from the checkpoints in the target, or record why that failed."""
         mirror = self._mirror
         group = checkpoint_group(topic.name)
         try:
@@ -235,10 +251,11 @@ class Topics:
         topic.note("load", None, 0)
         if topic.partitions:
             return  # another step has loaded them meanwhile
-        self._extend(topic)
+        self._track_new_partitions(topic)
         for partition in topic.partitions:
             partition.saved = read_checkpoint(offsets, topic, partition.index)
             partition.state = partition.saved or Checkpoint()
+            # A topic copy takes its range from the plan, unless an interrupted run has stored one.
             if mirror.spec.copy is not None and partition.state.cut is None:
                 cut = mirror.spec.copy.ends.get(partition.index, 0)
                 start = mirror.spec.copy.starts.get(partition.index)
@@ -257,6 +274,7 @@ class Topics:
         await calls.for_each(due, self._maintain)
 
     def _may_maintain(self, topic: Topic) -> bool:
+        """Return whether the copier may now create this topic in the target, or change its settings and partitions."""
         if topic.source is None or topic.source_settings is None:
             return False
         if topic.promoted or topic.name in self._rejected_at:
@@ -267,6 +285,7 @@ class Topics:
         return topic.is_following and not topic.frozen and _is_original_source(topic)
 
     async def _maintain(self, topic: Topic) -> None:
+        """Create or alter one target topic, and record the outcome. A rejected change is retried after a pause."""
         problem = None
         try:
             if topic.target is None:
@@ -282,6 +301,7 @@ class Topics:
         topic.note("maintain", problem, self._mirror.clock.monotonic())
 
     async def _create(self, topic: Topic) -> Problem | None:
+        """Create the target topic as a mirror. Return a problem if that is not possible yet. Raises RequestError."""
         request = self._mirror.request(topic)
         if request is not None and request.force:
             # The new topic would be promoted at once, without its records.
@@ -309,11 +329,11 @@ class Topics:
         A tenant's limit can reject one change permanently, which must not hold back the others.
         """
         changes = rules.changed_settings(topic.settings, topic.target_settings or {})
-        limited = {name: changes.pop(name) for name in _LIMITED if name in changes}
+        retention_changes = {name: changes.pop(name) for name in _RETENTION_SETTINGS if name in changes}
         failures = []
         for step in (
             partial(self._change_settings, topic, changes),
-            partial(self._change_limited, topic, limited),
+            partial(self._change_retention, topic, retention_changes),
             partial(self._add_partitions, topic),
             partial(self._remove_settings, topic),
         ):
@@ -325,9 +345,11 @@ class Topics:
             raise failures[0]
 
     async def _change_settings(self, topic: Topic, changes: Mapping[str, str | None]) -> None:
+        """Change settings of the target topic. A value of None removes the setting. Raises RequestError."""
         if changes:
             if any(entry.state.complete_ms == INCOMPLETE_MS for entry in topic.existing):
-                # Without the former settings, the next copier could not tell that tombstones may be missing.
+                # The target's current settings are the evidence that tombstones may be missing. The checkpoints must
+                # record that before the settings change, or the next copier could not tell.
                 await self._mirror.save(topic)
             await calls.alter_settings(self._mirror.target, topic.name, changes)
             logger.info("%s: changed %s", topic.name, ", ".join(changes))
@@ -338,8 +360,13 @@ class Topics:
         await self._change_settings(topic, dict.fromkeys(_obsolete_settings(topic)))
         topic.removed_settings = {}
 
-    async def _change_limited(self, topic: Topic, changes: Mapping[str, str]) -> None:
-        """Like `_change_settings`, but also fail if the change has no effect. A tenant's limit replaces the value -1."""
+    async def _change_retention(self, topic: Topic, changes: Mapping[str, str]) -> None:
+        """Change the retention settings of the target topic, and detect a change that has no effect.
+
+        The target accepts the value -1 (unlimited), but applies the tenant's limit instead. If a later call still has
+        the same changes after `_APPLY_S`, this method therefore raises RequestError, as if the target had rejected
+        them.
+        """
         now = self._mirror.clock.monotonic()
         if changes != topic.accepted:
             await self._change_settings(topic, changes)
@@ -367,6 +394,7 @@ class Topics:
                 check(Side.TARGET, result)
 
     def _explain_differences(self, topic: Topic, error: RequestError) -> str:
+        """Describe the changes that the target has rejected with `error`."""
         changes = rules.changed_settings(topic.settings, topic.target_settings or {})
         wanted = [f"{name}={value}" for name, value in changes.items()]
         wanted += [f"no {name}" for name in _obsolete_settings(topic)]
@@ -376,7 +404,7 @@ class Topics:
         message = (
             f"{topic.name}: the source has {', '.join(wanted)}, but the target rejects the change: {error}"
         )
-        if changes.keys().isdisjoint(_LIMITED):
+        if changes.keys().isdisjoint(_RETENTION_SETTINGS):
             return message
         return f"{message.rstrip('.')}. Records that the target deletes meanwhile are not copied again"
 
@@ -388,10 +416,11 @@ def _has_conflict(topic: Topic) -> bool:
 
 
 def _is_original_source(topic: Topic) -> bool:
-    """Return whether the source's settings are known to belong to the topic that the target has copied.
+    """Return whether the source's settings are known to belong to the same topic that the target has copied.
 
-    A lost topic is often created again with default settings, whose retention would delete the only copy of its records.
-    Without topic ids, every partition must therefore have continued since the settings were read.
+    A lost source topic is often created again with default settings. If the copier applied those, their retention could
+    delete the only remaining copy of the records. Topic ids reveal a recreated topic. An older source has no ids, so
+    each partition must have been verified or fetched since the settings changed, without a sign of another history.
     """
     if older_sources.have_ids(topic.follows, topic.origin):
         return True

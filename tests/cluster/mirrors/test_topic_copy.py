@@ -274,7 +274,7 @@ def test_earlier_compaction_is_reported_wherever_its_gap_is(tmp_path, capsys, mo
             await eventually(offsets, lambda remaining: 1001 not in remaining)
             await calls.alter_settings(place.admin, "orders", {"cleanup.policy": "delete"})
             await asyncio.sleep(1)
-            scan = TopicCopier._scan
+            scan = TopicCopier._first_missing_offset
 
             async def scan_after_expiry(*arguments, **options):
                 topics = [{"name": "orders", "partitions": [{"partition_index": 0, "offset": 13}]}]
@@ -285,7 +285,7 @@ def test_earlier_compaction_is_reported_wherever_its_gap_is(tmp_path, capsys, mo
                 return await scan(*arguments, **options)
 
             if expires_meanwhile:
-                monkeypatch.setattr(TopicCopier, "_scan", scan_after_expiry)
+                monkeypatch.setattr(TopicCopier, "_first_missing_offset", scan_after_expiry)
             await place.copy(cut_ms)
             assert "compaction has removed records of orders-0 at offset 1001; if" in capsys.readouterr().err
 
