@@ -1,7 +1,11 @@
-"""Reads the job of an incomplete letter from its queue.
+"""Reads a failed record from its original topic, so that `strandline groups requeue` can write it there again.
 
-A letter names its job by an offset, which may have another record by now, because the queue was created again or its log
-was truncated. A record therefore counts as the job only if it agrees with everything that the letter reports.
+When a share group gives up on a record (a *job*) of its topic (the *queue*), the broker writes a *letter* to a
+dead-letter topic. A complete letter has a copy of the job. Other letters give little more than the job's partition and
+offset, and `JobReader` fetches the job from there.
+
+That offset may have another record by now, because the queue was created again or its log was truncated. A record
+therefore counts as the job only if it agrees with the evidence in the letter.
 """
 
 from __future__ import annotations
@@ -23,24 +27,26 @@ from strandline_cli.requeue.letters import Letter
 FETCH_BYTES: Final = 256 << 10
 """The size of a read from the queue. Failed jobs may be far apart, so larger reads would mostly be wasted."""
 _MAX_CACHED_BYTES: Final = 32 << 20
-_GONE: Final = {
+"""The cached reads of all partitions are dropped when they exceed this size together."""
+_GONE_REASONS: Final = {
     Cause.DELETED: "it was deleted by retention or DeleteRecords",
     Cause.COMPACTED: "it was compacted, or left out by a restore or a mirror",
     Cause.TRUNCATED: "the log was truncated by an unclean election or a restore",
 }
+"""Why a job is gone, by the cause of the gap at its offset. Each text follows the word "because" in a message."""
 
 
 class JobGoneError(Exception):
     """The queue will never return the job. The text is the reason."""
 
 
-class _Batch(NamedTuple):
+class _DecodedBatch(NamedTuple):
     """A decoded batch of the queue."""
 
     partition: int
     header: BatchHeader
     records: dict[int, Record]
-    """By offset."""
+    """The batch's records, by offset."""
 
 
 class _Fetched(NamedTuple):
@@ -61,13 +67,18 @@ class JobReader:
         self._source = source
         self._queue = queue
         self._snapshots: dict[int, Snapshot] = {}
-        """By partition."""
+        """The topic id and the offsets of each partition, as of the first letter that needed the partition."""
         self._fetched: dict[int, _Fetched] = {}
-        """By partition."""
-        self._last_batch: _Batch | None = None
+        """The last read from each partition."""
+        self._last_batch: _DecodedBatch | None = None
+        """The batch that was decoded last. The next job is often in the same batch."""
 
     async def read(self, letter: Letter, partition_count: int) -> Record:
-        """Return a letter's job. Raises JobGoneError, or CommandError if a later attempt may succeed."""
+        """Return the job that a letter names. `partition_count` is the queue's current number of partitions.
+
+        Raises JobGoneError if the job is permanently lost, so that the caller can continue with the next letter. Raises
+        CommandError if a later attempt may succeed, so that the caller stops at this letter.
+        """
         if letter.partition >= partition_count:
             raise JobGoneError("the queue has no such partition")
         if letter.partition not in self._snapshots:
@@ -78,21 +89,22 @@ class JobReader:
         if letter.origin is not None and letter.origin.topic_id != topic_id_text(snapshot.topic_id):
             raise JobGoneError("it was in another topic of this name")
         try:
-            fetched = await self._fetch(snapshot, letter)
-            batch = self._decode(fetched, letter.offset)
+            fetched = await self._fetch_or_reuse(snapshot, letter)
+            batch = self._decode_batch_at(fetched, letter.offset)
         except DecodeError as error:
             raise CommandError(f"{self._queue}-{letter.partition}: {error}; see: strandline status") from None
         except MissingRecordsError as error:
+            # Unavailable records may return, and a gap at other offsets proves nothing about this job.
             if error.gap.cause is Cause.UNAVAILABLE or letter.offset not in error.gap.offsets:
                 raise
-            raise JobGoneError(_GONE[error.gap.cause]) from None
+            raise JobGoneError(_GONE_REASONS[error.gap.cause]) from None
         job = batch.records.get(letter.offset)
         if job is None:
-            raise JobGoneError(_GONE[Cause.COMPACTED])
+            raise JobGoneError(_GONE_REASONS[Cause.COMPACTED])
         _check_identity(letter, batch.header, job)
         return job._replace(headers=own_headers(job.headers))
 
-    async def _fetch(self, snapshot: Snapshot, letter: Letter) -> _Fetched:
+    async def _fetch_or_reuse(self, snapshot: Snapshot, letter: Letter) -> _Fetched:
         """Return batches that cover the letter's offset. Raises CommandError and DecodeError."""
         partition, offset = letter.partition, letter.offset
         cached = self._fetched.get(partition)
@@ -117,7 +129,7 @@ class JobReader:
         self._fetched[partition] = _Fetched(slice_, list(committed_batches(slice_)))
         return self._fetched[partition]
 
-    def _decode(self, fetched: _Fetched, offset: int) -> _Batch:
+    def _decode_batch_at(self, fetched: _Fetched, offset: int) -> _DecodedBatch:
         """Return the committed batch that spans an offset. Raises JobGoneError and DecodeError."""
         last, partition = self._last_batch, fetched.slice_.partition
         if last is not None and last.partition == partition and _spans(last.header, offset):
@@ -126,14 +138,14 @@ class JobReader:
         if index < len(fetched.batches):
             header, data = fetched.batches[index]
             if _spans(header, offset):
-                self._last_batch = _Batch(
+                self._last_batch = _DecodedBatch(
                     partition, header, {record.offset: record for record in iter_records(data)}
                 )
                 return self._last_batch
         # No committed batch has the offset. The other batches of the slice show why.
         if any(_spans(header, offset) for _, header in iter_batches(fetched.slice_.data)):
             raise JobGoneError("its offset has an aborted record or a transaction marker")
-        raise JobGoneError(_GONE[Cause.COMPACTED])
+        raise JobGoneError(_GONE_REASONS[Cause.COMPACTED])
 
 
 def _spans(header: BatchHeader, offset: int) -> bool:
@@ -143,11 +155,15 @@ def _spans(header: BatchHeader, offset: int) -> bool:
 def _check_identity(letter: Letter, header: BatchHeader, job: Record) -> None:
     """Raise JobGoneError if the record at the letter's offset may be another one than the job that failed.
 
-    The check uses the best evidence that the letter has: the leader epoch, the key and the value, or only its timestamp.
+    The check uses the best evidence that the letter has:
+
+    1. A leader epoch. A batch of a later epoch was written after the job failed, so it has replaced the job.
+    2. The job's key and value, which must be equal.
+    3. Otherwise only the letter's timestamp. A job is not expected to be newer than the letter that reports its failure.
     """
     if letter.origin is not None:
         if header.leader_epoch > letter.origin.leader_epoch:
-            raise JobGoneError(_GONE[Cause.TRUNCATED])
+            raise JobGoneError(_GONE_REASONS[Cause.TRUNCATED])
     elif letter.lacks_only_headers:
         if (job.key, job.value) != (letter.payload.key, letter.payload.value):
             raise JobGoneError("its offset now has another record")

@@ -1,8 +1,10 @@
-"""Parses the records of a dead-letter topic. This module does no I/O.
+"""Parses the records of a dead-letter topic for `strandline groups requeue`. This module does no I/O.
 
 When a share group gives up on a record (a *job*), the broker writes a *letter* to the group's dead-letter topic. The
-letter's headers name the job's topic, partition and offset, and the letter may have a copy of the job. Any client with
-Write may also have written to that topic, so the parser trusts no header.
+letter's headers name the group and the job's topic, partition and offset. The letter may also have a copy of the job's
+key, value and headers. If it has all three, the job can be written again without reading the original.
+
+Any client with the permission Write can also produce to a dead-letter topic, so the parser validates every header.
 """
 
 from __future__ import annotations
@@ -14,14 +16,19 @@ from strandline_broker.share.letters import RESERVED_PREFIX, Header, Part, own_h
 from strandline_broker.wire.batch import Record
 
 _NUMBER: Final = re.compile(r"[0-9]{1,18}")
+"""At most 18 digits, so that the number fits into a signed 64-bit integer."""
 
 
 class Origin(NamedTuple):
-    """What Strandline's brokers add to a letter. Apache Kafka and Strandline 0.3.0 do not."""
+    """Headers that identify the job's log and show what was copied.
+
+    Apache Kafka and Strandline 0.3.0 do not write them.
+    """
 
     topic_id: str
+    """The id of the job's topic, which distinguishes it from a later topic of the same name."""
     leader_epoch: int
-    """The job's batch has no higher epoch."""
+    """An upper limit for the leader epoch of the job's batch. A batch with a higher epoch has replaced the job."""
     copied: frozenset[Part]
     """The parts of the job that the broker has copied into the letter."""
 
@@ -30,12 +37,16 @@ class Letter(NamedTuple):
     """A letter that names the job at `offset` in `partition` of `topic`."""
 
     group: str
+    """The share group that gave up on the job."""
     topic: str
     partition: int
     offset: int
     origin: Origin | None
+    """None if the broker that wrote the letter does not add these headers."""
     payload: Record
-    """The parts of the job that the letter has, with the letter's timestamp."""
+    """The letter's record without the headers that the broker has added. It has the parts of the job that were copied,
+    but the letter's own timestamp.
+    """
 
     @property
     def is_complete(self) -> bool:
@@ -52,7 +63,7 @@ class Letter(NamedTuple):
 
 
 class MalformedLetterError(Exception):
-    """No broker has written this record. The text is the evidence."""
+    """The record is not a letter that a broker has written. The message says what is wrong with it."""
 
 
 def parse_letter(record: Record) -> Letter:
@@ -64,29 +75,31 @@ def parse_letter(record: Record) -> Letter:
         if name.startswith(RESERVED_PREFIX):
             fields[name] = (value or b"").decode(errors="replace")
     return Letter(
-        topic=_text(fields, Header.TOPIC),
-        group=_text(fields, Header.GROUP),
-        partition=_number(fields, Header.PARTITION),
-        offset=_number(fields, Header.OFFSET),
-        origin=_origin(fields) if Header.COPIED in fields else None,
+        topic=_required_text(fields, Header.TOPIC),
+        group=_required_text(fields, Header.GROUP),
+        partition=_required_number(fields, Header.PARTITION),
+        offset=_required_number(fields, Header.OFFSET),
+        origin=_parse_origin(fields) if Header.COPIED in fields else None,
         payload=record._replace(headers=own_headers(record.headers)),
     )
 
 
-def _origin(fields: dict[str, str]) -> Origin:
+def _parse_origin(fields: dict[str, str]) -> Origin:
     names = fields[Header.COPIED].split(",")
     copied = frozenset(part for part in Part if part in names)
-    return Origin(_text(fields, Header.TOPIC_ID), _number(fields, Header.LEADER_EPOCH), copied)
+    return Origin(
+        _required_text(fields, Header.TOPIC_ID), _required_number(fields, Header.LEADER_EPOCH), copied
+    )
 
 
-def _text(fields: dict[str, str], header: Header) -> str:
+def _required_text(fields: dict[str, str], header: Header) -> str:
     if header not in fields:
         raise MalformedLetterError(f"it lacks the header {header}")
     return fields[header]
 
 
-def _number(fields: dict[str, str], header: Header) -> int:
-    text = _text(fields, header)
+def _required_number(fields: dict[str, str], header: Header) -> int:
+    text = _required_text(fields, header)
     if not _NUMBER.fullmatch(text):
         raise MalformedLetterError(f"its header {header} is not a number")
     return int(text)

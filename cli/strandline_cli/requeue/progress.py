@@ -1,9 +1,13 @@
-"""Stores which letters are handled, as the committed offsets of a consumer group without members.
+"""Remembers how far `strandline groups requeue` has got, so that the next run does not write the same jobs again.
 
-Each queue of a share group has its own *progress group*, because a run skips the letters of the other queues.
+The command reads *letters* from a dead-letter topic. Each letter names a failed record (a *job*) of a topic (the
+*queue*) that a share group reads. The position in the dead-letter topic is stored as the committed offsets of a
+consumer group without members, the *progress group*. Each queue of a share group has its own progress group, because a
+run skips the letters of the other queues.
 
-If the dead-letter topic is truncated, new letters take offsets that count as handled. A commit's metadata therefore has
-the topic id and the leader epoch, and the next run continues no later than where that epoch ends (KIP-320).
+If the dead-letter topic is truncated, new letters get offsets below the committed one, and would never be handled. Each
+commit therefore has `<topic id>:<leader epoch>` as its metadata. The next run asks the leader where that epoch ends,
+and continues no later than there, as a consumer does (KIP-320).
 """
 
 from __future__ import annotations
@@ -35,14 +39,14 @@ class Progress:
         self._snapshot = snapshot
 
     async def load(self) -> dict[int, int]:
-        """Return the first letter that is not handled, for each partition that has a committed offset."""
+        """Return the offset of the next letter to handle, for each partition that has a committed offset."""
 
         async def attempt() -> dict[int, int]:
             await self._refresh()
             keys = {(self._snapshot.topic, partition) for partition in self._snapshot.partitions}
             commits = await calls.fetch_offsets(self._cluster, self._name, only=keys)
             return {
-                partition: await self._validate(partition, commit)
+                partition: await self._resume_offset(partition, commit)
                 for (_, partition), commit in commits.items()
             }
 
@@ -51,10 +55,11 @@ class Progress:
         except RequestError as error:
             raise failure(f"read the offsets of the group {self._name}", error) from None
 
-    async def _validate(self, partition: int, commit: Committed) -> int:
+    async def _resume_offset(self, partition: int, commit: Committed) -> int:
         """Return the committed offset, or an earlier one if the log was truncated below it."""
         snapshot, offset = self._snapshot, commit.offset
-        # An offset that a user has reset, or that a mirror has copied, has no epoch of this topic.
+        # The metadata does not match if a user has reset the offset or a mirror has copied it. The epoch is then unknown,
+        # and only the log end can reveal a truncation.
         match = re.fullmatch(rf"{snapshot.topic_id}:([0-9]{{1,9}})", commit.metadata)
         if match:
             epoch_end = await calls.read_epoch_end(self._cluster, (snapshot.topic, partition), int(match[1]))
@@ -75,9 +80,11 @@ class Progress:
         try:
             await retry(lambda: calls.commit_offsets(self._cluster, self._name, offsets), self._refresh)
         except RequestError as error:
+            # A coordinator rejects a commit from outside the group with this error while the group has members.
             has_members = error.code is ErrorCode.UNKNOWN_MEMBER_ID
             advice = "stop its consumers" if has_members else "see: strandline groups describe"
             raise failure(f"commit the offsets of the group {self._name}", error, advice) from None
 
     async def _refresh(self) -> None:
+        # The second argument selects the topics to keep, and `bool` accepts every name.
         await self._cluster.refresh([self._snapshot.topic], bool)

@@ -1,4 +1,9 @@
-"""The result of a requeue: the number of jobs written, and the letters that did not simply return their job."""
+"""Collects the result of `strandline groups requeue`, for the command to print.
+
+The command reads *letters* from a dead-letter topic, and writes the failed record (the *job*) of each letter to its
+original topic (the *queue*) again. A job that is written in full is only counted. Every other case becomes a *finding*,
+which tells the user which letters were affected and why.
+"""
 
 from __future__ import annotations
 
@@ -36,18 +41,24 @@ class Finding(NamedTuple):
 
 @dataclass(slots=True)
 class Report:
-    """Grows during a run, so that it is also correct after an interruption."""
+    """The result of one run. The run updates it as it proceeds, so it is also correct after an interruption."""
 
     on_finding: Callable[[Finding], None]
-    """Gets every finding before the progress passes its letter."""
+    """Called with every finding, even beyond `MAX_LISTED`. The call comes before the letter's offset is committed, so
+    the user learns of each letter that later runs will not see again.
+    """
     requeued: int = 0
     """The jobs that the queue has acknowledged, or that a dry run would write."""
     counts: Counter[Outcome] = field(default_factory=Counter)
     """The number of letters with each outcome."""
     findings: list[Finding] = field(default_factory=list)
+    """The first findings of each outcome, in the order in which they occurred."""
 
     def add(self, finding: Finding) -> None:
-        """Count a finding, and keep it unless there are too many."""
+        """Count a finding and pass it to `on_finding`.
+
+        The report keeps the finding only if it has counted fewer than `MAX_LISTED` letters with that outcome.
+        """
         if self.counts[finding.outcome] < MAX_LISTED:
             self.findings.append(finding)
         self.counts[finding.outcome] += len(finding.offsets)

@@ -1,8 +1,18 @@
-"""Runs one requeue.
+"""Runs `strandline groups requeue`, which gives the failed records of a share group another attempt.
 
-A run handles the letters that exist at its start, so a job that fails again meanwhile waits for the next run. It handles
-each partition of the dead-letter topic in order, and commits an offset only after the queue has acknowledged the jobs of
-all earlier letters. The progress passes a job that is gone, but never one that a later run may be able to write.
+When a share group gives up on a record (a *job*) of its topic (the *queue*), the broker writes a *letter* to a
+dead-letter topic. A run handles each partition of that topic in order:
+
+1. It reads the letters after the offset that the last run committed.
+2. It takes each job from its letter, or from the queue if the letter has no complete copy.
+3. It appends the jobs to the queue.
+4. It commits the offset after these letters, once the queue has acknowledged their jobs.
+
+A run that is killed between the last two steps repeats some jobs, but loses none. If a job is permanently gone, the run
+reports that and continues. If a later run may still be able to write the job, the letter *blocks* its partition, and
+the committed offset stays before it.
+
+A run handles only the letters that exist at its start, so a job that fails again meanwhile waits for the next run.
 """
 
 from __future__ import annotations
@@ -33,18 +43,22 @@ from strandline_cli.requeue.writer import JobWriter
 from strandline_cli.text import note
 
 LETTERS_PER_COMMIT: Final = 500
-"""The most letters whose jobs a killed run leaves to be written again."""
+"""The run commits after this many letters, which limits the jobs that are written twice if it is killed."""
 _BYTES_PER_COMMIT: Final = 512 << 10
+"""The run also writes and commits as soon as the collected jobs have this size."""
 _MAX_NAME_CHARACTERS: Final = 300
+"""Names from a letter's headers are cut to this length in messages, because any producer can forge a letter."""
 
 
 class Request(NamedTuple):
     """What to requeue."""
 
     group: str
+    """The share group whose letters are handled."""
     queue: str
     letter_topic: str
     is_dry_run: bool = False
+    """Whether to only count and report, without writing jobs or committing offsets."""
 
 
 class _BlockedError(Exception):
@@ -56,7 +70,7 @@ class _Job(NamedTuple):
 
     letter_offset: int
     partition: int
-    """In the queue."""
+    """The partition of the queue that gets the job."""
     record: Record
     warning: str = ""
     """Why the job lacks its headers, if it does."""
@@ -66,8 +80,9 @@ class _Clients(NamedTuple):
     """What the partitions of a run share."""
 
     letters: ProtocolSource
+    """Reads the dead-letter topic."""
     snapshot: Snapshot
-    """Of the dead-letter topic."""
+    """The dead-letter topic's offsets at the start of the run. Later letters are not handled."""
     jobs: JobReader
     writer: JobWriter
     progress: Progress
@@ -76,7 +91,10 @@ class _Clients(NamedTuple):
 async def requeue(
     request: Request, connections: Connections, endpoint: Endpoint, clock: Clock, report: Report
 ) -> None:
-    """Write the jobs, and fill in `report`. Raises CommandError. A cancelled run first finishes its current write."""
+    """Write the jobs of all unhandled letters to the queue, and record the outcome in `report`. Raises CommandError.
+
+    If the run is cancelled, it first finishes its current write and commit.
+    """
     letters, writer = ProtocolSource(connections, endpoint), JobWriter(connections, request.queue, clock)
     snapshot = await letters.take_snapshot(request.letter_topic, None)
     await writer.open()
@@ -104,7 +122,13 @@ async def requeue(
 
 
 class _PartitionRun:
-    """Handles the letters of one partition of the dead-letter topic."""
+    """Handles the letters of one partition of the dead-letter topic.
+
+    Two offsets describe the progress. The letters below `_committed` are finished. Those from `_committed` to
+    `_position` have been read, and their jobs wait in `_pending`. `_flush` writes these jobs and advances `_committed`.
+    If a write fails, `_position` moves back to the first letter whose job was not written, and `_stop_reason` ends the
+    run there.
+    """
 
     def __init__(
         self, request: Request, clients: _Clients, report: Report, partition: int, start: int
@@ -118,27 +142,27 @@ class _PartitionRun:
         """Every letter below this offset is finished, or has its job in `_pending`."""
         self._pending: list[_Job] = []
         self._pending_bytes = 0
-        self._blocker = ""
-        """Why the run stops at `_position`, once it does."""
+        self._stop_reason = ""
+        """Why the letter at `_position` blocks the run, or an empty string while the run can continue."""
 
     async def run(self) -> None:
         """Handle the letters up to the end of the snapshot, or to the first that is blocked. Raises CommandError."""
         try:
             await self._read_letters()
         except _BlockedError as error:
-            self._blocker = str(error)
+            self._stop_reason = str(error)
         await self._flush()
-        if self._blocker:
-            self._add_finding(Outcome.BLOCKED, self._position, self._blocker)
+        if self._stop_reason:
+            self._add_finding(Outcome.BLOCKED, self._position, self._stop_reason)
 
     async def _read_letters(self) -> None:
         """Handle the unread letters. Raises _BlockedError, and CommandError if a commit fails."""
         state = self._clients.snapshot.partitions[self._partition]
-        while not self._blocker and self._position < state.stable_end:
+        while not self._stop_reason and self._position < state.stable_end:
             slice_ = await self._fetch(range(self._position, state.stable_end))
             if slice_ is not None:
                 await self._handle_slice(slice_)
-        if not self._blocker and self._position < state.extent.end:
+        if not self._stop_reason and self._position < state.extent.end:
             raise _BlockedError("an open transaction hides it; see: strandline transactions")
 
     async def _fetch(self, unread: range) -> Slice | None:
@@ -153,29 +177,34 @@ class _PartitionRun:
         except CommandError as error:
             if not isinstance(error, MissingRecordsError) or error.gap.cause is not Cause.DELETED:
                 raise _BlockedError(error.message) from None
-            self._pass_lost_letters(error.gap.offsets, "deleted by retention or DeleteRecords")
+            self._skip_lost_letters(error.gap.offsets, "deleted by retention or DeleteRecords")
             return None
 
     async def _handle_slice(self, slice_: Slice) -> None:
         for record in self._records_in(slice_):
-            # Markers and aborted records may precede a letter that blocks the run.
+            # Transaction markers and aborted records may lie between the last letter and this one. The position skips
+            # them first, so that it names this letter if the letter blocks the run.
             self._position = record.offset
             await self._handle_record(record)
             self._position = record.offset + 1
             uncommitted_letters = self._position - self._committed
             if uncommitted_letters >= LETTERS_PER_COMMIT or self._pending_bytes >= _BYTES_PER_COMMIT:
                 await self._flush()
-            if self._blocker:
+            if self._stop_reason:
                 return
         self._position = slice_.offsets.stop
 
     def _records_in(self, slice_: Slice) -> Iterator[Record]:
-        """Yield the committed records of a slice, and report the letters that a filler replaces. Raises _BlockedError."""
+        """Yield the committed records of a slice. Raises _BlockedError.
+
+        A restore or a mirror replaces records that it lacks with an empty batch that has no producer. The letters in
+        such a batch are lost, so this method reports them and moves the position past them.
+        """
         try:
             for header, batch in committed_batches(slice_):
                 if header.record_count == 0 and header.producer_id == NO_PRODUCER_ID:
                     offsets = range(max(header.base_offset, self._position), header.next_offset)
-                    self._pass_lost_letters(offsets, "left out by a restore or a mirror")
+                    self._skip_lost_letters(offsets, "left out by a restore or a mirror")
                 yield from (record for record in iter_records(batch) if record.offset in slice_.offsets)
         except DecodeError as error:
             raise _BlockedError(f"it cannot be decoded: {error}") from None
@@ -199,7 +228,11 @@ class _PartitionRun:
             self._pending_bytes += encoded_size(job.record)
 
     async def _find_job(self, letter: Letter, letter_offset: int) -> _Job | None:
-        """Return a letter's job, or report that it is gone. Raises _BlockedError."""
+        """Return the job of a letter, from the letter itself or from the queue. Raises _BlockedError.
+
+        If the queue no longer has the job, the letter's key and value are used without the headers. If the letter lacks
+        those too, this method reports the job as gone and returns None.
+        """
         partition_count = self._clients.writer.partition_count
         # A queue that was created again may have fewer partitions.
         partition = letter.partition % partition_count
@@ -219,7 +252,10 @@ class _PartitionRun:
         return None
 
     async def _flush(self) -> None:
-        """Write the pending jobs and commit. A cancellation waits for both, so that Ctrl-C repeats no job."""
+        """Write the pending jobs, and commit the offset after their letters.
+
+        A cancellation waits for both. Otherwise Ctrl-C could come between them, and the next run would repeat the jobs.
+        """
         step = asyncio.create_task(self._write_and_commit())
         try:
             await asyncio.shield(step)
@@ -233,7 +269,7 @@ class _PartitionRun:
                 await self._write_next_jobs()
         except CommandError as error:
             # The run stops at the first letter whose job was not written.
-            self._blocker = error.message
+            self._stop_reason = error.message
             self._position = self._pending[0].letter_offset
         self._pending, self._pending_bytes = [], 0
         if self._position != self._committed and not self._request.is_dry_run:
@@ -260,7 +296,8 @@ class _PartitionRun:
         del self._pending[:count]
         self._report.requeued += count
 
-    def _pass_lost_letters(self, offsets: range, cause: str) -> None:
+    def _skip_lost_letters(self, offsets: range, cause: str) -> None:
+        """Report letters that no longer exist, and move the position past them."""
         message = f"{cause} before any run could read the jobs"
         self._report.add(Finding(Outcome.GONE, self._partition, offsets, message))
         self._position = offsets.stop

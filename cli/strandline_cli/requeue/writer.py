@@ -1,6 +1,8 @@
-"""Appends jobs to their queue with `acks=all`. A retry after a lost response writes its jobs twice.
+"""Writes failed records (*jobs*) to their original topic (the *queue*) again, for `strandline groups requeue`.
 
-librdkafka's binding cannot carry every header name that a job may have, so this module builds the batches itself.
+The writer builds batches and sends Produce requests itself, because librdkafka's Python binding cannot carry every
+header name that a job may have. It uses `acks=all` without idempotence. If a response is lost, the retry therefore
+writes the jobs a second time, but no acknowledged job is lost.
 """
 
 from __future__ import annotations
@@ -21,7 +23,9 @@ from strandline_cli.requeue.requests import failure, retry
 
 _VERSIONS: Final = {ApiKey.METADATA: range(8, 13), ApiKey.PRODUCE: range(7, 12)}
 _COMMIT_TIMEOUT_MS: Final = 20_000
+"""How long the leader may wait for its replicas."""
 _TIMEOUT_S: Final = 30.0
+"""How long the writer waits for a response. It exceeds the leader's limit, so that the leader's error can arrive."""
 _TOO_LARGE: Final = frozenset({ErrorCode.MESSAGE_TOO_LARGE, ErrorCode.RECORD_LIST_TOO_LARGE})
 
 
@@ -42,6 +46,7 @@ class JobWriter:
             raise failure(f"find {self._queue}", error) from None
 
     async def _refresh(self) -> None:
+        # The second argument selects the topics to keep, and `bool` accepts every name.
         await self._router.refresh([self._queue], bool)
         if self._queue in self._router.topic_errors:
             raise self._router.topic_errors[self._queue]
@@ -50,7 +55,11 @@ class JobWriter:
         self.partition_count = len(self._router.topics[self._queue].leaders)
 
     async def write(self, partition: int, jobs: Sequence[Record], on_written: Callable[[int], None]) -> None:
-        """Write jobs in their order. `on_written` gets the number of jobs in each acknowledged batch."""
+        """Append jobs to a partition of the queue, in their order.
+
+        The jobs may be divided into several batches. `on_written` is called with the number of jobs in each batch that
+        is acknowledged, so after a failure the caller knows how many of the first jobs were written.
+        """
         try:
             await self._write_or_split(partition, jobs, on_written)
         except RequestError as error:
@@ -60,7 +69,11 @@ class JobWriter:
     async def _write_or_split(
         self, partition: int, jobs: Sequence[Record], on_written: Callable[[int], None]
     ) -> None:
-        """Write one batch. If the leader rejects its contents, halve it, so that the jobs before the cause get through."""
+        """Write the jobs as one batch, or as two halves if the leader rejects that batch as too large or invalid.
+
+        A single job may be the cause. Repeated halving writes all jobs before that one, and then raises its
+        RequestError.
+        """
         try:
             await self._produce(partition, jobs, Compression.NONE)
         except RequestError as error:
@@ -72,7 +85,7 @@ class JobWriter:
                 return
             if not is_too_large:
                 raise
-            # The job's producer may have compressed it to fit.
+            # A single job is too large. It once fitted into this topic, perhaps because its producer compressed it.
             await self._produce(partition, jobs, Compression.ZSTD)
         on_written(len(jobs))
 

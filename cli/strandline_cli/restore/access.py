@@ -1,7 +1,11 @@
-"""Restores the ACLs, quotas and users that Kafka clients created.
+"""Restores the ACLs, quotas and users that Kafka clients created in a lost cluster (the *source*).
 
-These make up a cluster's *access state*. No manifest declares them, so the source's brokers write them to the bucket, in
-the *cluster record*. `inherited_contents` selects what the new cluster gets, and `restore_access` creates it.
+These make up a cluster's *access state*. Clients create them through the Kafka API, so applying the Kubernetes
+manifests again does not bring them back. The source's brokers therefore write them to the bucket, in an object called
+the *cluster record*.
+
+`inherited_contents` selects what the new cluster gets from that record, and `restore_access` creates it in the new
+cluster's store. `first_producer_id_block` uses the same record to keep the producer ids of the two clusters apart.
 """
 
 from __future__ import annotations
@@ -40,9 +44,10 @@ class RestoredAccess(NamedTuple):
 
 
 def inherited_contents(source: Source, cluster: str, *, has_users: bool) -> Contents:
-    """Return the access state and settings that the Cluster of this name gets from the source. Raises FormatError.
+    """Return the access state and settings that the new cluster, whose name is `cluster`, gets from the source.
 
-    A copy from another bucket gets no passwords, and no broker defaults, which suit only the source's hardware.
+    `has_users` is whether the new cluster can store passwords. A restore from another bucket gets no passwords either,
+    and no broker defaults, which suit only the source's hardware. Raises FormatError for an invalid ACL or quota.
     """
     contents = source.contents
     objects = [rules.to_object() for rules in _access_rules(contents, cluster)]
@@ -55,6 +60,7 @@ def inherited_contents(source: Source, cluster: str, *, has_users: bool) -> Cont
 
 
 def _access_rules(contents: Contents, cluster: str) -> list[AccessRules]:
+    """Return the record's ACLs and quotas as AccessRules that belong to `cluster`. Raises FormatError."""
     try:
         return [
             AccessRules.from_object(new_object(ACCESS_RULES, name, spec, labels={LABEL_CLUSTER: cluster}))
@@ -83,7 +89,11 @@ def count(contents: Contents) -> RestoredAccess:
 
 
 async def restore_access(store: ClusterStore, cluster: str, contents: Contents) -> None:
-    """Make the clients' and the restored AccessRules equal to those of `contents`, and add its users. Raises StoreError."""
+    """Create the ACLs, quotas and users of `contents` in the new cluster. Raises StoreError.
+
+    The AccessRules that Kafka clients or earlier attempts have created are deleted first, so the call can be repeated.
+    Other AccessRules and existing users stay.
+    """
     existing, _ = await store.list(ACCESS_RULES, (LABEL_CLUSTER, cluster))
     for obj in existing:
         # An earlier attempt may have restored a rule that the source has revoked since.
@@ -106,9 +116,11 @@ async def restore_access(store: ClusterStore, cluster: str, contents: Contents) 
 def first_producer_id_block(source: Source, restored_at_ms: int) -> int:
     """Return a block of producer ids above all that the source has issued.
 
-    Producers of the source may still be running, and restored logs keep their sequence numbers, so a reused id could have
-    its batches discarded as duplicates. A cluster without a record is assumed to have allocated less than one block per
-    second since 1970.
+    Producers of the source may still be running, and restored logs keep their sequence numbers. If a new producer got a
+    used id, its batches could be discarded as duplicates.
+
+    The result is the source's last recorded block plus a margin, and at least the current time in seconds. The time
+    covers a source without a record, which is assumed to have allocated less than one block per second since 1970.
     """
     record = source.access_record
     after_record = record.next_producer_id_block + _PRODUCER_ID_MARGIN if record else 0

@@ -1,7 +1,13 @@
-"""Finds the source of a restore to an earlier time in a versioned bucket (design 7.9). Only reads.
+"""Prepares a restore to an earlier time, which undoes a mistake that has already reached the bucket.
 
-Records, offsets and settings come from the chosen time. Access comes from the newest cluster record, even if that was
-deleted, so that the restore revives nothing that was revoked.
+An S3 bucket with versioning keeps overwritten and deleted objects. `Past` presents such a bucket as it was at the
+chosen time, so that the ordinary restore can read from it. This module checks that the bucket really has that history,
+and builds the `Source` for the restore. It writes nothing. Design 7.9 lists the hazards.
+
+Records, offsets and settings come from the chosen time. *Access* (ACLs, quotas and users) does not, because that would
+revive permissions that were revoked since. It comes from the newest *cluster record*, the object in which brokers store
+their access state, even if that object was deleted. If a *successor*, a cluster restored from the source, has replaced
+the source, the newest record may be the successor's.
 """
 
 from __future__ import annotations
@@ -26,12 +32,17 @@ from strandline_tiered.stores.long_keys import LongKeyStore
 from strandline_tiered.stores.object_store import ObjectStore, Rejected
 
 NO_HISTORY = "NoHistory"
+"""The reason of a restore that stalls because the bucket cannot show the chosen time."""
 _CAUSES = "the cluster or the versioning began later, the objects were already deleted, or their versions have expired"
+"""The possible explanations of an object that the bucket lacks at the chosen time."""
 _DAY_MS = 86_400_000
 
 
 class Past:
-    """A bucket as of `time_ms`. Its methods raise StalledError and ObjectStoreError."""
+    """A versioned bucket as it was at `time_ms`. Its methods raise StalledError and ObjectStoreError.
+
+    The attribute `bucket` is an object store that shows the objects of that time.
+    """
 
     def __init__(self, present: ObjectStore, time_ms: int, now_ms: int) -> None:
         """`present` is the bucket as it is now. Raises StalledError."""
@@ -49,7 +60,11 @@ class Past:
         self.bucket: ObjectStore = LongKeyStore(AsOfStore(self._history, time_ms))
 
     async def check(self, cluster_id: UUID | None) -> list[str]:
-        """Check that the bucket's settings keep the versions of the time. Return warnings for what is uncertain."""
+        """Raise StalledError if the bucket's versioning or lifecycle rules have not kept the chosen time.
+
+        Return warnings for what is uncertain, as when the bucket denies reading these settings. `cluster_id` limits the
+        check to the lifecycle rules for that cluster's prefix, and None checks the whole bucket.
+        """
         warnings = []
         try:
             has_versioning = await self._history.is_enabled()
@@ -83,7 +98,11 @@ class Past:
         return warnings
 
     async def _check_not_copied(self, cluster_id: UUID, recorded_at_ms: int) -> None:
-        """Stall if the bucket is a copy that would show an older state, whose record has the given time."""
+        """Raise StalledError if the bucket is a copy of another bucket, and lacks the history of the chosen time.
+
+        The versions in a copy have the times at which they were copied, so the copy would silently show an older state.
+        `recorded_at_ms` is the time of that state's cluster record, for the message.
+        """
         gap = await find_history_gap(self._history, cluster_id, self.time_ms)
         if gap is not None:
             raise StalledError(
@@ -94,39 +113,48 @@ class Past:
             )
 
     async def load(self, cluster_id: UUID | None) -> None:
-        """List the objects of one cluster or all, so that one pass over the versions serves all later listings."""
+        """List the objects of one cluster, or of all if `cluster_id` is None, and raise StalledError if there are none.
+
+        The store caches the listing, so this one pass over the versions serves all later listings.
+        """
         prefix = root_prefix(cluster_id) if cluster_id else ""
         objects = [info async for info in self.bucket.list(prefix)]
         if not objects:
             what = f"no objects of cluster {cluster_id}" if cluster_id else "no objects"
             raise StalledError(
-                NO_HISTORY, f"the bucket has {what} as of {self._time}: {_CAUSES}. Choose another time"
+                NO_HISTORY,
+                f"the bucket has {what} as of {self._time}: {_CAUSES}. Choose another time",
             )
 
     async def source(
         self, cluster_id: UUID, *, identity: tuple[str, str] | None = None, is_elsewhere: bool = False
     ) -> Source:
-        """Return a cluster as of the time, with today's access.
+        """Return the source for a restore: the cluster's data as of the chosen time, with its newest access state.
 
-        `identity` names the new Cluster. If the source was restored under that name before, that cluster's access applies.
+        `identity` is the namespace and name of the new Cluster. If the source was restored under that name before, the
+        access state comes from that cluster. `is_elsewhere` means that the new cluster uses another bucket.
         """
         warnings = await self.check(cluster_id)
+        # This view includes deleted objects, so it has the newest record even of a cluster whose objects were deleted.
         clusters = await read_clusters(LongKeyStore(UndeletedStore(self._history)))
-        today = find_by_id(clusters, str(cluster_id))
+        source_now = find_by_id(clusters, str(cluster_id))
         await self.load(cluster_id)
-        at_time = await read_stored_cluster(self.bucket, cluster_id)
-        if at_time.record is None or at_time.record.contents is None:
-            cause = at_time.damage or _CAUSES
+        source_then = await read_stored_cluster(self.bucket, cluster_id)
+        if source_then.record is None or source_then.record.contents is None:
+            cause = source_then.damage or _CAUSES
             raise StalledError(
                 NO_HISTORY,
                 f"the bucket has no record of cluster {cluster_id} as of {self._time}: {cause}. Choose another time",
             )
-        await self._check_not_copied(cluster_id, at_time.record.written_at_ms)
+        await self._check_not_copied(cluster_id, source_then.record.written_at_ms)
         # A successor is a cluster that was restored from the source and has replaced it. Users may have revoked access
         # there, so the access state comes from the cluster that was seen last.
-        under_old_name = [today, *successors(clusters, cluster_id, at_time.identity)]
-        under_new_name = successors(clusters, cluster_id, identity) if identity != at_time.identity else []
-        access_cluster = today if today.damage else last_seen(under_new_name or under_old_name)
+        under_old_name = [source_now, *successors(clusters, cluster_id, source_then.identity)]
+        under_new_name = (
+            successors(clusters, cluster_id, identity) if identity != source_then.identity else []
+        )
+        # If the source's own newest record is damaged, it is chosen anyway, so that the restore stalls below.
+        access_cluster = source_now if source_now.damage else last_seen(under_new_name or under_old_name)
         access_record = (
             None
             if access_cluster.damage
@@ -138,20 +166,21 @@ class Past:
                 f"the newest record of cluster {access_cluster.cluster_id} is unreadable, and an older one could "
                 f"bring back revoked access: {access_cluster.damage or 'it has no ACLs'}",
             )
-        if access_cluster is not today:
+        if access_cluster is not source_now:
             warnings.append(
                 f"ACLs, quotas and users come from the source's successor {describe(access_cluster)}"
             )
-        changes = ", ".join(_access_changes(at_time.record.contents, access_record.contents))
+        changes = ", ".join(_access_changes(source_then.record.contents, access_record.contents))
         if changes:
             warnings.append(
                 f"access is restored as of {format_time(access_record.written_at_ms)}, with these changes since "
                 f"{self._time}: {changes}"
             )
         warnings += _unused_access_warnings(clusters, cluster_id, access_cluster, access_record.contents)
+        # The new cluster must not reuse a producer id that the source or any of its successors has issued.
         record = replace(
             access_record,
-            contents=_with_access(at_time.record.contents, access_record.contents),
+            contents=_with_access(source_then.record.contents, access_record.contents),
             next_producer_id_block=max(
                 cluster.record.next_producer_id_block
                 for cluster in (*under_old_name, *under_new_name)
@@ -161,7 +190,7 @@ class Past:
         as_of = AsOf(self._time, self._present, clusters, warnings)
         return Source(
             self.bucket,
-            replace(at_time, is_inherited=access_cluster.is_inherited),
+            replace(source_then, is_inherited=access_cluster.is_inherited),
             record,
             is_elsewhere,
             as_of,
@@ -171,9 +200,11 @@ class Past:
 def _unused_access_warnings(
     clusters: Sequence[StoredCluster], source_id: UUID, chosen: StoredCluster, restored: Contents
 ) -> Iterator[str]:
-    """Name the clusters besides `chosen` in which users may have revoked access.
+    """Warn about related clusters whose access state differs from the one that is restored from `chosen`.
 
-    The bucket does not show whether a copy of the source is a drill, or has taken over the applications.
+    The source may have been restored several times. The bucket does not show whether such a copy was only a test, or
+    has served the applications. In the second case, users may have revoked access there, and this restore would grant
+    it again.
     """
     assert chosen.record is not None
     began_ms = chosen.record.lineage.restored_at_ms if chosen.record.lineage else 0
@@ -200,6 +231,7 @@ def _unused_access_warnings(
 
 
 def _with_access(earlier: Contents, newest: Contents) -> Contents:
+    """Return the earlier contents of a cluster record, with the ACLs, quotas and users of the newest one."""
     return replace(
         earlier,
         authorization=newest.authorization,
@@ -214,9 +246,9 @@ def _access_changes(earlier: Contents, newest: Contents) -> Iterator[str]:
     if earlier.authorization != newest.authorization:
         yield f"authorization {'enabled' if newest.authorization else 'disabled'}"
     for noun, before, after in (
-        ("ACL", _entries(earlier, "rules"), _entries(newest, "rules")),
-        ("quota", _entries(earlier, "quotas"), _entries(newest, "quotas")),
-        ("group declaration", _entries(earlier, "groups"), _entries(newest, "groups")),
+        ("ACL", _comparable_entries(earlier, "rules"), _comparable_entries(newest, "rules")),
+        ("quota", _comparable_entries(earlier, "quotas"), _comparable_entries(newest, "quotas")),
+        ("group declaration", _comparable_entries(earlier, "groups"), _comparable_entries(newest, "groups")),
         ("user", set(earlier.users), set(newest.users)),
     ):
         if removed := before - after:
@@ -229,7 +261,7 @@ def _access_changes(earlier: Contents, newest: Contents) -> Iterator[str]:
         yield f"{plural(changed, 'password')} changed"
 
 
-def _entries(contents: Contents, field: str) -> set[str]:
+def _comparable_entries(contents: Contents, field: str) -> set[str]:
     """Return the ACLs, the quotas or the declared group configs in a form that can be compared."""
     return {
         orjson.dumps(entry, option=orjson.OPT_SORT_KEYS).decode()
@@ -241,7 +273,13 @@ def _entries(contents: Contents, field: str) -> set[str]:
 def check_not_forgotten(
     source: Source, own_bucket: Sequence[StoredCluster], identity: tuple[str, str], confirmed_id: str
 ) -> None:
-    """Raise StalledError if `asOf` may be left over from an earlier restore, whose cluster has newer records."""
+    """Raise StalledError if `asOf` may be left over in the manifest from an earlier restore.
+
+    Suppose that a cluster was restored with `asOf`, ran for a month, and is then lost. Applying the same manifest would
+    go back to the old time and drop that month. The restore therefore stalls if the source has a successor with this
+    `identity` (namespace and name), unless `confirmed_id`, from `spec.bootstrap.replaces`, is that successor's id.
+    `own_bucket` has the clusters in the new cluster's bucket, which may differ from the source's.
+    """
     assert source.as_of is not None
     later = successors([*source.as_of.clusters, *own_bucket], source.cluster_id, identity)
     if not later:

@@ -1,7 +1,10 @@
-"""The warnings in the report of a restore to an earlier time. Pure.
+"""The warnings that a restore to an earlier time adds to its report. This module does no I/O.
 
-Such a restore brings back old records with old settings. Retention may soon delete the records again, and a group's config
-may name a dead-letter topic that did not exist yet.
+Such a restore brings back old records together with old settings, which can surprise the user in two ways:
+
+- Retention may soon delete the restored records again. Brokers pause retention after the restore, and the warnings say
+  when the pause ends and when each topic begins to lose records.
+- A share group's config may name a dead-letter topic that did not exist at the chosen time, and so is not restored.
 """
 
 from __future__ import annotations
@@ -18,11 +21,14 @@ from strandline_tiered.restore.plan import TopicPlan
 
 _DEAD_LETTER_TOPIC = "errors.deadletterqueue.topic.name"
 _HORIZON_MS = 100 * 365 * 86_400_000
-"""A later expiry means never, and may not fit into a date."""
+"""An expiry more than 100 years away is not reported. It means "never", and may be too large to format as a date."""
 
 
 def as_of_warnings(copy: Copy, *, is_temporary: bool) -> Iterator[str]:
-    """Yield the warnings. A restore of the present has none."""
+    """Yield the warnings for a restore to an earlier time, or nothing for any other restore.
+
+    `is_temporary` means that the new cluster exists only so that the user can copy single topics out of it.
+    """
     if copy.source.as_of is None:
         return
     yield from copy.source.as_of.warnings
@@ -51,6 +57,7 @@ def _retention_warnings(topics: Sequence[TopicPlan], now_ms: int) -> Iterator[st
 
 
 def _group_warnings(copy: Copy) -> Iterator[str]:
+    """Warn about group configs that are newer than the records, and about dead-letter topics that are missing."""
     declared = declared_groups(copy.source.contents)
     if declared:
         yield f"these groups have the newest configs that their Users declared: {first_names(sorted(declared))}"
@@ -59,13 +66,14 @@ def _group_warnings(copy: Copy) -> Iterator[str]:
         **{name: group.config for name, group in declared.items()},
     }
     restored_topics = {topic.keys.topic for topic in copy.topics.topics}
-    blocked = []
+    without_letter_topic = []
     for group in copy.offsets.share_groups:
         letter_topic = configs.get(group.group, {}).get(_DEAD_LETTER_TOPIC)
         if group.restored and letter_topic and letter_topic not in restored_topics:
-            blocked.append(group.group)
-    if blocked:
-        yield f"these share groups stop at a failed record until their dead-letter topics exist: {first_names(blocked)}"
+            without_letter_topic.append(group.group)
+    if without_letter_topic:
+        names = first_names(without_letter_topic)
+        yield f"these share groups stop at a failed record until their dead-letter topics exist: {names}"
 
 
 def _first_expiry_ms(topic: TopicPlan, now_ms: int) -> int | None:
@@ -77,4 +85,5 @@ def _first_expiry_ms(topic: TopicPlan, now_ms: int) -> int | None:
     ]
     if retention_ms < 0 or "delete" not in config["cleanup.policy"] or not timestamps:
         return None
+    # A segment expires `retention.ms` after its newest record, but not before the pause of retention has ended.
     return max(min(timestamps) + retention_ms, now_ms + RETENTION_PAUSE_MS)

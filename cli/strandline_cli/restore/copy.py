@@ -1,9 +1,17 @@
-"""Plans a restore, and copies the source's objects to the new cluster's prefix of the bucket (design 7.7).
+"""Plans a restore, and copies the objects of the old cluster (the *source*) to the new cluster's prefix of the bucket.
 
-The source cluster may still be running, so it may delete an object between the plan and the copy. `Copy.run` therefore
-works in rounds. After each round, it reads the manifests of the failed partitions again, plans again, and copies only those
-partitions. If a partition's manifest has not changed, the object is really lost or damaged. The restore then stalls, unless
-the user has allowed gaps (`gaps.py`).
+In the bucket, each partition has segment objects and a *manifest* that lists them. Each topic has a *topic manifest*
+with its settings. `Copy.prepare` reads the manifests and decides what to restore, and `Copy.run` writes the objects.
+Design 7.7 has the background.
+
+The source may still be running, so it may delete an object between the plan and the copy. `Copy.run` therefore works in
+*rounds*:
+
+1. It copies the pending partitions, which at first are all of them.
+2. It reads the manifests of the failed partitions again, and updates the plan.
+3. If such a manifest has changed, the source has only moved on, and the partition is pending in the next round.
+4. Otherwise an object is really lost or damaged. The restore then *stalls* (raises StalledError), unless the user has
+   allowed *gaps*, which are ranges of offsets that the restore leaves out (`gaps.py`).
 """
 
 from __future__ import annotations
@@ -41,14 +49,19 @@ from strandline_tiered.stores.object_store import ObjectStore
 from strandline_tiered.stores.workers import run_workers
 
 _MAX_ROUNDS = 20
+"""After this many rounds, the attempt gives up on a source that keeps deleting objects."""
 _MAX_PROBLEMS = 5
+"""The number of problems that an error message lists."""
 
 
 class Copy:
-    """One attempt to copy `source` into the prefix of `target_id` in `bucket`.
+    """One attempt to copy `source` into the prefix of the cluster `target_id` in `bucket`. Call `prepare`, then `run`.
 
-    With `strict`, every name in `choice` must match a topic. `deep` reads every copy back and verifies its batches.
-    `allows_gaps` leaves out the records of missing and damaged objects instead of stalling.
+    - `choice` has the topics that the user has selected or left out. With `strict`, each of its names must match a topic.
+    - `attempt` numbers the attempts of this restore. It is part of the keys of new manifests, so no key is used twice.
+    - `target` selects the state to restore: the newest uploads, or the *restore point*, at which transactions are whole.
+    - `deep` reads every copied object back and verifies its batches.
+    - `allows_gaps` leaves out the records of missing and damaged objects instead of stalling.
     """
 
     def __init__(
@@ -85,15 +98,18 @@ class Copy:
             is_same_bucket=not source.is_elsewhere,
         )
         self.state = SourceState()
+        """What `prepare` has read from the source's part of the bucket."""
         self.progress = self._writer.progress
         self.found: list[FoundTopic] = []
-        """The source's topics. `topics` and `offsets` are their plan."""
+        """The source's topics as the bucket has them. `_plan` derives `topics` and `offsets` from this list."""
         self.topics = TopicsPlan()
+        """The topics to restore, and those that are skipped."""
         self.offsets = OffsetsPlan()
+        """The group offsets to restore."""
         self.source_is_writing = False
         """Whether the source's objects changed during `run`."""
         self.leftovers: list[str] = []
-        """The keys of earlier attempts that the caller must delete after `run`."""
+        """The keys that earlier attempts wrote and this one does not use. The caller deletes them after `run`."""
 
     async def prepare(self) -> None:
         """Read the source and plan. Writes nothing. Raises StalledError, SourceChangedError, ObjectStoreError."""
@@ -102,6 +118,8 @@ class Copy:
         for topic in self.state.topics:
             is_named = bool({topic.keys.topic, topic.label} & self.choice.topics)
             is_internal = topic.keys.topic in INTERNAL_TOPICS
+            # A topic without a manifest still goes to the planner if it has data or the user has named it, so that it is
+            # not dropped unnoticed.
             if topic.manifest or topic.problem or _has_data(topic) or (is_named and not is_internal):
                 self.found.append(topic)
             elif self.choice.includes(topic) and not is_internal:
@@ -124,7 +142,7 @@ class Copy:
             )
 
     @property
-    def _selected(self) -> list[FoundTopic]:
+    def _selected_topics(self) -> list[FoundTopic]:
         """The topics whose records may be copied."""
         topics = [
             topic for topic in self.found if topic.keys.topic not in INTERNAL_TOPICS and not topic.is_purged
@@ -133,12 +151,15 @@ class Copy:
 
     @property
     def missing(self) -> list[MissingObject]:
-        """The objects that the inventories name, and without which this restore continues because gaps are allowed."""
+        """The lost objects that this restore would have used. Empty unless gaps are allowed.
+
+        Brokers write *inventories* of the objects that must exist, which is how a loss is known (`missing.py`).
+        """
         if not self._allows_gaps:
             return []
-        return [item for item in self.state.inventory.missing if self._needs(item)]
+        return [item for item in self.state.inventory.missing if self._would_use(item)]
 
-    def _needs(self, item: MissingObject) -> bool:
+    def _would_use(self, item: MissingObject) -> bool:
         """Return whether this restore would have used a missing object."""
         parsed = item.parsed
         if parsed is None:
@@ -151,27 +172,32 @@ class Copy:
         return self.choice.includes(topic) or topic.label in self.undescribed
 
     async def _leave_out_unusable(self) -> None:
-        """If gaps are allowed, remove from the selected topics what the bucket lacks."""
+        """If gaps are allowed, remove the missing and damaged objects from the selected topics in `found`.
+
+        Topics without a topic manifest are left out entirely, and are added to `undescribed`.
+        """
         if not self._allows_gaps:
             return
         # A topic that the user has named must not be left out as a whole.
         if not self.choice.topics:
-            labels = [topic.label for topic in self._selected if not (topic.manifest or topic.problem)]
+            labels = [topic.label for topic in self._selected_topics if not (topic.manifest or topic.problem)]
             self.undescribed += labels
             self.choice = self.choice._replace(left_out=self.choice.left_out.union(labels))
-        topics = [topic for topic in self._selected if topic.keys not in self._searched]
+        topics = [topic for topic in self._selected_topics if topic.keys not in self._searched]
         self._searched.update(topic.keys for topic in topics)
-        usable = await self._search([partition for topic in topics for partition in topic.partitions])
+        usable = await self._without_unusable(
+            [partition for topic in topics for partition in topic.partitions]
+        )
         self.found = [_with_partitions(topic, usable) for topic in self.found]
 
-    async def _search(
+    async def _without_unusable(
         self, partitions: Sequence[FoundPartition], *, deep: bool = False
     ) -> dict[PartitionKeys, FoundPartition]:
         """Return the partitions without their unusable objects. Raises SourceChangedError, ObjectStoreError."""
-        waiting, usable = iter(partitions), {}
+        remaining, usable = iter(partitions), {}
 
         async def work() -> None:
-            for partition in waiting:
+            for partition in remaining:
                 usable[partition.keys] = await without_unusable_objects(
                     self.source.bucket,
                     partition,
@@ -179,13 +205,19 @@ class Copy:
                     deep=deep,
                 )
 
+        # The workers share one iterator, so each partition is searched once.
         await run_workers(READS_AT_ONCE, work)
+        # A running source deletes the objects of a restore point once it has a newer point. That is no loss, so the point
+        # must still be current before the gaps are believed.
         if self.state.point is not None and any(partition.gaps for partition in usable.values()):
             await check_point(self.source, self.state.point)
         return usable
 
     async def check_objects(self) -> None:
-        """For a dry run, raise the StalledError that a gap would cause in `run`."""
+        """Raise StalledError if objects are missing and gaps are not allowed.
+
+        A dry run copies nothing, so it calls this method to find the losses at which `run` would stall.
+        """
         if self._allows_gaps:
             return
         planned = {topic.keys.topic_id for topic in self.topics.topics}
@@ -195,10 +227,10 @@ class Copy:
             if topic.keys.topic_id in planned
             for partition in topic.partitions
         ]
-        usable = await self._search(partitions)
+        usable = await self._without_unusable(partitions)
         for keys, partition in sorted(usable.items()):
             if partition.gaps or partition.has_older_copy:
-                raise self._damaged(f"topic {keys.topic} has lost objects under {keys.prefix}")
+                raise self._damage_error(f"topic {keys.topic} has lost objects under {keys.prefix}")
 
     def _plan(self) -> None:
         """Compute `topics` and `offsets` from `found`. Raises StalledError if the plan has problems."""
@@ -225,9 +257,9 @@ class Copy:
         problem = "; ".join(problems[:_MAX_PROBLEMS])
         if self.choice.topics and not any(topic.damage for topic in self.found):
             raise StalledError("InvalidSelection", problem)
-        raise self._damaged(problem)
+        raise self._damage_error(problem)
 
-    def _damaged(self, problem: str) -> StalledError:
+    def _damage_error(self, problem: str) -> StalledError:
         """Return the error for a damaged source, with every option that the user has left."""
         error = self.source.damaged(problem)
         advice = error.advice if self.state.point is None else f"{error.advice}. {unusable(problem).advice}"
@@ -239,25 +271,27 @@ class Copy:
         return UnusableObjectsError(error.reason, problem, advice)
 
     async def keep(self, topics: frozenset[str]) -> None:
-        """Add the topics that an earlier run restored to the plan. Raises StalledError."""
+        """Plan again so that the restore includes `topics`, which an earlier run has restored. Raises StalledError."""
         self.choice = self.choice._replace(kept=topics)
         await self._leave_out_unusable()
         self._plan()
 
     @property
-    def _planned(self) -> tuple[TopicPlan, ...]:
+    def _planned_topics(self) -> tuple[TopicPlan, ...]:
         return (*self.topics.topics, *self.topics.deleted)
 
     async def run(self) -> None:
         """Write all objects. Raises StalledError, SourceChangedError, ObjectStoreError."""
+        # To tell whether the source is still running, its objects are compared before and after the copy. A view of an
+        # earlier time never changes, so the comparison must use the bucket as it is now.
         present, before = self.source.bucket, self.state.newest
         if self.source.as_of is not None:
             present = self.source.as_of.present
             before = await read_cluster(present, self.source.cluster_id)
         await self._copy_partitions()
-        await self._writer.topic_manifests(self._planned)
+        await self._writer.topic_manifests(self._planned_topics)
         await self._writer.offsets(self.offsets)
-        self.leftovers = await self._writer.leftovers(self.target_id, self._planned, self.offsets)
+        self.leftovers = await self._writer.leftovers(self.target_id, self._planned_topics, self.offsets)
         self.source_is_writing = await has_changed(present, self.source.cluster_id, before)
 
     async def _copy_partitions(self) -> None:
@@ -275,12 +309,13 @@ class Copy:
         raise SourceChangedError("the source deletes objects faster than they are copied")
 
     def _planned_partitions(self) -> list[PartitionPlan]:
-        return [partition for topic in self._planned for partition in topic.partitions]
+        return [partition for topic in self._planned_topics for partition in topic.partitions]
 
     async def _reread(self, topic: FoundTopic, failed: Mapping[PartitionKeys, Exception]) -> FoundTopic:
         """Return the topic with new descriptions of the partitions whose copy has failed."""
         partitions: list[FoundPartition] = []
         for old in topic.partitions:
+            # `failed` is keyed by the partitions of the new cluster.
             error = failed.get(old.keys._replace(cluster_id=self.target_id))
             if error is None:
                 partitions.append(old)
@@ -291,11 +326,14 @@ class Copy:
     async def _reread_partition(
         self, topic: FoundTopic, old: FoundPartition, error: Exception
     ) -> FoundPartition:
-        """Return a partition with its current manifest, and without its unusable objects if gaps are allowed.
+        """Describe a partition again after its copy has failed with `error`.
 
-        If that changes nothing, the partition gets a `problem`, which stalls the restore unless the topic is deleted.
+        The result has the current manifest, without unusable objects if gaps are allowed. If that equals the manifest
+        that has just failed, another round cannot succeed. The result then has a `problem`, which makes the next plan
+        stall the restore unless the topic is deleted.
         """
         if self.state.is_at_point(old.keys):
+            # A restore point fixes the partition's manifest, so a newer one must not be used.
             (at_point,) = (other for other in self.state.topics if other.keys == topic.keys)
             (new,) = (partition for partition in at_point.partitions if partition.keys == old.keys)
         else:
@@ -304,7 +342,7 @@ class Copy:
             raise SourceChangedError(f"the source has purged topic {topic.keys.topic}")
         is_damage = isinstance(error, FormatError)
         if self._allows_gaps:
-            usable = await self._search([new], deep=is_damage)
+            usable = await self._without_unusable([new], deep=is_damage)
             new = usable[new.keys]
         if new.manifest is not None and new.manifest != old.manifest:
             return new

@@ -1,8 +1,17 @@
-"""Builds the segment object that takes the place of missing records in a restored partition (design 7.7).
+"""Builds the segment object that takes the place of lost records in a restored partition.
 
-A manifest has no holes. A *filler* covers the gap with empty batches, which consumers skip as in a compacted log. It also
-has a marker for each transaction that ended in the gap. Otherwise that transaction would stay open, or share the outcome of
-its producer's next one. The object before the gap shows which transactions were open, and which of them were aborted.
+A partition's manifest lists its segment objects, and their offsets must be contiguous. If an object is lost and the
+user accepts that, the restore covers its offsets (the *gap*) with a *filler*. A filler consists of empty batches, which
+consumers skip as they do in a compacted log.
+
+The lost object may also have had commit and abort *markers*. Suppose that a transaction has records at offsets 90 to
+99, and its abort marker was at 120, in a gap from 100 to 199. Without that marker, the transaction would stay open, or
+its producer's next commit would make the aborted records visible. The filler therefore has a marker for each
+transaction that ended in the gap.
+
+The object before the gap supplies the facts, because it lists the transactions that were open at its end, and which of
+them were aborted later. `gaps.py` calls `read_object_end`, `lost_markers` and `build_filler` in this order (design
+7.7).
 """
 
 from __future__ import annotations
@@ -37,14 +46,19 @@ from strandline_tiered.restore.point_objects import derive
 from strandline_tiered.stores.object_store import ObjectStore, PartsSource, pieces
 
 _MAX_BATCH_OFFSETS = 1 << 30
+"""A batch stores its last offset as a 32-bit delta, so a longer gap needs several empty batches."""
 
 
 class ObjectEnd(NamedTuple):
-    """The transactions that a segment object records. `open_transactions` are those without a marker at `end_offset`."""
+    """The state of a partition's transactions at the end of a segment object."""
 
     end_offset: int = 0
     open_transactions: Sequence[ProducerEntry] = ()
+    """The producers whose transaction has begun before `end_offset`, and has no marker before it."""
     aborted: Sequence[AbortedTransaction] = ()
+    """The aborted transactions that the object lists. The `last_offset` of each is the offset of its abort marker,
+    which can be after the object's end.
+    """
 
     def abort_offset(self, producer: ProducerEntry) -> int | None:
         """Return the offset of an open transaction's abort marker, or None if the transaction was committed."""
@@ -52,9 +66,10 @@ class ObjectEnd(NamedTuple):
         return min((offset for offset in markers if offset >= self.end_offset), default=None)
 
     def with_aborts_of(self, earlier: ObjectEnd) -> ObjectEnd:
-        """Add the aborted transactions that an earlier object lists and that are still open here.
+        """Return this state plus the aborted transactions of an earlier object that are still open here.
 
-        An object that was uploaded after a cleaning omits them, although the earlier object still has their records.
+        An object that was uploaded after compaction may omit such a transaction. The earlier object still has its
+        records, so they must remain aborted.
         """
         known_markers = {entry.last_offset for entry in self.aborted}
         still_open = [entry for entry in earlier.aborted if entry.last_offset >= self.end_offset]
@@ -82,10 +97,11 @@ class Marker(NamedTuple):
 
 
 async def read_object_end(store: ObjectStore, partition: FoundPartition, entry: Entry) -> ObjectEnd:
-    """Read the transactions of an object as it will be restored. Raises FormatError, ObjectStoreError."""
+    """Return the transactions at the end of an object, as it will be restored. Raises FormatError, ObjectStoreError."""
     key = partition.stored_entry(entry).key(partition.keys)
     derivation = partition.derived.get(entry.name)
     try:
+        # A restore to a restore point rewrites some objects, and then the rewritten version counts.
         if derivation is not None:
             _, info, companions, _ = await derive(store, key, derivation)
         else:
@@ -124,36 +140,41 @@ async def lost_markers(
             markers[abort_offset] = Marker(producer, is_commit=False)
     committed = before.committed_later
     if later_entries and len(markers) + len(committed) > len(gap):
-        committed = await _needing_a_marker(store, partition, committed, later_entries)
+        committed = await _commits_lost_in_gap(store, partition, committed, later_entries)
     free_offsets = [offset for offset in gap[: len(markers) + len(committed)] if offset not in markers]
     for offset, producer in zip(free_offsets, committed, strict=False):
         markers[offset] = Marker(producer, is_commit=True)
     return markers
 
 
-async def _needing_a_marker(
+async def _commits_lost_in_gap(
     store: ObjectStore,
     partition: FoundPartition,
     committed: Sequence[ProducerEntry],
     later_entries: Sequence[Entry],
 ) -> list[ProducerEntry]:
-    """Return the committed transactions that must have ended in the gap, given the objects after the gap."""
+    """Return the transactions among `committed` whose commit marker must have been in the gap.
+
+    Each of them was open before the gap, and was committed at an unknown offset. The objects after the gap show the
+    producer's next marker. If that is a commit, the transaction needs no other marker. If it is an abort, or if there
+    is none although the transaction is no longer open, the commit marker was lost.
+    """
     undecided = {producer.producer_id: producer for producer in committed}
     last_end = await read_object_end(store, partition, later_entries[-1])
     for producer in last_end.open_transactions:
         if producer.txn_first_offset < later_entries[0].start_offset:
             # The transaction stays open during all later objects, so it did not end in the gap.
             undecided.pop(producer.producer_id, None)
-    needing = []
+    followed_by_abort = []
     async with aclosing(_markers_in(store, partition, later_entries)) as markers:
         async for header, is_commit in markers:
             ended = undecided.pop(header.producer_id, None)
             if ended is not None and not is_commit:
                 # The producer's next marker is an abort, so it belongs to a later transaction.
-                needing.append(ended)
+                followed_by_abort.append(ended)
             if not undecided:
                 break
-    return [*needing, *undecided.values()]
+    return [*followed_by_abort, *undecided.values()]
 
 
 async def has_marker(store: ObjectStore, partition: FoundPartition, entry: Entry, offset: int) -> bool:
@@ -191,17 +212,22 @@ async def _markers_in(
 def build_filler(
     manifest: Manifest, gap: range, markers: Mapping[int, Marker], before: ObjectEnd
 ) -> tuple[Entry, bytes]:
-    """Return the entry and the content of a filler. The name depends on the content, so no key is reused (invariant 4)."""
+    """Return the manifest entry and the bytes of a filler for `gap`.
+
+    `markers` is the result of `lost_markers`, and `before` has the transactions at the start of the gap. The object's
+    name is derived from its content, so that two attempts never write different bytes under one key (invariant 4).
+    """
     # The filler expires when the missing records would have.
     lost = [part for part in manifest.parts if part.start_offset < gap.stop and part.end_offset > gap.start]
     timestamp = max(0, *(part.max_timestamp for part in lost)) or manifest.written_at_ms
-    log = b"".join(_batches(manifest, gap, markers, timestamp))
+    log = b"".join(_filler_batches(manifest, gap, markers, timestamp))
     epoch = manifest.name.leader_epoch
     info = SegmentInfo(
         manifest.topic_id, manifest.partition, epoch, gap.start, gap.stop, timestamp, timestamp
     )
     epochs = tuple(start for start in manifest.epochs if start.start_offset < gap.stop)
-    # A new leader commits the open transactions that the last object does not list.
+    # The filler may become the partition's last object. A new leader commits every open transaction that the last object
+    # does not list as aborted, so the filler must list the aborts that come after the gap.
     aborted = sorted(
         (entry for entry in before.aborted if entry.last_offset >= gap.stop),
         key=lambda entry: entry.last_offset,
@@ -213,11 +239,11 @@ def build_filler(
     return entry, content
 
 
-def _batches(
+def _filler_batches(
     manifest: Manifest, gap: range, markers: Mapping[int, Marker], timestamp: int
 ) -> Iterator[bytes]:
     """Yield batches that cover the gap: one for each marker, and empty ones for all other offsets."""
-    # Followers learn the start of each leader epoch from its first batch.
+    # A batch must begin at the start of each leader epoch, because followers learn the epochs from the batches.
     epoch_starts = [start.start_offset for start in manifest.epochs if start.start_offset in gap]
     batch_boundaries = {
         *gap[::_MAX_BATCH_OFFSETS],

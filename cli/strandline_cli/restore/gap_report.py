@@ -1,6 +1,8 @@
-"""The part of a restore's report that describes its gaps. Pure.
+"""The part of a restore's report that tells the user which records were lost. This module does no I/O.
 
-A *gap* is a range of offsets that the restore left out, because its objects were missing or damaged (`gaps.py`).
+If the user allows it, a restore continues although objects in the bucket are missing or damaged. The offsets of those
+objects become *gaps* in the restored partitions (`gaps.py`). `GapReport` lists the gaps, and warns about their less
+obvious effects on transactions, compacted topics and mirrored topics.
 """
 
 from __future__ import annotations
@@ -16,11 +18,12 @@ from strandline_tiered.restore.plan import FoundPartition, FoundTopic, Gap
 
 
 class MissingRange(NamedTuple):
-    """A gap in one partition. `is_at_end` means that the restored partition ends where the gap begins."""
+    """A gap in one partition. Its string form is a line of the report."""
 
     keys: PartitionKeys
     gap: Gap
     is_at_end: bool
+    """Whether the restored partition ends where the gap begins, so that new records will get the lost offsets."""
 
     def __str__(self) -> str:
         start_offset, end_offset, open_transactions = self.gap
@@ -53,6 +56,8 @@ class GapReport:
         for topic in topics:
             for partition in topic.partitions:
                 self._add_partition(partition)
+        # A mirror continues to copy at the end of a partition. It therefore fetches a gap at the end again, but never one
+        # that later records follow.
         with_inner_gap = {missing.keys.topic_id for missing in self.ranges if not missing.is_at_end}
         self._incomplete_mirrors = [
             topic.keys.topic
@@ -70,11 +75,13 @@ class GapReport:
             self.ranges.append(
                 MissingRange(partition.keys, gap, is_at_end=gap.end_offset > manifest.end_offset)
             )
+        # A gap may have had the newest value or the tombstone of a key. An older object that replaces a lost one may have
+        # values that compaction had removed.
         if partition.has_older_copy or (partition.gaps and manifest.compacted):
             self.stale_partitions.append(_name(partition.keys))
 
     def warnings(self) -> Iterator[str]:
-        """Yield what the user must know."""
+        """Yield one warning for each kind of loss that has occurred."""
         if self.ranges:
             offsets = sum(missing.gap.end_offset - missing.gap.start_offset for missing in self.ranges)
             names = list(dict.fromkeys(_name(missing.keys) for missing in self.ranges))

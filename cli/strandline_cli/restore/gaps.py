@@ -1,12 +1,16 @@
-"""Finds the missing and damaged objects of a partition, and describes the partition without them (design 7.7).
+"""Works out how to restore a partition some of whose objects are missing or damaged (design 7.7).
 
-An asynchronously replicated bucket receives objects in any order, so a manifest may arrive before its segments. A *gap* is
-a range of offsets that the manifest lists and that no usable object has. Records keep their offsets:
+In the bucket, a partition's *manifest* has an *entry* for each segment object, with the offsets that the object covers. A
+long manifest moves some entries into separate objects, its *pages*. A listed object can be absent. For example, an
+asynchronously replicated bucket receives objects in any order, so a manifest may arrive before its segments.
+
+A *gap* is a range of offsets that the manifest lists and that no usable object has. `without_unusable_objects` finds the
+gaps, and returns a manifest that can be restored. All remaining records keep their offsets:
 
 | range without its object | restored as |
 |---|---|
-| an older manifest has a usable object, from before a rewrite, a repair or a spill | that object |
-| a gap that later records follow | a filler (`filler.py`) |
+| an older manifest lists a usable object for these offsets | that object |
+| a gap that later records follow | a *filler*, an object with empty batches (`filler.py`) |
 | a gap at the end | nothing; the partition ends earlier, as if the records had not been uploaded |
 """
 
@@ -29,14 +33,18 @@ from strandline_tiered.stores.object_store import NoSuchObject, ObjectStore
 MAX_OLDER_MANIFESTS = 100
 """A replica of a bucket may keep every manifest that was ever written, so only the newest ones are searched."""
 _ATTEMPTS = 5
+"""How often the search of a partition is tried. It starts again after an error, or if the manifest was replaced."""
 
 
 async def without_unusable_objects(
     store: ObjectStore, partition: FoundPartition, *, is_at_point: bool, deep: bool
 ) -> FoundPartition:
-    """Return the partition with only its usable objects, and with its `gaps`. Only reads. Raises Rejected, Unavailable.
+    """Return the partition with only its usable objects, and with its `gaps`. This writes nothing.
 
-    Without `deep`, an object is usable if it has the right size. An unreadable manifest stays the partition's `problem`.
+    `is_at_point` means that a restore point has fixed the manifest, so neither a newer nor an older one may be used.
+    With `deep`, every object is read and verified. Otherwise, an object with the right size counts as usable.
+
+    If no attempt succeeds, as with an unreadable manifest, the result has a `problem`. Raises Rejected and Unavailable.
     """
     keys = partition.keys
     for _ in range(_ATTEMPTS):
@@ -47,11 +55,12 @@ async def without_unusable_objects(
                 return partition
             listed = [(keys.parse(info.key), info.size) async for info in store.list(keys.prefix)]
             sizes = {name: size for name, size in listed if name}
-            search = _Search(store, partition, sizes, deep=deep)
+            search = _UsableObjectSearch(store, partition, sizes, deep=deep)
             result = await search.run(may_use_older=not is_at_point)
             if not result.gaps or is_at_point:
                 return result
-            # A running source deletes the objects that a newer manifest has dropped, and those are no gaps.
+            # A running source deletes the objects that a newer manifest no longer lists. The gaps are therefore real only
+            # if this manifest is still the newest.
             current_name = await newest_manifest(store, keys)
             if current_name == partition.manifest.name:
                 return result
@@ -72,8 +81,12 @@ async def _with_newest_manifest(store: ObjectStore, partition: FoundPartition) -
     return FoundPartition(partition.keys, max(partition.highest_epoch, name.leader_epoch), manifest)
 
 
-class _Search:
-    """Compares one manifest with `sizes`, a later listing. Its methods raise FormatError and ObjectStoreError."""
+class _UsableObjectSearch:
+    """One search for the usable objects of one manifest. Its methods raise FormatError and ObjectStoreError.
+
+    `sizes` has the size of each object of the partition. It must come from a listing that began after the manifest was
+    read, or objects that were uploaded in between would appear to be missing.
+    """
 
     def __init__(
         self, store: ObjectStore, partition: FoundPartition, sizes: Mapping[Name, int], *, deep: bool
@@ -85,20 +98,23 @@ class _Search:
         self._manifest = partition.manifest
         self._sizes = sizes
         self._deep = deep
+        # The entries of each page that has been read. An unusable page has none.
         self._pages = dict(partition.pages)
+        # The objects that must not be considered again, because they are unusable or already in use.
         self._examined: set[Name] = set(partition.unreadable)
         # The usable entries above the log start, in order.
         self._entries: list[Entry] = []
+        # Whether an object from an older, compacted manifest is used, which can bring back outdated values of keys.
         self._has_older_copy = False
 
     async def run(self, *, may_use_older: bool) -> FoundPartition:
-        """Return the partition as it can be restored."""
+        """Collect the usable objects, fill gaps from older manifests if allowed, and return the partition to restore."""
         manifest = self._manifest
         for part in manifest.parts:
             for entry in await self._entries_of(part):
                 if entry.end_offset <= manifest.log_start:
                     continue
-                is_usable = await self._examine(entry)
+                is_usable = await self._claim_if_usable(entry)
                 if is_usable:
                     self._entries.append(entry)
         if may_use_older:
@@ -106,7 +122,7 @@ class _Search:
             for name in sorted(older, reverse=True)[:MAX_OLDER_MANIFESTS]:
                 gaps = self._gaps()
                 if gaps:
-                    await self._take_from_older(name, gaps)
+                    await self._fill_from_older_manifest(name, gaps)
         return await self._result()
 
     def _gaps(self) -> list[range]:
@@ -136,15 +152,17 @@ class _Search:
                 self._pages[part.name] = ()
         return self._pages[part.name]
 
-    async def _examine(self, entry: Entry) -> bool:
-        """Mark an object as examined, and return whether it is usable.
+    async def _claim_if_usable(self, entry: Entry) -> bool:
+        """Mark an object as examined, and return whether the restored manifest may list it.
 
-        An object is usable only the first time, because retention relies on one entry for each object.
+        A second call for the same object returns False. Retention deletes an object together with its entry, so no
+        object may have two entries.
         """
         if entry.name in self._examined:
             return False
         self._examined.add(entry.name)
         stored = self._partition.stored_entry(entry)
+        # An object with an `origin` belongs to another partition, so the listing lacks it. A request below checks it.
         if not stored.origin and self._sizes.get(stored.name) != stored.object_bytes:
             return False
         try:
@@ -153,12 +171,12 @@ class _Search:
             elif stored.origin:
                 await check_segment(self._store, self._keys, stored)
         except UnsupportedVersion:
-            raise
+            raise  # A newer release wrote the object. It is not damaged, so it must not become a gap.
         except (FormatError, NoSuchObject):
             return False
         return True
 
-    async def _take_from_older(self, name: ManifestName, gaps: Sequence[range]) -> None:
+    async def _fill_from_older_manifest(self, name: ManifestName, gaps: Sequence[range]) -> None:
         """Add the usable entries of an older manifest, as far as they lie in a gap."""
         try:
             older = await read_manifest(self._store, self._keys, name)
@@ -176,7 +194,7 @@ class _Search:
         last_offset = entry.end_offset - 1
         if epoch_at(older.epochs, last_offset) != epoch_at(self._manifest.epochs, last_offset):
             return  # The two manifests have different histories at these offsets.
-        is_usable = await self._examine(clipped)
+        is_usable = await self._claim_if_usable(clipped)
         if not is_usable:
             return
         if older.compacted and await self._lacks_abort_marker(clipped):
@@ -185,7 +203,11 @@ class _Search:
         self._has_older_copy |= older.compacted
 
     async def _lacks_abort_marker(self, older: Entry) -> bool:
-        """Return whether an older object has aborted records whose marker the cleaner has removed from a newer one."""
+        """Return whether using an older object could expose aborted records.
+
+        Compaction removes aborted records, and later their abort marker. If the older object still has the records, but
+        a newer object has already lost the marker, nothing would mark the records as aborted.
+        """
         if not older.has_aborted_transactions:
             return False
         end_offset = self._manifest.end_offset
@@ -207,8 +229,12 @@ class _Search:
         object_end = await self._object_end(entry)
         return [aborted.last_offset for aborted in object_end.aborted]
 
-    async def _end_of_run(self, run: Sequence[Entry], before_run: ObjectEnd) -> ObjectEnd:
-        """Return the transactions that are open after adjacent entries."""
+    async def _transactions_after(self, run: Sequence[Entry], before_run: ObjectEnd) -> ObjectEnd:
+        """Return the state of the transactions after a run of adjacent entries, given the state before the run.
+
+        The last object normally has the whole state. In a compacted partition it may omit aborts that earlier objects
+        list, so those objects are read too.
+        """
         state = before_run
         for entry in run:
             if entry is run[-1] or (self._manifest.compacted and entry.has_aborted_transactions):
@@ -219,16 +245,21 @@ class _Search:
     async def _result(self) -> FoundPartition:
         """Return the partition with its usable entries, and with a filler for each gap that needs one."""
         store, partition, manifest = self._store, self._partition, self._manifest
-        runs = _runs(self._entries)
+        runs = _contiguous_runs(self._entries)
         ending_at = {run[-1].end_offset: run for run in runs}
         starting_at = {run[0].start_offset: run for run in runs}
-        entries, end_offset = list(self._entries), manifest.end_offset
-        gaps, fillers, transactions = [], {}, ObjectEnd()
+        entries = list(self._entries)
+        end_offset = manifest.end_offset
+        gaps = []
+        fillers = {}
+        transactions = ObjectEnd()  # The state at the start of the current gap.
         for gap in self._gaps():
             run_before, run_after = ending_at.get(gap.start, []), starting_at.get(gap.stop, [])
-            transactions = await self._end_of_run(run_before, transactions)
+            transactions = await self._transactions_after(run_before, transactions)
             if transactions.end_offset > gap.start:
-                # A repair had replaced this object's last records, so it is damaged. Its transactions describe another end.
+                # The object before the gap extends into the gap. A repair had replaced its last records, so it is
+                # damaged, and its list of transactions applies to another offset. The gaps are computed again without
+                # this object.
                 self._entries.remove(run_before[-1])
                 return await self._result()
             gaps.append(Gap(gap.start, gap.stop, len(transactions.committed_later)))
@@ -252,16 +283,20 @@ class _Search:
         )
 
     async def _may_end_after(self, run: Sequence[Entry], transactions: ObjectEnd) -> bool:
-        """Return whether the partition can end after these entries, without a filler.
+        """Return whether the partition can simply end after these entries, when nothing follows the gap.
 
-        The last object must list every abort that the new leader has to write.
+        The new leader learns from the last object which open transactions to abort. If that object does not list all of
+        them, a filler is needed to record the others.
         """
         if not run:
             return True
         return transactions == await self._object_end(run[-1])
 
     def _with_intact_pages(self, entries: Sequence[Entry]) -> tuple[Part, ...]:
-        """Return the entries in order, with the manifest's pages in place of the entries that they still describe."""
+        """Return the parts of the restored manifest, in offset order.
+
+        A page whose entries are all still in use is kept as a page. All other entries are listed directly.
+        """
         parts: set[Part] = set(entries)
         for page in self._manifest.parts:
             if not isinstance(page, PageRef):
@@ -277,8 +312,8 @@ def _overlapping(parts: Sequence[PartT], offsets: range) -> list[PartT]:
     return [part for part in parts if part.start_offset < offsets.stop and part.end_offset > offsets.start]
 
 
-def _runs(entries: Sequence[Entry]) -> list[list[Entry]]:
-    """Divide ordered entries at the gaps between them."""
+def _contiguous_runs(entries: Sequence[Entry]) -> list[list[Entry]]:
+    """Group ordered entries into *runs*, in which each entry begins where the previous one ends."""
     runs: list[list[Entry]] = []
     for entry in entries:
         if not runs or runs[-1][-1].end_offset != entry.start_offset:

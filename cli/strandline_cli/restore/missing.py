@@ -1,7 +1,11 @@
 """Decides how a restore handles the objects that the bucket has lost (design 7.10).
 
-A listing cannot show that an object is missing. The source therefore writes *inventories*, which name the objects that must
-exist. A restore compares them with the bucket:
+A restore finds the newest manifests by listing the bucket. If one of them is lost, the listing shows an older one or none,
+and the restore would silently return less data. The brokers of the old cluster therefore write *inventories*, which name
+the objects that must exist, and a restore compares these with the bucket.
+
+A loss normally *stalls* the restore, which then stops and reports the object. The user can instead *allow gaps*, which
+means to restore whatever remains:
 
 | missing object | the restore stalls | unless |
 |---|---|---|
@@ -26,16 +30,22 @@ from strandline_tiered.restore.plan import FoundPartition, FoundTopic
 from strandline_tiered.stores.object_store import NoSuchObject, ObjectStore
 
 _MAX_LISTED = 10
+"""The number of lost objects that a warning names."""
 
 
 async def find_missing(
     bucket: ObjectStore, cluster_id: UUID, *, is_earlier: bool, topic: str | None = None
 ) -> InventoryCheck:
-    """Compare a cluster with its inventories. `is_earlier` means a view as of a time. Raises ObjectStoreError."""
+    """Return the objects that a cluster's inventories name and the bucket lacks. Raises ObjectStoreError.
+
+    `is_earlier` means that `bucket` is a view of a versioned bucket as of an earlier time. `topic` limits the check to
+    the topic of that name.
+    """
     check = await check_inventories(bucket, cluster_id, topic)
     if not is_earlier:
         return check
-    # A server may stamp an object later than the inventory that names it. The view then has it, but does not list it.
+    # The server's timestamps are coarse, so an object can appear to be slightly newer than the inventory that names it.
+    # The view then omits the object from listings, but still returns it by key. Each object is therefore requested.
     missing = []
     for item in check.missing:
         exists = await _exists(bucket, item.key)
@@ -53,7 +63,10 @@ async def _exists(bucket: ObjectStore, key: str) -> bool:
 
 
 def check_record(missing: Sequence[MissingObject]) -> None:
-    """Raise StalledError if the newest cluster record is missing, because unknown ACLs are not the same as none."""
+    """Raise StalledError if the newest cluster record, which has the cluster's ACLs, is among the missing objects.
+
+    Restoring without it could leave topics unprotected, or bring back permissions that were revoked.
+    """
     for item in missing:
         if item.is_record:
             raise StalledError(
@@ -65,7 +78,11 @@ def check_record(missing: Sequence[MissingObject]) -> None:
 def with_missing_objects(
     topics: Sequence[FoundTopic], missing: Sequence[MissingObject], *, are_problems: bool
 ) -> list[FoundTopic]:
-    """Return the topics, including those that have vanished. With `are_problems`, each loss is also a problem."""
+    """Return `topics`, extended by what the inventories show to be lost.
+
+    A topic all of whose objects are lost is not in any listing, so it is added as an empty topic. With `are_problems`,
+    each affected topic or partition also gets a `problem`, which stalls the restore if that topic is selected.
+    """
     topics_by_keys = {topic.keys: topic for topic in topics}
     partitions_by_topic: dict[TopicKeys, dict[PartitionKeys, FoundPartition]] = {}
     for item in missing:
@@ -76,17 +93,15 @@ def with_missing_objects(
         if not are_problems or topic.is_purged:
             continue
         if parsed.partition is not None:
+            # A partition has lost its newest manifest or snapshot. The listing may not show the partition at all.
             if topic.keys not in partitions_by_topic:
                 partitions_by_topic[topic.keys] = {
                     partition.keys: partition for partition in topic.partitions
                 }
+            partitions = partitions_by_topic[topic.keys]
             keys = topic.keys.partition(parsed.partition)
-            partition = partitions_by_topic[topic.keys].get(keys) or FoundPartition(
-                keys, parsed.name.leader_epoch
-            )
-            partitions_by_topic[topic.keys][keys] = replace(
-                partition, problem=partition.problem or _problem(item)
-            )
+            partition = partitions.get(keys) or FoundPartition(keys, parsed.name.leader_epoch)
+            partitions[keys] = replace(partition, problem=partition.problem or _problem(item))
         elif not (item.is_tombstone and topic.is_deleted):
             # The newest topic manifest is lost. An older one is not used, because it may be the tombstone of a topic that
             # was undeleted since.

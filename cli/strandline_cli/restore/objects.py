@@ -1,7 +1,18 @@
-"""The PartitionSets and Topics of a restored cluster, and their creation beside the Topics that manifests have applied.
+"""Builds and creates the Kubernetes objects through which a new cluster learns of its restored topics.
 
-Restored partitions have no leader and an empty ISR, because their records are only in the bucket. They are *recovering*:
-the first leader starts at the manifest's end offset, and accepts records only after it has written its own manifest.
+A restore first copies the records within the bucket. The topics then need two kinds of objects:
+
+- *PartitionSets* have the topic's id and the replicas, leader and ISR of its partitions. A topic with more than
+  `SLICE_SIZE` partitions has several, which are called its slices.
+- A *Topic* is the resource that users edit. Users may already have applied their own Topics from Git, and those stay.
+
+`make_objects` computes the objects without I/O. `remove_outdated_topics`, `replace_partition_sets` and
+`create_missing_topics` then write them. These steps can be repeated after an interruption. They recognize the objects
+of earlier attempts by the annotation `ANNOTATION_RESTORED_FROM`.
+
+Restored partitions have no leader and an empty ISR, because their records are only in the bucket. They are
+*recovering*: the first leader starts at the end offset of the partition's manifest in the bucket, and accepts records
+only after it has written its own manifest.
 """
 
 from __future__ import annotations
@@ -56,7 +67,7 @@ class RestoredObjects:
     topics: tuple[Object, ...]
 
 
-class _Definition(NamedTuple):
+class _TopicDefinition(NamedTuple):
     """A topic that gets PartitionSets."""
 
     manifest: TopicManifest
@@ -80,20 +91,26 @@ def make_objects(
     client_topics: Collection[str] = (),
     now_ms: int = 0,
 ) -> RestoredObjects:
-    """Return the objects for a cluster of `brokers` brokers, numbered from 0. A deleted topic gets no Topic.
+    """Return the PartitionSets and Topics for a new cluster with `brokers` brokers, which are numbered from 0.
+
+    `source` is the id of the old cluster, and `cluster` is the name of the new one. `client_topics` names the topics
+    that Kafka clients had created, whose Topics are labelled accordingly. A deleted topic gets PartitionSets, so that
+    it can be undeleted, but no Topic.
 
     Raises ManifestError or InvalidTopicConfig for an invalid topic configuration.
     """
     definitions = _internal_definitions(offsets, cluster_config or {}, brokers)
     topic_objects: list[Object] = []
     for topic in topics:
-        manifest = _fitted(topic.manifest, brokers)
+        manifest = _fitted_to_brokers(topic.manifest, brokers)
         if topic.partitions:
             definitions.append(
-                _Definition(manifest, [partition.leader_epoch for partition in topic.partitions])
+                _TopicDefinition(manifest, [partition.leader_epoch for partition in topic.partitions])
             )
         if manifest.deleted_at_ms is None:
-            topic_objects.append(_topic_object(manifest, cluster, is_clients=manifest.topic in client_topics))
+            topic_objects.append(
+                _topic_object(manifest, cluster, is_created_by_client=manifest.topic in client_topics)
+            )
     partition_sets = _partition_sets(definitions, cluster, brokers, now_ms)
     for obj in (*partition_sets, *topic_objects):
         obj["metadata"].setdefault("annotations", {})[ANNOTATION_RESTORED_FROM] = str(source)
@@ -102,7 +119,7 @@ def make_objects(
 
 def _internal_definitions(
     offsets: OffsetsPlan, cluster_config: Mapping[str, str], brokers: int
-) -> list[_Definition]:
+) -> list[_TopicDefinition]:
     """Return the internal topics that get the restored offsets of consumer groups and of share groups."""
     definitions = []
     for plan, layout_of in (
@@ -118,12 +135,12 @@ def _internal_definitions(
         manifest = TopicManifest(
             layout.name, plan.keys.topic_id, name, 0, partitions, replicas, layout.config
         )
-        definitions.append(_Definition(manifest, [plan.leader_epoch] * partitions))
+        definitions.append(_TopicDefinition(manifest, [plan.leader_epoch] * partitions))
     return definitions
 
 
 def _partition_sets(
-    definitions: Sequence[_Definition], cluster: str, brokers: int, now_ms: int
+    definitions: Sequence[_TopicDefinition], cluster: str, brokers: int, now_ms: int
 ) -> list[Object]:
     """Spread the replicas of all topics over the brokers, and return the PartitionSets."""
     load = placement.Load()
@@ -135,11 +152,11 @@ def _partition_sets(
         for replicas, epoch in zip(assigned, epochs, strict=True):
             load.count(replicas)
             states.append(PartitionState(replicas=replicas, isr=(), leader_epoch=epoch, recovering=True))
-        partition_sets += _slices(manifest, states, cluster, now_ms)
+        partition_sets += _topic_partition_sets(manifest, states, cluster, now_ms)
     return partition_sets
 
 
-def _fitted(manifest: TopicManifest, brokers: int) -> TopicManifest:
+def _fitted_to_brokers(manifest: TopicManifest, brokers: int) -> TopicManifest:
     """Cap the replication factor at the number of brokers, and `min.insync.replicas` at the factor."""
     replicas, config = min(manifest.replicas, brokers), dict(manifest.config)
     if int(config.get(_MIN_ISR, "1")) > replicas:
@@ -147,7 +164,7 @@ def _fitted(manifest: TopicManifest, brokers: int) -> TopicManifest:
     return replace(manifest, replicas=replicas, config=config)
 
 
-def _slices(
+def _topic_partition_sets(
     manifest: TopicManifest, states: Sequence[PartitionState], cluster: str, now_ms: int
 ) -> Iterator[Object]:
     """Yield a topic's PartitionSets. Slice 0 makes the topic visible, so it comes last."""
@@ -166,12 +183,14 @@ def _slices(
             continue
         # The bucket does not have the topic's grace period, so the default period starts again at the restore.
         obj = transitions.mark_deleting(partition_set, format_time(manifest.deleted_at_ms)).to_object()
+        # The grace period counts from the deletion, so the time that has passed since then is added to it.
         grace = timedelta(milliseconds=max(0, now_ms - manifest.deleted_at_ms) + DEFAULT_GRACE_PERIOD_MS)
         obj["metadata"]["annotations"] = {ANNOTATION_GRACE_PERIOD: f"{grace.days}d{grace.seconds}s"}
         yield obj
 
 
-def _topic_object(manifest: TopicManifest, cluster: str, *, is_clients: bool) -> Object:
+def _topic_object(manifest: TopicManifest, cluster: str, *, is_created_by_client: bool) -> Object:
+    """Return a validated Topic. It needs `topicName` only if the topic's name is not a valid Kubernetes name."""
     name = topic_object_name(manifest.topic)
     spec = {
         "clusterRef": {"name": cluster},
@@ -180,12 +199,16 @@ def _topic_object(manifest: TopicManifest, cluster: str, *, is_clients: bool) ->
         "replicas": manifest.replicas,
         "config": manifest.config,
     }
-    labels = {LABEL_CREATED_BY: CREATED_BY_KAFKA_ADMIN} if is_clients else None
+    labels = {LABEL_CREATED_BY: CREATED_BY_KAFKA_ADMIN} if is_created_by_client else None
     return validate(new_object(TOPIC, name, spec, labels=labels))
 
 
 async def unstarted_partition_sets(store: ClusterStore, cluster: str) -> list[Object]:
-    """Return the PartitionSets of earlier attempts. Raises StalledError if the cluster has any others, or has run."""
+    """Check that the cluster has never run, and return the PartitionSets that earlier attempts have created.
+
+    Raises StalledError if a PartitionSet does not come from a restore, is unreadable, or has a partition that has had a
+    leader. The cluster may then have records of its own, which a restore must not replace.
+    """
     objects, _ = await store.list(PARTITION_SET, (LABEL_CLUSTER, cluster))
     for obj in objects:
         try:
@@ -210,6 +233,7 @@ async def replace_partition_sets(store: ClusterStore, cluster: str, wanted: Sequ
         if metadata["name"] in missing and missing[metadata["name"]]["spec"] == obj["spec"]:
             del missing[metadata["name"]]
         else:
+            # The deletion fails if the object has changed since the check, because a broker may have become its leader.
             unchanged = [("/metadata/resourceVersion", metadata["resourceVersion"])]
             await store.delete_if(PARTITION_SET, metadata["name"], uid=metadata["uid"], tests=unchanged)
     for obj in missing.values():
@@ -244,6 +268,7 @@ async def remove_outdated_topics(store: ClusterStore, cluster: str, wanted: Sequ
 
 
 def _is_as_planned(topic: Topic, planned: Topic) -> bool:
+    """Return whether a Topic of an earlier restore equals the one that this restore would create."""
     if topic.deleting:
         return False
     source_id = topic.meta.annotations[ANNOTATION_RESTORED_FROM]
@@ -281,8 +306,10 @@ async def create_missing_topics(store: ClusterStore, cluster: str, wanted: Seque
         if topic.cluster != cluster:
             continue
         missing.pop(topic.topic_name, None)
+        # An earlier attempt may have been interrupted between creating this Topic and releasing its fields. A generation
+        # above 1 means that the spec has been edited since.
         if is_left_by_restore(topic) and topic.meta.generation <= 1:
-            await _release_fields(store, obj)
+            await _release_field_ownership(store, obj)
     for name, obj in sorted(missing.items()):
         metadata, spec = dict(obj["metadata"]), dict(obj["spec"])
         if metadata["name"] in taken_names:
@@ -291,11 +318,15 @@ async def create_missing_topics(store: ClusterStore, cluster: str, wanted: Seque
             spec["topicName"] = name
         with contextlib.suppress(AlreadyExists):  # A manifest declared it in the meantime.
             created = await store.create(TOPIC, {**obj, "metadata": metadata, "spec": spec})
-            await _release_fields(store, created)
+            await _release_field_ownership(store, created)
 
 
-async def _release_fields(store: ClusterStore, topic: Object) -> None:
-    """Give up Kubernetes' field ownership of a restored Topic's spec, so that server-side apply can change it."""
+async def _release_field_ownership(store: ClusterStore, topic: Object) -> None:
+    """Give up the ownership of a restored Topic's fields, so that the user's manifest can change them later.
+
+    Kubernetes records which manager has set each field, and server-side apply reports a conflict if another manager
+    changes it. This function replaces that record with one in which the restore owns only its annotation.
+    """
     # One entry must remain. Otherwise the first apply would assign all fields to the manager `before-first-apply`.
     entry = {
         "manager": "strandline-restore",
@@ -305,7 +336,8 @@ async def _release_fields(store: ClusterStore, topic: Object) -> None:
         "fieldsV1": {"f:metadata": {"f:annotations": {f"f:{ANNOTATION_RESTORED_FROM}": {}}}},
     }
     path, metadata = "/metadata/managedFields", topic["metadata"]
-    # Entries of applies sort first, so the test fails if a manifest was applied, or if the store has no field ownership.
+    # Kubernetes sorts entries of the operation Apply before those of Update. The test of the first entry therefore fails
+    # if a manifest was applied, or if the store records no ownership. In both cases the record must stay as it is.
     with contextlib.suppress(Conflict):
         await store.patch_if(
             TOPIC,

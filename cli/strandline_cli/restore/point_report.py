@@ -1,8 +1,12 @@
-"""The part of a restore's report that describes its restore point. Pure.
+"""The part of a restore's report that describes its restore point. This module does no I/O.
 
-A *restore point* is a set of end offsets at which transactions are whole and match the committed offsets. A restore to the
-point *leaves behind* the records that were uploaded later. A partition for which the point has no end is *uncovered*, and
-comes back with all its uploads.
+Partitions upload their records independently, so the newest uploads may contain only a part of a transaction. A running
+cluster therefore regularly stores a *restore point*: a set of end offsets at which all transactions are whole and match
+the committed group offsets.
+
+A restore to the point is consistent, but the user must learn of its limits. Records that were uploaded after the point
+are *left behind* in the old cluster's part of the bucket. A partition for which the point has no end offset is
+*uncovered*. It comes back with all its uploads, so its transactions may be incomplete.
 """
 
 from __future__ import annotations
@@ -20,36 +24,40 @@ from strandline_cluster.wording import first_names
 from strandline_tiered.formats.restore_point import Point
 
 _MAX_LISTED = 50
+"""The length of each list in `status.restore.point`, which must fit into a Kubernetes object."""
 
 
 class PointReport:
     """The point that a restore of `source_id` returned to. `restored` has the ids of the restored topics."""
 
     def __init__(self, point: Point, state: SourceState, restored: Collection[UUID], source_id: UUID) -> None:
-        self._absent_count = sum(
+        self._unrestored_topic_count = sum(
             topic_id not in restored and topic.name not in INTERNAL_TOPICS
             for topic_id, topic in point.topics.items()
         )
         self._time = format_time(point.taken_at_ms)
         self._source_id = source_id
-        self._left_behind = sum(state.left_behind.get(topic_id, 0) for topic_id in restored)
-        self._deleted = [
+        self._offsets_left_behind = sum(state.left_behind.get(topic_id, 0) for topic_id in restored)
+        self._deleted_after_point = [
             topic.label for topic in state.newest if topic.is_deleted and topic.keys.topic_id in point.topics
         ]
         uncovered = _uncovered_by_reason(point, state, restored)
         self._uncovered_count = sum(len(partitions) for partitions in uncovered.values())
         descriptions = [describe(reason, partitions) for reason, partitions in uncovered.items()]
-        self._uncovered = descriptions[:_MAX_LISTED]
+        self._uncovered_descriptions = descriptions[:_MAX_LISTED]
 
     def verdict(self, partitions_with_gaps: int) -> str:
-        """Return one sentence, without its period, about the state that came back."""
+        """Return a text, without its last period, that says which state came back and where it is not consistent.
+
+        `partitions_with_gaps` is the number of partitions that lack records because objects were lost.
+        """
         exceptions = []
         if self._uncovered_count:
             exceptions.append(f"{plural(self._uncovered_count, 'partition')} that the point does not cover")
         if partitions_with_gaps:
             exceptions.append(f"{plural(partitions_with_gaps, 'partition')} that lost objects")
-        if self._absent_count:
-            exceptions.append(f"{plural(self._absent_count, 'topic')} that did not come back")
+        if self._unrestored_topic_count:
+            exceptions.append(f"{plural(self._unrestored_topic_count, 'topic')} that did not come back")
         except_clause = f", except in {' and '.join(exceptions)}" if exceptions else ""
         return (
             f"The cluster returns to {self._time}, the time of its last restore point. Transactions are whole and match "
@@ -58,28 +66,29 @@ class PointReport:
 
     def warnings(self) -> Iterator[str]:
         """Yield what the user must know or do."""
-        if self._uncovered:
+        if self._uncovered_descriptions:
             yield (
                 f"the point does not cover {plural(self._uncovered_count, 'partition')}, which came back with all "
-                f"uploads, so transactions may be split there ({'; '.join(self._uncovered[:3])})"
+                f"uploads, so transactions may be split there ({'; '.join(self._uncovered_descriptions[:3])})"
             )
-        if self._left_behind:
+        if self._offsets_left_behind:
             yield (
-                f"{plural(self._left_behind, 'uploaded record')} from after the point, counting transaction markers, "
-                f"stayed behind. Keep the prefix {self._source_id}/, because only a second restore with the recovery "
-                "target Newest can read them"
+                f"{plural(self._offsets_left_behind, 'uploaded record')} from after the point, counting transaction "
+                f"markers, stayed behind. Keep the prefix {self._source_id}/, because only a second restore with the "
+                "recovery target Newest can read them"
             )
-        if self._deleted:
-            yield f"the source deleted {plural(len(self._deleted), 'topic')} after the point: {first_names(self._deleted)}"
+        if self._deleted_after_point:
+            labels = self._deleted_after_point
+            yield f"the source deleted {plural(len(labels), 'topic')} after the point: {first_names(labels)}"
 
     def to_object(self) -> dict[str, Any]:
         """Return `status.restore.point`, which is also `point` in the JSON output of `tier restore`."""
         return {
             "time": self._time,
-            "offsetsLeftBehind": self._left_behind,
+            "offsetsLeftBehind": self._offsets_left_behind,
             "uncoveredCount": self._uncovered_count,
-            "uncovered": self._uncovered,
-            "deletedTopics": self._deleted[:_MAX_LISTED],
+            "uncovered": self._uncovered_descriptions,
+            "deletedTopics": self._deleted_after_point[:_MAX_LISTED],
         }
 
 
@@ -87,6 +96,7 @@ def _uncovered_by_reason(
     point: Point, state: SourceState, restored: Collection[UUID]
 ) -> dict[str, list[tuple[str, int]]]:
     """Return the topic name and index of each uncovered partition, grouped by why the point does not cover it."""
+    # A restored topic that was created after the point is known only from the newest uploads.
     names = {
         topic.keys.topic_id: topic.keys.topic for topic in state.newest if topic.keys.topic_id in restored
     }

@@ -1,11 +1,17 @@
-"""The restore of one cluster, which `tier restore` and `spec.bootstrap` both run (design 7.7).
+"""The steps that restore a cluster from the data that an old cluster (the *source*) has left in a bucket.
 
-    prepare          checks the target and the source, and plans; writes nothing
-    copy_objects     marks the new cluster as incomplete in the bucket, and copies the records and offsets
-    create_objects   records the access state in the bucket, and then creates the ACLs, PartitionSets and Topics
+The command `tier restore` and the restore that `spec.bootstrap` requests both call these methods of `Restore`:
 
-The caller also applies `state_operations` to the ClusterState before any broker can serve the PartitionSets. A run that
-is interrupted anywhere is repeated from the start as a later attempt, which keeps the segments that were copied.
+| step | what it does |
+|---|---|
+| `prepare` | checks the new cluster and the source, and plans; writes nothing |
+| `copy_objects` | marks the new cluster as incomplete in the bucket, and copies the records and group offsets |
+| `create_objects` | records the ACLs, quotas and users in the bucket, and creates them, the PartitionSets and the Topics |
+
+The caller must also apply `state_operations` to the ClusterState before any broker can serve the PartitionSets.
+
+Each pass through these steps is an *attempt*. After an interruption at any point, a later attempt starts again from the
+beginning, and keeps the segments that were already copied. Design 7.7 has the background.
 """
 
 from __future__ import annotations
@@ -35,22 +41,25 @@ from strandline_tiered.restore.cluster_catalog import read_clusters, register_re
 from strandline_tiered.restore.lineage import StoredCluster, superseded_by_restore
 
 DEFAULT_BROKERS = 3
+"""The minimum number of brokers that a restore plans for if neither the user nor a Cluster gives a number."""
 
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """The new cluster. `cluster` is None if the Cluster does not exist yet, and `brokers` overrides its size.
-
-    `has_users` is whether it can store passwords. `has_authorizer` is whether broker settings enable authorization.
-    """
+    """The new cluster, into which the source is restored."""
 
     store: ClusterStore
     namespace: str
+    """Empty for a cluster in a data directory, outside Kubernetes."""
     name: str
     cluster: Cluster | None
+    """The Cluster resource, or None if it does not exist yet."""
     brokers: int | None = None
+    """The number of brokers to plan for, instead of the Cluster's size."""
     has_users: bool = True
+    """Whether the new cluster can store passwords."""
     has_authorizer: bool = False
+    """Whether broker settings enable authorization, regardless of the Cluster."""
 
     @property
     def has_authorization(self) -> bool:
@@ -78,14 +87,14 @@ class Restore:
         await self.copy.prepare()
         # The results are not needed yet, but both calls raise StalledError for an invalid topic, ACL or quota.
         self.planned_objects()
-        self._contents()
+        self._inherited_contents()
 
     @property
     def _is_temporary(self) -> bool:
-        """Whether the new cluster exists only to bring back single topics as of an earlier time.
+        """Whether the new cluster exists only so that the user can copy single topics out of it.
 
-        Such a cluster is in a data directory, which has no namespace, or has the name of another cluster in the bucket. It
-        replaces no cluster.
+        Such a cluster does not replace the source. It is a restore of selected topics as of an earlier time, either
+        into a data directory, or under a name that a cluster in the bucket already has.
         """
         as_of = self._source.as_of
         if as_of is None or not self.copy.choice.topics:
@@ -96,7 +105,10 @@ class Restore:
         return any(cluster.is_complete and cluster.identity == identity for cluster in as_of.clusters)
 
     async def _check_never_ran(self) -> list[StoredCluster]:
-        """Return the bucket's clusters. Raise StalledError if the new one has run, whose objects would be deleted."""
+        """Raise StalledError if the new cluster has ever run, because a restore would delete what it has uploaded.
+
+        Return the clusters in the bucket, which this check has to read anyway.
+        """
         await objects.unstarted_partition_sets(self._target.store, self._target.name)
         clusters = await read_clusters(self.copy.bucket)
         if any(stored.cluster_id == self.copy.target_id and stored.is_complete for stored in clusters):
@@ -108,7 +120,11 @@ class Restore:
         return clusters
 
     def check_target(self, target: Target) -> None:
-        """Use the target as it is now. Raise StalledError if it lacks the authorization that protected the records."""
+        """Replace the target with its current state, and check that it will protect the records.
+
+        Raises StalledError if the source had authorization enabled and the new Cluster has none. The Cluster can be
+        edited during a long copy, so a caller repeats this check before it completes the restore.
+        """
         self._target = target
         is_unprotected = target.cluster is not None and not target.has_authorization
         if self._source.contents.authorization and is_unprotected:
@@ -146,7 +162,8 @@ class Restore:
         except (ManifestError, InvalidTopicConfig) as error:
             raise self._source.damaged(f"the new cluster cannot have such a topic: {error}") from error
 
-    def _contents(self) -> Contents:
+    def _inherited_contents(self) -> Contents:
+        """Return the access state and settings that the new cluster gets. Raises StalledError if they are invalid."""
         target = self._target
         try:
             return access.inherited_contents(self._source, target.name, has_users=target.has_users)
@@ -154,14 +171,19 @@ class Restore:
             raise self._source.damaged(str(error)) from error
 
     async def copy_objects(self) -> None:
-        """Record the lineage, so that the unfinished copy is never restored, and copy."""
-        await register_restore(self.copy.bucket, self._record(), self.copy.attempt)
+        """Copy the records and group offsets to the new cluster's prefix of the bucket.
+
+        A cluster record is written first. It marks the new cluster as an unfinished restore, so that no later restore
+        chooses the partial copy as its source.
+        """
+        await register_restore(self.copy.bucket, self._cluster_record(), self.copy.attempt)
         await self.copy.run()
         # Brokers can start during `tier restore`. Their uploads would then be among the leftovers, which the next step
         # deletes.
         await self._check_never_ran()
 
-    def _record(self) -> ClusterRecord:
+    def _cluster_record(self) -> ClusterRecord:
+        """Return the new cluster's record for the bucket, with its name and its origin, but without ACLs and users."""
         target, started_at_ms = self._target, self.copy.started_at_ms
         return ClusterRecord(
             self.copy.target_id,
@@ -173,17 +195,23 @@ class Restore:
         )
 
     async def create_objects(self) -> None:
-        """Delete what only earlier attempts wanted, and create the cluster's objects. No later attempt may have begun."""
-        target, copy, contents = self._target, self.copy, self._contents()
+        """Create the new cluster's ACLs, users, PartitionSets and Topics.
+
+        This first deletes the objects in the bucket that only earlier attempts needed. A later attempt might need them
+        again, so the caller must have checked that none has begun.
+        """
+        target, copy, contents = self._target, self.copy, self._inherited_contents()
         await delete_all(copy.bucket, copy.leftovers)
-        # The new cluster may be lost between its first claim and its first record, and is then restored from this record.
+        # The new cluster may be lost after its brokers have begun to upload, but before they have written a cluster
+        # record. It is then restored from the record below, which must therefore have the ACLs. Passwords go into the
+        # bucket only if the Cluster permits that.
         tiering = (target.cluster.spec.get("tiering") if target.cluster else None) or {}
         recorded = replace(
             contents,
             authorization=contents.authorization or target.has_authorization,
             credentials=contents.credentials if tiering.get("scramCredentials") == "Include" else {},
         )
-        await register_restore(copy.bucket, replace(self._record(), contents=recorded), copy.attempt)
+        await register_restore(copy.bucket, replace(self._cluster_record(), contents=recorded), copy.attempt)
         await access.restore_access(target.store, target.name, contents)
         planned = self.planned_objects()
         await objects.remove_outdated_topics(target.store, target.name, planned.topics)
@@ -192,7 +220,7 @@ class Restore:
 
     def state_operations(self, state: ClusterState, now_ms: int) -> list[Operation]:
         """Return the changes to the ClusterState: the origin, the producer ids, and the settings that clients made."""
-        contents = self._contents()
+        contents = self._inherited_contents()
         defaults = {ALL_BROKERS: contents.broker_defaults} if contents.broker_defaults else {}
         block = access.first_producer_id_block(self._source, now_ms)
         values: dict[tuple[str, ...], object] = {
@@ -211,5 +239,9 @@ class Restore:
     def report(self, *, is_done: bool = True) -> Report:
         """Return what was restored, or what would be."""
         return Report(
-            self.copy, access.count(self._contents()), self.brokers, is_done, is_temporary=self._is_temporary
+            self.copy,
+            access.count(self._inherited_contents()),
+            self.brokers,
+            is_done,
+            is_temporary=self._is_temporary,
         )

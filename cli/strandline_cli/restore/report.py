@@ -1,6 +1,19 @@
-"""The report of a restore: what came back and what is missing. Pure.
+"""The report of a restore, which tells the user what came back and what is missing. This module does no I/O.
 
-`Report.status_fields` gives `Cluster.status.restore`. `to_object` and `lines` give the output of `tier restore`.
+The same `Report` has three forms. `Report.status_fields` returns `Cluster.status.restore`. `Report.to_object` and
+`Report.lines` return the JSON and the text output of `tier restore`.
+
+Its central statement is the *verdict*, which says how consistent the restored data is:
+
+| the data comes from | verdict |
+|---|---|
+| a *flush* (an upload of everything) while the applications were stopped | exactly-once holds |
+| a *restore point* (offsets at which transactions are whole) | the cluster returns to the time of the point |
+| the last uploads of each partition | exactly-once does not hold, with the reason |
+
+The word "gap" has two meanings here. `Report.gaps` has the ranges of offsets whose objects the bucket has lost. A
+partition's `gap` is a number: the records that the old cluster (the *source*) is known to have committed and that do not
+come back, whether they were lost or never uploaded.
 """
 
 from __future__ import annotations
@@ -41,9 +54,11 @@ def progress_fields(progress: Progress) -> dict[str, int]:
 
 
 class Report:
-    """The result of a restore, or its plan unless `is_done`.
+    """The result of a restore, or what a restore would do if `is_done` is false.
 
-    `warnings` has a limited number of sentences. `notes` has a line for each topic that changed. Callers may add to both.
+    `warnings` are the facts that the user must know. They go into the Cluster's status, so each one summarizes all
+    topics that it affects. `notes` has a line for each topic that the restore changed. Callers may append to both
+    lists.
     """
 
     def __init__(
@@ -57,13 +72,15 @@ class Report:
         restored = {topic.keys.topic_id for topic in self._topics}
         # `_topics` has the plans of the restored topics, and `_source_topics` has the same topics as the source left them.
         self._source_topics = [topic for topic in copy.found if topic.keys.topic_id in restored]
-        # A leader that uploads a partition writes a claim even without records. Older releases skipped compacted topics.
+        # A leader that uploads a partition writes an object even if it has no records. A topic without any partition in
+        # the bucket was therefore never uploaded, and comes back empty. Older releases did not upload compacted topics.
         uploaded = {topic.keys.topic_id for topic in self._source_topics if topic.partitions}
         self._empty_names = [
             topic.keys.topic
             for topic in self._topics
             if not topic.partitions or topic.keys.topic_id not in uploaded
         ]
+        # A label is `<topic name>-<topic id>`. Purged topics are gone on purpose, so they do not count as skipped.
         purged = {topic.label for topic in copy.found if topic.is_purged}
         self._skipped_labels = [label for label, _ in copy.topics.skipped if label not in purged]
         self._deleted_labels = [f"{topic.keys.topic}-{topic.keys.topic_id}" for topic in copy.topics.deleted]
@@ -74,8 +91,8 @@ class Report:
         )
         point = copy.state.point
         self._point = PointReport(point, copy.state, restored, copy.source.cluster_id) if point else None
-        self._obstacle = self._exactly_once_obstacle()
-        self.exactly_once = not self._obstacle
+        self._why_not_exactly_once = self._exactly_once_obstacle()
+        self.exactly_once = not self._why_not_exactly_once
         self.warnings = [
             *self._record_warnings(),
             *self._topic_warnings(),
@@ -85,6 +102,7 @@ class Report:
         self.notes = list(self._describe_changes())
 
     def _describe_changes(self) -> Iterator[str]:
+        """Yield the initial `notes`."""
         yield from self.copy.topics.notes
         # After a restore to a point or to a flush, the verdict already has the time of the records.
         verdict_has_time = self._point is not None or self.exactly_once
@@ -96,7 +114,11 @@ class Report:
             yield f"{topic.keys.topic}: had {topic.manifest.replicas} replicas and gets {self.brokers}, one for each broker"
 
     def _exactly_once_obstacle(self) -> str:
-        """Return why the records and offsets may not be all those of a flush with stopped applications, or ""."""
+        """Return why exactly-once may not hold after this restore, or an empty string if it holds.
+
+        It holds only if the restore brings back all records and offsets of a flush during which the applications were
+        stopped.
+        """
         copy = self.copy
         if self.gaps.ranges or self.gaps.stale_partitions or any(item.parsed for item in copy.missing):
             return "objects were missing or damaged"
@@ -122,6 +144,7 @@ class Report:
         return ""
 
     def _record_warnings(self) -> Iterator[str]:
+        """Yield the warnings about records that are or may be missing."""
         yield from missing_warnings(self.copy.missing, self.copy.state.inventory)
         yield from self.gaps.warnings()
         if self._point is not None:
@@ -140,41 +163,43 @@ class Report:
             yield f"cluster {self._source.cluster_id} is still writing; its newer records are not in this cluster"
 
     def _topic_warnings(self) -> Iterator[str]:
-        switched_off = {
+        """Yield the warnings about topics that came back changed, empty or not at all."""
+        had_tiering_setting = {
             topic.keys.topic_id
             for topic in self._source_topics
             if topic.manifest and TIERING in topic.manifest.config
         }
-        switched_on = [
+        lost_tiering_setting = [
             topic.keys.topic
             for topic in self._topics
-            if topic.keys.topic_id in switched_off and TIERING not in topic.manifest.config
+            if topic.keys.topic_id in had_tiering_setting and TIERING not in topic.manifest.config
         ]
         deleted = set(self._deleted_labels)
         shrunk = [topic.keys.topic for topic in self._with_fewer_replicas]
         absent = [label for label in self._skipped_labels if label not in deleted]
         yield from _about_topics(self._empty_names, "had no uploads and came back empty")
         yield from _about_topics(
-            switched_on,
+            lost_tiering_setting,
             f"lost {TIERING}=false to keep the uploaded records readable, so new records are uploaded too",
         )
         yield from _about_topics(shrunk, "came back with fewer replicas, one for each broker")
         yield from _about_topics(self._deleted_labels, "came back deleted, and can be undeleted for 24 hours")
         yield from _about_topics(absent, "did not come back")
-        names = [
+        without_manifest = [
             f"{partition.keys.topic}-{partition.keys.partition}"
             for topic in self._source_topics
             for partition in topic.partitions
             if partition.lacks_manifest
         ]
-        if names:
+        if without_manifest:
             yield (
-                f"{plural(len(names), 'partition')} had segments but no manifest, and came back empty "
-                f"({first_names(names)}). Unless the first upload was in progress, the bucket has lost the manifest; "
-                "recover it and restore again"
+                f"{plural(len(without_manifest), 'partition')} had segments but no manifest, and came back empty "
+                f"({first_names(without_manifest)}). Unless the first upload was in progress, the bucket has lost the "
+                "manifest; recover it and restore again"
             )
 
     def _access_warnings(self) -> Iterator[str]:
+        """Yield the warnings about ACLs, quotas and passwords that are missing or may be outdated."""
         if self._source.access_record is None:
             yield (
                 "an older release wrote the source, or its cluster record is lost, so the bucket has no ACLs, quotas or "
@@ -192,10 +217,11 @@ class Report:
             return f"as of the flush at {format_time(self._flush.requested_at_ms)}; exactly-once holds"
         if self._point is not None:
             return self._point.verdict(len({missing.keys for missing in self.gaps.ranges}))
-        return f"Exactly-once does not hold, because {self._obstacle}"
+        return f"Exactly-once does not hold, because {self._why_not_exactly_once}"
 
     @property
     def _manifests(self) -> list[Manifest]:
+        """The source's manifests of the restored partitions."""
         return [part.manifest for topic in self._source_topics for part in topic.partitions if part.manifest]
 
     @property
@@ -220,13 +246,13 @@ class Report:
 
     def status_fields(self) -> dict[str, Any]:
         """Return the fields of a completed restore in `Cluster.status.restore`."""
-        gaps = sorted(
+        partitions_with_gap = sorted(
             (partition for partition in self._partitions if partition.gap), key=lambda part: -part.gap
         )
         uploaded_at_ms = self._uploaded_at_ms
         newest_record_ms = self._newest_record_ms
         groups = (*self.copy.offsets.groups, *self.copy.offsets.share_groups)
-        record = self._source.access_record
+        access_record = self._source.access_record
         fields = self._access_object() | {
             "usersWithoutPassword": list(self.access.users_without_password[:MAX_LISTED]),
             "progress": progress_fields(self.copy.progress),
@@ -238,9 +264,12 @@ class Report:
             "flushTime": format_time(self._flush.requested_at_ms) if self._flush else None,
             "lastUploadTime": None if uploaded_at_ms is None else format_time(uploaded_at_ms),
             "newestRecordTime": None if newest_record_ms < 0 else format_time(newest_record_ms),
-            "accessStateTime": format_time(record.written_at_ms) if record else None,
-            "knownGap": sum(partition.gap for partition in gaps),
-            "gaps": [{"topic": partition.keys.topic, **_ends(partition)} for partition in gaps[:MAX_LISTED]],
+            "accessStateTime": format_time(access_record.written_at_ms) if access_record else None,
+            "knownGap": sum(partition.gap for partition in partitions_with_gap),
+            "gaps": [
+                {"topic": partition.keys.topic, **_end_fields(partition)}
+                for partition in partitions_with_gap[:MAX_LISTED]
+            ],
             "missingRanges": [missing.to_object() for missing in self.gaps.ranges[:MAX_LISTED]] or None,
             "offsetsMovedBack": sum(group.clamped for group in groups),
             "emptyTopics": self._empty_names[:MAX_LISTED],
@@ -351,7 +380,7 @@ def _table(columns: tuple[str, ...], rows: Iterable[Iterable[object]]) -> Iterat
         yield format_table(columns, cells)
 
 
-def _ends(partition: PartitionPlan) -> dict[str, int]:
+def _end_fields(partition: PartitionPlan) -> dict[str, int]:
     return {
         "partition": partition.keys.partition,
         "endOffset": partition.manifest.end_offset,
@@ -360,7 +389,7 @@ def _ends(partition: PartitionPlan) -> dict[str, int]:
 
 
 def _partition_object(partition: PartitionPlan) -> dict[str, int]:
-    return _ends(partition) | {
+    return _end_fields(partition) | {
         "startOffset": partition.manifest.log_start,
         "gap": partition.gap,
         "objectBytes": partition.object_bytes,
@@ -371,6 +400,7 @@ def _partition_object(partition: PartitionPlan) -> dict[str, int]:
 
 def _partition_row(partition: PartitionPlan) -> Iterable[object]:
     keys, manifest, high_watermark = partition.keys, partition.manifest, partition.former_high_watermark
+    # A negative high watermark means that the bucket does not show how far the source's log reached.
     gap = (high_watermark, partition.gap) if high_watermark >= 0 else ("-", "unknown")
     return (
         keys.topic,
