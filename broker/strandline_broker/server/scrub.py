@@ -1,7 +1,14 @@
-"""Verifies the whole volume in the background, so that damage is repaired while other copies are still good.
+"""Reads the broker's whole volume in the background, to find damage while other copies of the data are still good.
 
-A pass reads every segment, index and small file, at no more than `BYTES_PER_S`. It begins at a random partition, so that a
-broker which restarts often still reaches all of them. `replica.repair` repairs the damaged batches that a pass finds.
+A disk can damage a file that no client reads for months. By the time a consumer notices, the other replicas may be gone.
+Each broker therefore runs one `VolumeScrub`, which repeats a *pass* over the volume:
+
+1. It verifies the files that belong to the broker as a whole, such as `meta.json` and the offset checkpoints.
+2. For each partition, it verifies the small files in the log's directory, and then every segment with its indexes.
+
+A pass reads no more than `BYTES_PER_S`, so it can take many hours. It begins at a random partition, so that a broker
+which restarts often still reaches all partitions in the end. The scrub only finds damaged record batches.
+`replica.repair` replaces them.
 """
 
 from __future__ import annotations
@@ -38,7 +45,9 @@ BYTES_PER_S: Final = 16 << 20
 FIRST_PASS_S: Final = 300.0
 """The delay of the first pass after a start, unless the interval is shorter. The broker catches up first."""
 _PAUSE_PER_LOG_S: Final = 0.02
+"""The pause after each partition. It limits the pace among many small logs, where `BYTES_PER_S` has little effect."""
 _UNREADABLE: Final = "unreadable"
+"""The key of the problem that the scrub reports for an unreadable file, so that it clears no other report of damage."""
 _CHECKPOINTS: Final = (RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS, CLEANER_OFFSETS)
 
 
@@ -86,24 +95,30 @@ class VolumeScrub:
                 await asyncio.sleep(_PAUSE_PER_LOG_S)
 
     async def _scrub_partition(self, partition: Partition) -> None:
-        """Verify one replica, and record the verification if it found no damage."""
+        """Verify all files of one replica.
+
+        A file that cannot be read becomes a problem in the broker's status. If everything is intact, the status records
+        that the replica was verified.
+        """
         log = partition.log
         problems = self._logs.problems
         executor = self._threads.verification
         topic_id = UUID(bytes=partition.topic_id)
         partition_id = (topic_id, partition.index)
-        seen = SeenTransactions(is_complete=True)
+        # A transaction can span segments, so the check of each segment passes the open transactions on to the next.
+        seen_transactions = SeenTransactions(is_complete=True)
         has_damage = False
         try:
             await check_small_files(log, topic_id, executor)
             for segment in list(log.segments):
-                is_verified = await check_segment(log, segment, executor, seen, _pace)
+                is_verified = await check_segment(log, segment, executor, seen_transactions, _pace)
                 if not is_verified:
-                    # Retention may have deleted the segment, or the cleaner replaced it with one that it has verified.
+                    # The check also fails if the segment has left the log meanwhile, which is no damage: retention has
+                    # deleted the segment, or the cleaner has replaced it with one that the cleaner verified.
                     if segment in log.segments:
                         has_damage = True
                     # The transactions of this segment are unknown, so no later transaction index can be rebuilt.
-                    seen = SeenTransactions()
+                    seen_transactions = SeenTransactions()
         except KafkaError:
             return  # the log has failed or was closed
         except OSError as error:
@@ -117,7 +132,10 @@ class VolumeScrub:
             problems.record_verification(partition_id, Tier.VOLUME)
 
     def _check_broker_files(self) -> None:
-        """Verify and repair the files in the data directory itself. It runs on the disk thread, which writes them."""
+        """Verify and repair the files at the top of the data directory, which belong to no partition.
+
+        This runs on the disk thread that also writes these files, so a repair cannot overwrite a newer version.
+        """
         with self._logs.checkpoint_lock:
             for name in (META_FILE, GIVEN_UP_FILE, ATTEMPTS_FILE, *_CHECKPOINTS):
                 try:
@@ -128,11 +146,14 @@ class VolumeScrub:
                     self._repair_broker_file(name, data)
 
     def _repair_broker_file(self, name: str, data: bytes) -> None:
+        """Rewrite a file whose checksum is wrong. If only one bit has flipped, `verified` recovers the content."""
         logger.warning("%s is damaged", name)
         try:
             self._disk.write_atomic(name, with_checksum(verified(data)))
         except ChecksumError:
-            # The next change replaces the other files, and a start ignores them while they are damaged.
+            # The content cannot be recovered from the file. The broker cannot start without its identity, so that is
+            # written from memory now. The other files can wait for their next regular write, because a start ignores them
+            # while they are damaged.
             if name == META_FILE:
                 self._volume.save_again()
             else:
@@ -140,4 +161,5 @@ class VolumeScrub:
 
 
 async def _pace(byte_count: int) -> None:
+    """Sleep after reading `byte_count` bytes, for long enough to keep the pass below `BYTES_PER_S`."""
     await asyncio.sleep(byte_count / BYTES_PER_S)

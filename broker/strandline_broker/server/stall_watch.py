@@ -1,7 +1,18 @@
-"""Applies the disk's deadline to a broker.
+"""Makes a broker hand over its partitions when its disk stops responding.
 
-`disk_deadline` decides whether a disk has stalled. This module tells it which disk calls are in progress, and acts on the
-result: a broker with a stalled disk reports a problem and counts as unwritable, so that other brokers take over.
+Threads do the waiting for the disk, so a broker with a hanging disk still looks healthy to the cluster, although it can
+acknowledge nothing. `DiskDeadline` detects such a *stall*. `StallWatch` connects that detector to the rest of the broker:
+it lists the disk work in progress, and acts on the verdict of each check.
+
+Each piece of work is represented by a *token*, a hashable value that changes whenever the work advances. A token that is
+still there at a later check therefore stands for work that has not moved. There are two kinds of work:
+
+- Calls that a healthy disk finishes quickly, such as a sync that a producer waits for. If one of them misses the
+  deadline, the disk has stalled.
+- Jobs that can take long on a healthy disk, such as the recovery of a log. A slow job only starts a *trial*, a small
+  write whose duration decides.
+
+A broker with a stalled disk reports a problem and counts as unwritable, so that other brokers take over.
 """
 
 from __future__ import annotations
@@ -56,37 +67,42 @@ class StallWatch:
     async def run(self) -> None:
         """Watch until cancelled."""
         deadline = DiskDeadline(
-            awaited=self._awaited_calls,
-            other_jobs=self._other_jobs,
+            awaited=self._calls_with_deadline,
+            other_jobs=self._jobs_without_deadline,
             write_trial=self._write_trial,
             is_slowness_shared=lambda: most_brokers_unwritable(self._view, self._config.broker_id),
         )
         await deadline.run(lambda: self._after_check(is_stalled=deadline.is_stalled))
 
-    def _awaited_calls(self) -> list[Hashable]:
+    def _calls_with_deadline(self) -> list[Hashable]:
         """Return a token for each disk call that must meet the deadline."""
         tokens: list[Hashable] = [*self._file_worker.awaited(), *self._logs.cold_reads.awaited()]
-        # With `flush: Replicated`, no producer waits for a sync, and one sync may write a whole segment.
+        # Syncs have a deadline only if producers wait for them. With `flush: Replicated` they do not, and one sync may
+        # have to write a whole segment, which is slow even on a healthy disk.
         if self._config.flush == "Fsync":
             tokens += self._flusher.awaited()
         return tokens
 
-    def _other_jobs(self) -> list[Hashable]:
+    def _jobs_without_deadline(self) -> list[Hashable]:
         """Return a token for each job that may take longer than the deadline on a healthy disk."""
         flusher = self._flusher
         return [*self._threads.unfinished_jobs(), *flusher.awaited(), *flusher.shared_syncs.copy()]
 
     def _write_trial(self) -> asyncio.Future[None]:
+        """Start a trial write. It has its own thread, so that it measures the disk and not a queue of other jobs."""
         loop = asyncio.get_running_loop()
-        return loop.run_in_executor(self._threads.trials, write_trial, self._disk, TIMED_TRIAL_FILE)
+        return loop.run_in_executor(self._threads.trial_write_pool, write_trial, self._disk, TIMED_TRIAL_FILE)
 
     def _after_check(self, *, is_stalled: bool) -> None:
+        """Pass the verdict of one check on to the disk's health, the broker's status and the partitions that it leads."""
         problems = self._logs.problems
+        # Reads that miss the page cache measure their age in ticks. The check runs once a second, so it supplies them.
         self._logs.cold_reads.advance_tick()
         self._storage.set_stalled(is_stalled)
         if is_stalled:
             problems.report(Kind.DISK_STALLED, "a read or write of the volume has missed its deadline")
-            # The cluster state that ends an epoch cannot be saved, and producers would wait for this broker meanwhile.
+            # A broker normally saves a new cluster state before it acts on it, but a stalled disk saves nothing. If other
+            # leaders were elected, step down now, or producers would keep waiting for this broker.
             self._replicas.resign_deposed()
         else:
             problems.clear(Kind.DISK_STALLED)

@@ -1,4 +1,12 @@
-"""The periodic jobs of a broker: request timeouts, the limit on producers, retention and offset checkpoints."""
+"""The housekeeping that a broker does on a timer, because no request triggers it.
+
+The broker calls `Upkeep.start` once, which schedules four independent jobs:
+
+- Fail the waiting requests that have timed out, and notice if the wall clock was set back.
+- Evict idempotent producers if all logs together remember too many of them.
+- *Sweep* the logs: delete the segments that retention has expired, roll old segments and expire idle producers.
+- Write the offset checkpoints, the files from which the next start learns offsets such as the high watermarks.
+"""
 
 from __future__ import annotations
 
@@ -21,11 +29,14 @@ if TYPE_CHECKING:
 EXPIRY_INTERVAL_S: Final = 0.25
 """Interval between checks for timed-out requests."""
 _PRODUCERS_INTERVAL_S: Final = 5.0
-# How often, and at what interval, a sweep checks whether the threads have read the segments' times.
+"""Interval between checks of the broker's limit on idempotent producers."""
+# A sweep waits up to ten seconds, in this many pauses of this length, for threads that read the timestamps of segments.
 _READ_POLLS = 20
 _READ_POLL_S = 0.5
-_LOGS_PER_SWEEP: Final = 16
+_LOGS_PER_GROUP: Final = 16
+"""How many logs a sweep handles before it lets other tasks use the event loop."""
 _SYNC_PAUSE_S: Final = 0.05
+"""The pause after a group of logs that needed syncs, so that the syncs can keep up with the sweep."""
 
 
 class Upkeep:
@@ -52,7 +63,7 @@ class Upkeep:
     def start(self, tasks: Tasks) -> None:
         """Schedule the jobs on `tasks`."""
         tasks.every(EXPIRY_INTERVAL_S, self._expire)
-        tasks.every(_PRODUCERS_INTERVAL_S, self._bound_producers)
+        tasks.every(_PRODUCERS_INTERVAL_S, self._evict_excess_producers)
         tasks.every(self._retention_interval_s, self._sweep)
         tasks.every(self._checkpoint_interval_s, self._checkpoint)
 
@@ -60,25 +71,31 @@ class Upkeep:
         self._expire_requests()
         self._logs.follow_clock()
 
-    async def _bound_producers(self) -> None:
+    async def _evict_excess_producers(self) -> None:
         self._logs.evict_excess_producers()
 
     async def _sweep(self) -> None:
-        """Apply retention to all logs, and again to those whose segments' times had to be read first."""
+        """Apply retention to all logs, and a second time to those for which the first time may have come too early.
+
+        Batch headers can lack their largest timestamp. Before a segment that looks old is deleted, a thread must
+        therefore read it to learn its real age (`log.record_times`). The first sweep only starts those reads.
+        """
         logs = list(self._logs)
-        unread = [log for log in logs if log.tier is None and log.config.delete and has_unread_times(log)]
+        logs_with_unread_times = [
+            log for log in logs if log.tier is None and log.config.delete and has_unread_times(log)
+        ]
         await self._sweep_logs(logs)
-        # A segment expires only after a thread has read its times. That should not take another check interval.
+        # Wait briefly for the reads. Otherwise the expired segments would stay for another whole check interval.
         for _ in range(_READ_POLLS):
-            if not any(map(is_reading_times, unread)):
+            if not any(map(is_reading_times, logs_with_unread_times)):
                 break
             await asyncio.sleep(_READ_POLL_S)
-        await self._sweep_logs(unread)
+        await self._sweep_logs(logs_with_unread_times)
 
     async def _sweep_logs(self, logs: list[Log]) -> None:
         """Apply retention to a few logs at a time, so that other tasks run in between."""
-        for start in range(0, len(logs), _LOGS_PER_SWEEP):
-            group = logs[start : start + _LOGS_PER_SWEEP]
+        for start in range(0, len(logs), _LOGS_PER_GROUP):
+            group = logs[start : start + _LOGS_PER_GROUP]
             for log in group:
                 await load_timestamps(log, self._clock.now_ms())
             unsynced = self._logs.sweep(self._clock.now_ms(), self._replicas.high_watermark_of, group)
@@ -86,9 +103,11 @@ class Upkeep:
                 log.sync_soon()
             for log in group:
                 await log.changes.wait()
-            # Partitions that were created together roll together, and keep their files open until they are synced.
+            # Partitions that were created together roll at the same time, and a rolled segment keeps its files open until
+            # it is synced. The pause keeps those open files from piling up.
             await asyncio.sleep(_SYNC_PAUSE_S if unsynced else 0)
 
     async def _checkpoint(self) -> None:
+        """Capture the offsets on the event loop, where they change, and write them to the volume in the disk thread."""
         checkpoint = self._logs.checkpoint(self._replicas.high_watermarks())
         await self._run_blocking(checkpoint.write)

@@ -1,11 +1,21 @@
-"""Applies each change of the cluster state to the broker's dynamic settings and partition roles.
+"""Keeps a running broker in step with the cluster state, which says what the broker must lead and follow.
 
-Create the `ViewFollower` before the view starts, so that it misses no change, and run it once the first roles are applied.
+The *view* is the broker's copy of the cluster state in memory. When the view changes, `ViewFollower` runs a *round*:
 
-A cluster state that cannot be persisted is not applied, because a restart would load an older state than the broker has
-acted on. Until the disk is writable or a retry is due, the broker only gives up partitions that have a later leader epoch.
+1. `DynamicConfig` applies the broker settings that admin clients can change at runtime
+   (`strandline_cluster.broker_config`).
+2. The replica manager saves the cluster state on the volume.
+3. The replica manager gives each partition its new role as leader or follower.
 
-`DynamicConfig` applies the settings that admin clients can change at runtime (`strandline_cluster.broker_config`).
+Rounds never overlap. All changes that arrive during one round are handled together by the next.
+
+If step 2 fails, step 3 is left out, because after a restart the broker would load an older state than the one it had
+acted on. The round is repeated when the disk is writable again, or after `RETRY_INTERVAL_S`. One kind of change does not
+wait for that: if the view shows a later leader epoch for a partition that this broker leads, the broker steps down.
+Giving up a leadership is safe without a record on disk.
+
+Create the `ViewFollower` before the view starts, so that it misses no change, and run it once the first roles are
+applied.
 """
 
 from __future__ import annotations
@@ -35,11 +45,13 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 RETRY_INTERVAL_S = 5.0
+"""The longest wait for a writable disk before a failed round is repeated anyway."""
 DESCRIPTORS_INTERVAL_S = 1.0
+"""The pause before a round is repeated that failed because the process had run out of file descriptors."""
 
 
 class ViewFollower:
-    """Follows the view, one round at a time."""
+    """The task that runs a round whenever the view has changed or another component requests one."""
 
     def __init__(
         self,
@@ -53,8 +65,12 @@ class ViewFollower:
         self._dynamic_config = dynamic_config
         self._replicas = replicas
         self._storage = storage
+        # Set when `run` should wake up: the view has changed, a caller has requested a round, or a retry is due. `run`
+        # clears the event before it reads the view, so a change during a round causes another round. After a failed
+        # round, `_until_writable` waits on the same event.
         self._changed = asyncio.Event()
-        # Set when the next round has succeeded. Each round replaces the event, so that later waiters need a later round.
+        # The event that the next round sets if it succeeds. A round takes this event when it begins and leaves a new one
+        # here. A caller of `wait_applied` is thus never released by a round that began before the call.
         self._applied = asyncio.Event()
         view.on_change(self._on_change)
         replicas.request_reconcile = self.request_round
@@ -87,8 +103,10 @@ class ViewFollower:
                 self._changed.set()
 
     async def _wait_before_retry(self) -> None:
+        """Wait until it is worth repeating a round that could not save the cluster state."""
         if self._storage.health.writable:
-            # Too many files are open. This is transient, so the retry does not wait for the disk to recover.
+            # `write_failed` marks the disk as unwritable after every error except "too many open files", so that was
+            # the error. The wait below would return at once, so pause here to let some files be closed.
             self._replicas.resign_deposed()
             await asyncio.sleep(DESCRIPTORS_INTERVAL_S)
         with contextlib.suppress(TimeoutError):
@@ -96,7 +114,11 @@ class ViewFollower:
                 await self._until_writable()
 
     async def _until_writable(self) -> None:
-        """Wait for a writable disk. After each change of the view, give up lost leaderships and try to free space."""
+        """Return when the disk is writable. Meanwhile, react to each change of the view as far as that needs no write.
+
+        The broker steps down where another leader was elected. It also tries to free space again, because the new cluster
+        state may have made some data expendable.
+        """
         while not self._storage.health.writable:
             self._replicas.resign_deposed()
             self._changed.clear()
@@ -125,6 +147,7 @@ class DynamicConfig:
         """`connection_limit` is the process's upper limit for `max.connections`."""
         self._connection_limit = connection_limit
         self._broker_id = config.broker_id
+        # The values from the broker's configuration, which apply again when a dynamic setting is removed.
         self._configured = {
             "max.connections": config.max_connections,
             "max.connections.per.ip": config.max_connections_per_ip,
@@ -134,20 +157,22 @@ class DynamicConfig:
         self._logs = logs
         self._clock = clock
         self._throttles = {LEADER_RATE: throttles.leader, FOLLOWER_RATE: throttles.follower}
+        # The dynamic settings that are in effect, to detect that a new cluster state leaves them unchanged.
         self._applied: dict[str, str] = {}
 
     def apply(self, state: ClusterState | None) -> None:
         """Apply the settings in `state`. This is cheap if they are unchanged."""
-        wanted = for_broker(state, self._broker_id)
-        if wanted == self._applied:
+        overrides = for_broker(state, self._broker_id)
+        if overrides == self._applied:
             return
-        logger.info("dynamic settings of this broker: %s", wanted or "none")
-        self._applied = wanted
-        values = self._configured | {name: int(text) for name, text in wanted.items()}
+        logger.info("dynamic settings of this broker: %s", overrides or "none")
+        self._applied = overrides
+        values = self._configured | {name: int(text) for name, text in overrides.items()}
         connections = min(values["max.connections"], self._connection_limit)
         connections_per_address = values["max.connections.per.ip"]
-        if "max.connections" in wanted and "max.connections.per.ip" not in wanted:
-            # As at startup, one address must not be able to use all connections.
+        if "max.connections" in overrides and "max.connections.per.ip" not in overrides:
+            # The admin has changed only the total. As at startup, limit one address to half of the total, so that a
+            # single client cannot use all connections.
             connections_per_address = min(connections_per_address, max(1, connections // 2))
         self._server.limits = dataclasses.replace(
             self._server.limits,

@@ -1,17 +1,25 @@
-"""The broker's volume: its identity, how the last incarnation stopped, and the saved cluster state.
+"""Decides at each start whether the data on a broker's volume can be trusted, and keeps the files that this needs.
 
-The startup order keeps the identity safe (design invariant 8). The identity is checked before anything else on the volume
-is touched, logs are recovered before the log generation is decided, and the generation is persisted before it is announced.
-A volume of another cluster or broker is rejected. An empty volume always gets a new volume id and a new generation.
+In Kubernetes, a broker can start with an empty volume, with another broker's volume, or with a copy from a backup. The
+cluster must not assume that such a broker still has the records that it once acknowledged. Three terms describe this:
 
-The **log generation** identifies one history of this volume (design section 3.2). It changes when acknowledged records may
-be lost: on a new, wiped or restored volume, and with `flush: Replicated` after an unclean stop, unless the kernel has
-provably not rebooted.
+- The *identity* says which cluster and broker own the volume. A broker rejects a volume with another owner. The identity
+  also names the bucket, because the older parts of the logs are there. A broker does not start without that bucket, nor
+  with another one unless the bucket was moved there.
+- An *incarnation* is one run of the broker process. It has a random id.
+- The *log generation* is a random number that stays the same as long as the volume has lost no acknowledged record. It
+  changes on a new, wiped or restored volume. With `flush: Replicated`, which acknowledges records before they are synced,
+  it also changes after an unclean stop, unless the kernel has provably not rebooted (design section 3.2).
 
-The volume also records its **bucket**, because its logs continue there. A broker does not start without that bucket, nor
-with another one unless the bucket was moved there.
+| file | content |
+|---|---|
+| `meta.json` | the identity and the log generation, as one JSON object with `version` 1; replaced atomically |
+| `clean-stop.json` | the incarnation that stopped cleanly; written at its stop, and removed by the next start |
+| `cluster-state.json` | the last cluster state, so that the broker can start while the cluster store is unavailable |
 
-`meta.json` stores the identity as one JSON object with `version` 1, and is replaced atomically.
+`Volume.open` does its steps in an order that matters (design invariant 8). It checks the identity before it touches
+anything else on the volume. It recovers the logs before it decides the log generation, because the recovery shows whether
+the last stop was clean. It saves the generation before the broker announces it to the cluster.
 """
 
 from __future__ import annotations
@@ -62,17 +70,19 @@ VERSION = 1
 STATE_FILE = "cluster-state.json"
 CLEAN_STOP_FILE = "clean-stop.json"
 _LEASE_TIMEOUT_S = 1.0
+"""How long a start waits for the broker's Lease, which can show that the volume is an older copy."""
 _APPENDED_MIN_BYTES = 1 << 16
+"""The changes appended to the state file may reach this size before a rewrite, however small its snapshot is."""
 
 
 class Volume:
-    """An open volume. `resumable_incarnation` is the previous incarnation if it stopped cleanly in this generation."""
+    """The volume of a running broker, after its identity was checked and its logs were recovered."""
 
     __slots__ = (
         "_appended_bytes",
-        "_cluster",
+        "_cluster_name",
         "_disk",
-        "_renewed",
+        "_next_start_identity",
         "_saved_version",
         "_snapshot_bytes",
         "identity",
@@ -84,15 +94,18 @@ class Volume:
         self._disk = disk
         self.identity = identity
         self.incarnation = incarnation
+        """The id of this run of the broker."""
         self.resumable_incarnation = resumable
+        """The previous incarnation, if it stopped cleanly in this log generation. This one may then resume its epochs."""
         # The view version in the state file. None until this incarnation writes the file, and after a failed write.
         self._saved_version: int | None = None
         # The size of the last full snapshot in the state file, and of the changes that were appended since.
         self._snapshot_bytes = 0
         self._appended_bytes = 0
-        self._cluster = ""
-        # The identity with the log generation for the next start, if that differs from this incarnation's.
-        self._renewed: Identity | None = None
+        self._cluster_name = ""
+        # Set once this incarnation has found that the volume lost records. It has the new log generation, which is
+        # already in `meta.json` and takes effect at the next start. `identity` keeps the old generation until then.
+        self._next_start_identity: Identity | None = None
 
     @classmethod
     async def open(
@@ -106,17 +119,21 @@ class Volume:
         boot_id: str,
         clock: Clock,
     ) -> Volume:
-        """Check identity, recover the logs, decide the log generation. Raises IdentityError, DiskError."""
+        """Check the volume's identity, recover its logs, and decide the log generation. Raises IdentityError, DiskError.
+
+        `blocking` runs a function in the disk thread. `boot_id` identifies the current boot of the kernel, and is empty
+        if that is unknown. If neither the configuration nor the volume has a cluster id, this waits until one is known.
+        """
         stored = load(disk)
         cluster_id = config.cluster_id
         if not cluster_id and stored is not None:
             cluster_id = stored.cluster_id
         if not cluster_id:
             cluster_id = await wait_for_cluster_id(store, config, clock, rng)
-        opening = partial(
+        open_identity = partial(
             Identity.open, disk, cluster_id=cluster_id, broker_id=config.broker_id, rng=rng, boot_id=boot_id
         )
-        identity, _ = cast("tuple[Identity, bool]", await blocking(opening))
+        identity, _ = cast("tuple[Identity, bool]", await blocking(open_identity))
         await _check_bucket(identity, config)
         if await _is_older_copy(identity, store, config.cluster_name):
             identity = cast("Identity", await blocking(partial(_disown_history, disk, identity, rng)))
@@ -158,14 +175,14 @@ class Volume:
         Changes are appended to the file. It is rewritten once the appended changes are larger than the snapshot.
         """
         version = view.version
-        self._cluster = view.cluster_name
+        self._cluster_name = view.cluster_name
+        # The job appends `changes` to the file. If `changes` is None, the job rewrites the file as a whole snapshot.
         changes = None
         saved_version = self._saved_version
         if saved_version is not None:
             changes = view.changed_since(saved_version)
         if self._appended_bytes > max(self._snapshot_bytes, _APPENDED_MIN_BYTES):
-            changes = None
-        # Without a list of changes, the job writes a whole snapshot.
+            changes = None  # the appended changes have outgrown the snapshot
         serialize = view.capture() if changes is None else view.capture_changes(changes)
 
         def save() -> None:
@@ -206,31 +223,37 @@ class Volume:
         """Persist a new log generation for the next start. This incarnation keeps the old one. Raises DiskError."""
         renewed = replace(self.identity, generation=new_id(rng))
         renewed.save(self._disk)
-        self._renewed = renewed
+        self._next_start_identity = renewed
         logger.warning("this volume lost acknowledged records: log generation %d", renewed.generation)
 
     def save_stamp(self, stamp: int) -> None:
-        """Persist the next stamp. Like all writers of `meta.json`, this runs in the disk thread. Raises DiskError."""
+        """Save the next stamp (see `Identity.stamp`). Raises DiskError.
+
+        Like all writers of `meta.json`, this runs in the disk thread.
+        """
         self.identity = replace(self.identity, stamp=stamp)
         self.save_again()
 
     def disown_history(self, rng: random.Random) -> None:
-        """Prepare the next start of a volume that has turned out to be an older copy. Raises DiskError."""
-        self._renewed = _disown_history(self._disk, self.identity, rng)
+        """Handle the discovery, after the start, that the volume is an older copy. Raises DiskError.
+
+        The next start gets a new log generation, and finds neither a saved cluster state nor a stamp.
+        """
+        self._next_start_identity = _disown_history(self._disk, self.identity, rng)
         self.identity = replace(self.identity, stamp=0)
         self._saved_version = None
         self._appended_bytes = 0
 
     def save_again(self) -> None:
         """Write `meta.json` from memory, with the generation for the next start. Raises DiskError."""
-        next_start = self._renewed if self._renewed is not None else self.identity
+        next_start = self._next_start_identity if self._next_start_identity is not None else self.identity
         replace(self.identity, generation=next_start.generation).save(self._disk)
 
     def mark_clean_stop(self) -> None:
         """Record that this incarnation ended in a clean stop, so that the next one may resume its epochs."""
         if self._appended_bytes:
             # Older versions cannot read appended changes, so rewrite the file as one snapshot in case of a downgrade.
-            snapshot = ClusterCache(self._cluster)
+            snapshot = ClusterCache(self._cluster_name)
             snapshot.from_bytes(self._disk.read_bytes(STATE_FILE))
             self._disk.write_atomic(STATE_FILE, snapshot.to_bytes())
             self._appended_bytes = 0
@@ -295,13 +318,17 @@ def write_exit_reason(path: str, reason: str) -> None:
 
 
 def _consume_clean_stop(disk: Disk, generation: int) -> str | None:
-    """Return the incarnation that stopped cleanly, if any, and durably remove the marker before any log is written."""
+    """Return the incarnation that stopped cleanly in this log generation, or None, and remove the file that says so.
+
+    The removal is durable before any log is written. Otherwise a crash of this incarnation would leave the file behind,
+    and the next start would take the crash for a clean stop.
+    """
     try:
         mark = orjson.loads(verified(disk.read_bytes(CLEAN_STOP_FILE)))
     except FileNotFoundError:
         return None
     except ValueError:
-        mark = {}
+        mark = {}  # a damaged file proves nothing, but must still be removed
     disk.remove(CLEAN_STOP_FILE)
     disk.sync_dir("")
     if isinstance(mark, dict) and mark.get("generation") == generation:
@@ -310,7 +337,11 @@ def _consume_clean_stop(disk: Disk, generation: int) -> str | None:
 
 
 async def _is_older_copy(identity: Identity, store: ClusterStore, cluster: str) -> bool:
-    """Return whether the Lease proves that the volume is old. If the store is unavailable, `StoreGuard` checks later."""
+    """Return whether the broker's Lease has a later stamp than the volume, which proves that the volume is an older copy.
+
+    A broker must be able to start while the cluster store is unavailable. The result is then False, and `StoreGuard`
+    makes the comparison later.
+    """
     with contextlib.suppress(Unavailable, TimeoutError):
         async with asyncio.timeout(_LEASE_TIMEOUT_S):
             lease = await read_lease(store, cluster, identity.broker_id) if identity.stamp else None
@@ -338,6 +369,7 @@ class Identity:
     cluster_id: str
     broker_id: int
     volume_id: str
+    """A random UUID that an empty volume gets at its first start."""
     generation: int
     """The log generation, in [1, 2**53)."""
     boot_id: str = ""
@@ -348,7 +380,10 @@ class Identity:
     """None until a bucket has been used, as is `endpoint_url`."""
     endpoint_url: str | None = None
     stamp: int = 0
-    """See `rollback.stamp`. It is 0 on a new volume, and after an earlier version has run."""
+    """A counter that the broker writes both here and to its Lease, to detect a restored backup (`rollback.stamp`).
+
+    It is 0 on a new volume, and after an earlier version of the broker has run.
+    """
 
     @property
     def bucket_location(self) -> BucketLocation | None:
@@ -400,6 +435,8 @@ class Identity:
         `replicated` means that this start uses `flush: Replicated`. The last start is then assumed to have used it too,
         because earlier versions did not record the mode. The caller must save the result before the broker joins.
         """
+        # Records that were acknowledged but not synced are in the kernel's page cache. They survive a crash of the
+        # process, and are lost only if the kernel has rebooted since.
         same_boot = bool(boot_id) and boot_id == self.boot_id
         renewed = replace(self, boot_id=boot_id, replicated=replicated)
         acknowledged_before_sync = self.replicated or replicated

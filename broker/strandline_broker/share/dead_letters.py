@@ -1,9 +1,15 @@
-"""The rules for a share group's dead-letter topic, its *target*: its name, its settings and the permissions. Pure.
+"""Decides which topic a share group may use for its dead letters. The functions here do no I/O.
 
-A *dead letter* reports a record that the group has rejected or delivered too often (`share.letters`).
+When a consumer rejects a record, or the record reaches the delivery limit, the group never gets it again. So that the
+record does not vanish unnoticed, the broker can write a *dead letter* about it (`share.letters`). The topic that receives
+a group's letters is the group's *target*. A target must pass two tests:
 
-The admin API applies the rules when a group is configured. A leader applies them again before each write, because topics,
-tenants and ACLs change.
+- It is *suitable* if its name starts with "dlq." (after the tenant's prefix, if there is one), it belongs to the same
+  tenant as the group, and it is not compacted.
+- It is *ready* if it has opted in with a topic config, and is not still the copy of a mirrored topic.
+
+The admin API checks suitability when a group is configured. A partition's leader applies both tests before each write,
+because topics and tenants can change afterwards.
 """
 
 from __future__ import annotations
@@ -22,23 +28,28 @@ from strandline_cluster.tenancy import Tenants, tenant_of_topic
 from strandline_cluster.topic_config import is_compacted
 
 ACCEPTS_DEAD_LETTERS: Final = "errors.deadletterqueue.group.enable"
-"""The topic config with which a target consents."""
+"""The topic config that must be "true" before the broker writes dead letters to a topic."""
 PRINCIPAL: Final = DEAD_LETTER_PRINCIPAL
 HOST: Final = DEAD_LETTER_HOST
-"""These two are stored among the group's configs. Clients can neither describe nor set them."""
+"""The hidden group configs that record who chose the target, and from where. Clients can neither describe nor set them."""
 _PREFIX: Final = "dlq."
 
 
 class DeadLetterSettings(NamedTuple):
-    """A group's settings. Letters have the permissions of `principal`, which made the settings from the address `host`.
+    """A group's dead-letter settings.
 
-    The settings that a User declares have no address. Their `host` is `*`, as `Authorizer.allows` defines it.
+    The broker writes letters on behalf of the user who configured the group. It checks that user's ACLs, so the settings
+    cannot be used to write to or copy from a topic that the user may not access.
     """
 
     topic: str
+    """The name of the target."""
     copies_records: bool
+    """Whether a letter should include the key, value and headers of the failed record."""
     principal: str
+    """The user who configured the group."""
     host: str
+    """That user's address. Settings that a User resource declares have none, and use `*` (see `Authorizer.allows`)."""
 
 
 def settings_of(configs: Mapping[str, str]) -> DeadLetterSettings | None:

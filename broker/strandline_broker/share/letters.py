@@ -1,11 +1,15 @@
-"""Builds dead letters. Pure.
+"""Builds the dead letters of a share partition and encodes them as record batches. It does no I/O.
 
-A *letter* is a record that names a record which a share group has rejected or delivered too often. It may have that
-record's key, value and headers, the *payload*, but never its timestamp. A letter that would be too large for its topic
-keeps the parts of the payload that fit.
+A share group gives up on a record that a consumer has rejected or that was delivered too often. A *letter* is a new
+record, for the group's dead-letter topic, that reports such a failed record. `share_delivery.dead_letters` runs a
+`LetterBuilder` in a thread and writes the result. A letter consists of:
 
-The broker's headers come first, and their names start with `__dlq.`. A record's own headers with that prefix are not
-copied, so a producer cannot choose what a letter reports.
+- The broker's headers (`Header`), which say where the failed record is and why it failed. Their names start with
+  `__dlq.`.
+- Optionally the *payload*: the key, the value and the headers of the failed record. If the letter would be too large for
+  its topic, it keeps the parts that fit. Headers that start with `__dlq.` are never copied, so a producer cannot forge
+  what a letter reports.
+- The current time as its timestamp, never the timestamp of the failed record.
 
 Source: Apache Kafka 4.4; KIP-1191. Kafka 4.4 copies no headers, and has no `__dlq.strandline.*` headers.
 """
@@ -24,10 +28,11 @@ from strandline_broker.wire.batch import HEADER_SIZE, Record, build_batch, iter_
 from strandline_broker.wire.primitives import encode_varint
 
 BATCH_BYTES: Final = 1 << 20
-"""The preferred size of a batch of letters. Once payloads of this size are decoded, further batches wait."""
+"""The preferred size of a batch of letters. It also limits roughly how much payload one call holds in memory."""
 _FRAMING_BYTES: Final = 28
 """An upper limit for the lengths, deltas and attributes in an encoded letter, without those of its headers."""
 RECORDS_PER_PAUSE: Final = 64
+"""How many records a thread decodes before it lets other threads, such as the event loop's, run."""
 RESERVED_PREFIX: Final = "__dlq."
 
 Headers = tuple[tuple[str, bytes | None], ...]
@@ -47,7 +52,7 @@ class Header(StrEnum):
     LEADER_EPOCH = "__dlq.strandline.leader.epoch"
     """The epoch of the leader that wrote the letter. A record of a higher epoch has replaced the failed record."""
     COPIED = "__dlq.strandline.copied"
-    """The parts that the letter has, separated by commas. It tells a null value from an omitted one."""
+    """The parts of the payload that were copied, separated by commas. A reader can thus tell null from omitted."""
 
 
 class Part(StrEnum):
@@ -58,7 +63,7 @@ class Part(StrEnum):
     HEADERS = "headers"
 
 
-_CHOICES: Final = (
+_PARTS_BY_PREFERENCE: Final = (
     (Part.KEY, Part.VALUE, Part.HEADERS),
     (Part.KEY, Part.VALUE),
     (Part.KEY, Part.HEADERS),
@@ -71,7 +76,11 @@ _CHOICES: Final = (
 
 
 class SourceBatches(NamedTuple):
-    """The batches with the requested offsets below `end_offset`. An offset that they lack is no longer in the log."""
+    """The batches of the original partition from which failed records are copied.
+
+    One read may cover only some of the requested offsets, namely those below `end_offset`. If such an offset is in none
+    of the batches, its record is no longer in the log.
+    """
 
     batches: Sequence[bytes]
     end_offset: int
@@ -86,7 +95,11 @@ class LetterBatch(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class LetterBuilder:
-    """Builds the letters of one share partition. `pause` is called regularly, so that other threads can run."""
+    """Builds the letters of one share partition.
+
+    The methods take `delivery_counts`, which maps the offset of each failed record to the number of its deliveries, in
+    ascending order of offsets. `topic`, `topic_id`, `partition` and `leader_epoch` describe where the failed records are.
+    """
 
     group_id: str
     topic: str
@@ -96,15 +109,25 @@ class LetterBuilder:
     delivery_limit: int
     now_ms: int
     max_batch_bytes: int
+    """The largest batch that the dead-letter topic accepts."""
     pause: Callable[[], object]
+    """Called regularly during long work, so that other threads can run."""
 
     def without_payloads(self, delivery_counts: Mapping[int, int], omission: str) -> list[LetterBatch]:
-        """Return a letter for each offset. `omission` is the reason if the group has asked for payloads."""
+        """Return a letter for each offset, with only the broker's headers.
+
+        If the group has asked for payloads but may not have them, `omission` is the reason, and each letter states it.
+        Otherwise `omission` is empty.
+        """
         letters = {offset: self._letter(offset, count, omission) for offset, count in delivery_counts.items()}
         return list(self._batches(letters))
 
     def with_payloads(self, delivery_counts: Mapping[int, int], source: SourceBatches) -> list[LetterBatch]:
-        """Return the letters for the lowest offsets, at least one. Each source batch is decompressed once."""
+        """Return letters that include the failed records, which are copied from `source`.
+
+        To limit memory, the result may cover only the lowest offsets, but it has at least one letter. The caller learns
+        from `LetterBatch.offsets` which are done, and calls again for the rest. Each source batch is decompressed once.
+        """
         copied: dict[int, Record] = {}
         end_offset = source.end_offset
         copied_bytes = 0
@@ -112,7 +135,7 @@ class LetterBuilder:
             if copied_bytes >= BATCH_BYTES:
                 end_offset = read_header(batch).base_offset
                 break
-            for offset, letter in self._copy(batch, delivery_counts):
+            for offset, letter in self._letters_from_batch(batch, delivery_counts):
                 copied[offset] = letter
                 copied_bytes += encoded_size(letter)
         letters: dict[int, Record] = {}
@@ -125,8 +148,10 @@ class LetterBuilder:
                 letters[offset] = self._letter(offset, count, "the record is no longer in the log")
         return list(self._batches(letters))
 
-    def _copy(self, batch: bytes, delivery_counts: Mapping[int, int]) -> Iterator[tuple[int, Record]]:
-        """Yield the offsets and letters for one source batch."""
+    def _letters_from_batch(
+        self, batch: bytes, delivery_counts: Mapping[int, int]
+    ) -> Iterator[tuple[int, Record]]:
+        """Yield the offset and the letter of each failed record in one source batch."""
         try:
             for number, record in enumerate(iter_records(batch)):
                 if number % RECORDS_PER_PAUSE == 0:
@@ -135,7 +160,8 @@ class LetterBuilder:
                 if count is not None:
                     yield record.offset, self._largest_letter(record, count)
         except DecodeError:
-            # The checksum is correct, so no repair or retry would help.
+            # The batch's checksum is correct, so its producer wrote it this way, and no repair or retry would help.
+            # Report the records without payloads, so that they do not block the group.
             header = read_header(batch)
             for offset, count in delivery_counts.items():
                 if header.base_offset <= offset < header.next_offset:
@@ -145,7 +171,7 @@ class LetterBuilder:
         """Return the letter with as much of the record's payload as the topic accepts."""
         record_headers = own_headers(record.headers)
         omission = "the record is too large for this topic"
-        for parts in _CHOICES:
+        for parts in _PARTS_BY_PREFERENCE:
             letter = self._letter(record.offset, delivery_count, omission, parts)
             letter = letter._replace(
                 key=record.key if Part.KEY in parts else None,
@@ -158,8 +184,12 @@ class LetterBuilder:
         return self._letter(record.offset, delivery_count, omission)
 
     def _letter(self, offset: int, delivery_count: int, omission: str, parts: Sequence[Part] = ()) -> Record:
-        """Return a letter with only the broker's headers. `omission` is the reason if it is to lack some parts."""
-        # The stored state has no cause, so the delivery count decides.
+        """Return a letter that has the broker's headers and no payload yet.
+
+        `parts` are the parts of the payload that the caller will add. If any part is left out and `omission` is not
+        empty, the letter's message gives `omission` as the reason.
+        """
+        # The stored state does not say why a record failed, so the cause is inferred from the delivery count.
         is_exhausted = delivery_count >= self.delivery_limit
         message = (
             "The record reached the delivery limit." if is_exhausted else "A consumer rejected the record."

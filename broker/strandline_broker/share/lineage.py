@@ -1,11 +1,18 @@
-"""Tells which of the records that a share state describes are still in a log. Pure.
+"""Finds out which of the records that a share group's stored state describes are still in the partition's log.
 
-After a truncation, new records may have taken the offsets of lost ones, so the log end proves nothing. Leader epochs do,
-because two logs that share a record of an epoch are identical up to that record (KIP-101). A follower finds that record in
-several rounds with its leader. The writer of a share state may be gone, so the state carries its log's last epochs.
+The state of a share group says, for example, "the offsets below 120 are done". After an unclean election, the new leader
+may lack some of those records, and may have given their offsets to new ones. If it trusted the state, the group would
+skip the new records. Comparing the state with the log's end offset cannot reveal this.
 
-For example, a state describes the offsets below 120, and its last epoch 3 starts at offset 100. In the new leader's log,
-epoch 3 starts at 100 and epoch 4 at 110. The records from 110 on are new ones, so the state is valid only below 110.
+Leader epochs can, because two logs that have the same offset in the same epoch are identical up to that offset (KIP-101).
+A follower finds that point by asking its leader. The broker that wrote a share state may be gone, so the state itself
+carries the last epochs of that broker's log. `epochs_below` chooses these epochs for each write, and `surviving_end`
+compares them with the log when a leader loads the state. For example:
+
+    the state      epoch 3 starts at 100                             describes the offsets below 120
+    the new log    epoch 3 starts at 100, epoch 4 starts at 110
+
+The records from 110 on are new ones, so the state is valid only below 110. The functions here do no I/O.
 """
 
 from __future__ import annotations
@@ -16,13 +23,17 @@ from typing import Final
 from strandline_broker.share.state import UNSET, EpochStart, ShareState
 
 MAX_EPOCHS: Final = 16
-"""Most epochs in a state. If a log has none of them, the group starts again at the log start."""
+"""The most epochs that a state carries. If a log has none of them, the group starts again at the log start."""
 
 
 def epochs_below(end: int, known: Sequence[EpochStart], log: Sequence[EpochStart]) -> tuple[EpochStart, ...]:
-    """Return the last epochs of the records below `end`. `known` supplies those that the log has deleted since.
+    """Return the epochs to store with a state that describes the offsets below `end`, oldest first.
 
-    Without any, the result has only the log's first epoch, with an UNSET start.
+    `log` has the epochs of the leader's log. Retention removes old epochs from there, so those are taken from `known`,
+    the epochs that the state carried before.
+
+    If no epoch is known to start below `end`, the result is the log's first epoch with an UNSET start. That only says
+    that the described records are from no later epoch.
     """
     first_epoch, first_start = log[0] if log else (UNSET, 0)
     deleted_below = min(first_start, end)
@@ -41,11 +52,16 @@ def with_epochs(state: ShareState, epochs: Sequence[EpochStart]) -> ShareState:
 
 
 def surviving_end(state: ShareState, end: int, log: Sequence[EpochStart], log_end: int) -> int:
-    """Return the offset up to which a log has the records of a state that describes the offsets below `end`."""
+    """Return the offset up to which a log has the records of a state that describes the offsets below `end`.
+
+    `log` has the epochs of the log. The result is `end` if nothing was lost, and 0 if the two have no record in common.
+    """
     if state.record_epoch == UNSET:
+        # The state has no epochs to compare, so only the log end can show a loss.
         return min(end, log_end)
     if state.record_epoch_start == UNSET:
-        # The records of later epochs were written after the start offset was chosen.
+        # The state has only an upper limit for its epochs, as after a reset of the group's offsets. Records of later
+        # epochs were written after the start offset was chosen, so the state cannot describe them.
         return min(end, log_end, *(start for epoch, start in log if epoch > state.record_epoch))
     offsets_in_log = _offsets_by_epoch(log, log_end)
     # Find the state's newest epoch of which the log has a record. `end` is where that epoch ends in the state.

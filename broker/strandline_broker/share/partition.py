@@ -1,4 +1,7 @@
-"""The in-flight records of one share partition on its leader, as ranges of offsets. Pure.
+"""Tracks which records of one share partition are delivered, locked or done. It runs on the partition's leader.
+
+A share group hands out single records instead of whole partitions. A member *acquires* records, which locks them for a
+while, and then *acknowledges* each one by accepting, releasing or rejecting it:
 
                   ┌────── released, or the lock expired ─────┐
                   ▼                                          │
@@ -6,20 +9,25 @@
                   │                                          │
                   └──not for consumers──▶ ARCHIVED ◀──rejected, a gap, or released at the delivery limit
 
-With a dead-letter topic, a record that is rejected or reaches the limit is ARCHIVING until its letter is written.
+If the group has a dead-letter topic, a record that is rejected or reaches the limit is ARCHIVING until a letter about it
+is written to that topic.
 
-A share group hands out single records instead of whole partitions. A member *acquires* records, which locks them for a
-while, and then *acknowledges* them. The *in-flight window* limits how many offsets from `start_offset` on may be
-delivered. An *update* is a write to the share coordinator, which stores the states.
+Neighbouring offsets usually have the same state, so they are kept as *ranges*, which cover `[start_offset, end_offset)`
+without holes. The group is done with the records below `start_offset`, and has never been given those from `end_offset`
+on. The offsets in between are *in flight*, and the *in-flight window* is the limit on their number.
 
-The ranges cover `[start_offset, end_offset)` without holes. Records from `end_offset` on have never been delivered.
+The share coordinator stores the states, but this module does no I/O. `SharePartitionLeader` drives each change through
+three steps:
 
-A change takes effect in memory at once and is never rolled back, because a write that failed may still be committed. The
-changed range is *pending* until a write that contains it is committed. Every update repeats all pending ranges. A pending
-range is not delivered, so a record is delivered again only when its delivery count is durable. `start_offset` moves only
-with a commit, so the in-flight window also limits what a leader can deliver while its writes fail.
+1. A method such as `SharePartition.acknowledge` changes a range in memory. The range is now *pending*.
+2. `SharePartition.begin_update` returns an *update* with all pending ranges, which the leader sends to the coordinator.
+3. `SharePartition.commit_update` notes that the coordinator has committed it. Only now does `start_offset` move.
 
-Acquisitions are not stored. A new leader therefore knows only the deliveries that have ended: with a release, with an
+If the write fails, the change is not rolled back, because the write may still be committed. The next update repeats it. A
+pending range is not delivered, so a record is delivered again only when its delivery count is durable. While writes fail,
+`start_offset` cannot move, so the in-flight window fills up and deliveries stop.
+
+Acquisitions are not stored. A new leader therefore counts only the deliveries that have ended: with a release, with an
 expired lock, or with the member's session.
 
 Source: Apache Kafka 4.2, `SharePartition`, `InFlightState`; KIP-932, KIP-1206, KIP-1222.
@@ -84,22 +92,23 @@ class DeliveryCounters:
     """Indexed by `AcknowledgeType`."""
     lock_expiries: int = 0
     archived_at_limit: int = 0
-    """Only those without a dead letter."""
+    """Offsets that reached the delivery limit and were dropped without a dead letter."""
     dead_letters: int = 0
 
 
 @dataclass(slots=True)
 class Demand:
-    """What a fetch may still acquire. Acquisitions from each of its partitions reduce `records`.
-
-    Without `is_exact`, an acquisition continues to the end of a batch. `batch_size` is the preferred size of one range.
-    """
+    """What one fetch may still acquire. The fetch passes the same object to each of its partitions, which update it."""
 
     member_id: str
     records: int
+    """How many more records the fetch wants."""
     batch_size: int
+    """The preferred number of records in one acquired range."""
     is_exact: bool
+    """Whether `records` is a strict limit. Otherwise an acquisition continues to the end of a record batch."""
     lock_deadline: float
+    """The time at which the locks of this fetch expire."""
     has_records: bool = False
     """Whether the fetch has acquired any records yet."""
 
@@ -138,9 +147,9 @@ class _Range:
     state: DeliveryState
     delivery_count: int
     first_delivery_size: int
-    """The size of the range in which these offsets were first delivered or loaded."""
+    """The size of the range in which these offsets were first delivered or loaded. `_offer_again` halves it."""
     version: int = 0
-    """The number of the first update that contains the last change."""
+    """The number of the first update that contains the range's last change. It is pending until that is committed."""
     member_id: str | None = None
     """The holder of the lock, or the member whose acknowledgement is pending."""
     lock_deadline: float = 0.0
@@ -181,7 +190,8 @@ class SharePartition:
                 self.archiving_count += last + 1 - first
         # The end of the offsets that the stored state, with the pending changes, describes.
         self._described_end = self.end_offset
-        # Updates are numbered. A range is pending while its `version` is above `_committed_version`.
+        # Updates are numbered from 1. A change marks its range with `_next_version`, the number of the update that will
+        # carry it. The range is pending while that number is above `_committed_version`.
         self._next_version = 1
         self._committed_version = 0
         self._changed_version = 0
@@ -190,7 +200,7 @@ class SharePartition:
         """The number of offsets that count towards the in-flight window."""
         self._may_have_available = True
         """False if no range can be offered again, which lets `_offer` skip its search."""
-        self._compact(self._done_until())
+        self._advance_and_merge(self._first_unfinished_offset())
 
     def set_limits(self, delivery_limit: int, max_in_flight: int) -> None:
         """Change the limits. An available record that has reached a lowered delivery limit gets one more delivery."""
@@ -222,7 +232,12 @@ class SharePartition:
         return offer.first if offer is not None else None
 
     def acquire(self, source: BatchSource, demand: Demand) -> list[AcquiredRecords]:
-        """Lock records for a member, lowest offsets first, and archive the offsets that `source` skips."""
+        """Lock records for a member, lowest offsets first, and return the locked ranges.
+
+        Each range is (first offset, last offset, delivery count). The batches with those records are added to the
+        response through `source`, and `demand` is reduced. Offsets that have no record for consumers, such as transaction
+        markers, are archived on the way.
+        """
         acquired: list[AcquiredRecords] = []
         offset = self.start_offset
         while demand.records > 0:
@@ -255,7 +270,11 @@ class SharePartition:
         return acquired
 
     def _offer(self, offset: int) -> _Offer | None:
-        """Return the first offsets from `offset` on that may be acquired."""
+        """Return the next offsets that may be acquired from `offset` on, or None if the in-flight window is full.
+
+        Released records come before records that were never delivered. They are already in flight, so they need no room
+        in the window.
+        """
         if self._may_have_available:
             ranges = self._ranges
             for index in range(bisect_right(ranges, offset, key=_END), len(ranges)):
@@ -302,12 +321,13 @@ class SharePartition:
             for entry in self._overlapping(first, end):
                 if entry.state is _AVAILABLE:
                     (skipped,) = self._cut(max(first, entry.first), min(end, entry.end))
-                    self._change(skipped, _ARCHIVED)
+                    self._set_pending_state(skipped, _ARCHIVED)
                     count += skipped.end - skipped.first
+                    # An offset that is archived without any delivery does not count towards the window.
                     if not skipped.delivery_count:
                         self._in_flight -= skipped.end - skipped.first
         if end > self.end_offset:
-            self._change(self._append(end, _AVAILABLE, 0), _ARCHIVED)
+            self._set_pending_state(self._append(end, _AVAILABLE, 0), _ARCHIVED)
         return count
 
     # -- ending a delivery ---------------------------------------------------------------------------------------------
@@ -324,11 +344,12 @@ class SharePartition:
         if last_offset >= self.end_offset:
             code = ErrorCode.INVALID_REQUEST if self._ranges else ErrorCode.INVALID_RECORD_STATE
             raise KafkaError(code, f"Offset {last_offset} has not been acquired.")
-        runs = list(_runs(batches, self.start_offset))
+        runs = list(_acknowledgement_runs(batches, self.start_offset))
         # Check every run before applying the first. An offset passes if the member holds its lock, or if the member
         # repeats a pending acknowledgement. In that case the offset already has the state that would result.
         for first, end, kind in runs:
             for entry in self._overlapping(first, end):
+                # For the member, a record that waits for its dead letter is already archived.
                 state = _ARCHIVED if entry.state is _ARCHIVING else entry.state
                 if entry.member_id != member_id or (
                     state is not _ACQUIRED and state is not self._state_after(kind, entry)
@@ -395,6 +416,7 @@ class SharePartition:
         return state
 
     def _end_delivery(self, entry: _Range, kind: int) -> None:
+        """Move an acquired range to the state that the acknowledge type `kind` leads to, and account for failed records."""
         state = self._state_after(kind, entry)
         if state is _ARCHIVED and kind != AcknowledgeType.GAP and self._needs_letters():
             state = _ARCHIVING
@@ -404,9 +426,9 @@ class SharePartition:
             self._counters.archived_at_limit += entry.end - entry.first
             if self._on_limit is not None:
                 self._on_limit(entry.first, entry.end - 1)
-        self._change(entry, state)
+        self._set_pending_state(entry, state)
 
-    def _change(self, entry: _Range, state: DeliveryState) -> None:
+    def _set_pending_state(self, entry: _Range, state: DeliveryState) -> None:
         """Set a range's state, and make the range pending."""
         entry.state = state
         entry.version = self._changed_version = self._next_version
@@ -415,7 +437,10 @@ class SharePartition:
     # -- dead letters --------------------------------------------------------------------------------------------------
 
     def last_attempts_from(self, offset: int) -> list[int]:
-        """Return the available offsets that have one delivery left, or none unless `offset` is the first of them."""
+        """Return the offsets from `offset` on whose next delivery is their last. `GapSearch` examines them first.
+
+        The result is empty if `offset` itself is not such an offset, because no search is needed before its delivery.
+        """
         offsets: list[int] = []
         for entry in self._overlapping(offset, self.end_offset):
             if entry.state is _AVAILABLE and entry.delivery_count + 1 >= self._delivery_limit:
@@ -425,7 +450,10 @@ class SharePartition:
         return offsets
 
     def due_letters(self, max_count: int) -> dict[int, int]:
-        """Return the delivery counts of the lowest offsets whose state ARCHIVING is committed, in ascending order."""
+        """Return the lowest offsets whose dead letters are due, at most `max_count`, with their delivery counts.
+
+        A letter is due once the state ARCHIVING is committed. Before that, a new leader could deliver the record again.
+        """
         delivery_counts: dict[int, int] = {}
         for entry in self._ranges:
             if entry.state is _ARCHIVING and entry.version <= self._committed_version:
@@ -440,15 +468,19 @@ class SharePartition:
         for offset in offsets:
             (entry,) = self._cut(offset, offset + 1)
             assert entry.state is _ARCHIVING, "nothing else ends this state"
-            self._change(entry, _ARCHIVED)
+            self._set_pending_state(entry, _ARCHIVED)
         self.archiving_count -= len(offsets)
 
     # -- storing -------------------------------------------------------------------------------------------------------
 
     def begin_update(self, epochs_below: EpochLookup) -> ShareState:
-        """Return an update with all pending changes."""
+        """Return an update with all pending changes, for the caller to write to the share coordinator.
+
+        Changes after this call belong to the next update. Call `commit_update` if the write succeeds. If it fails, call
+        this method again.
+        """
         self._next_version += 1
-        start_offset = self._done_until()
+        start_offset = self._first_unfinished_offset()
         complete_count = 0
         batches: list[StateBatch] = []
         for entry in self._overlapping(start_offset, self.end_offset):
@@ -476,16 +508,16 @@ class SharePartition:
     def commit_update(self, update: ShareState) -> None:
         """Note that the latest result of `begin_update` is committed."""
         self._committed_version = self._next_version - 1
-        self._compact(update.start_offset)
+        self._advance_and_merge(update.start_offset)
 
-    def _done_until(self) -> int:
+    def _first_unfinished_offset(self) -> int:
         """Return the first offset that is neither acknowledged nor archived."""
         for entry in self._ranges:
             if entry.state not in COMPLETE_STATES:
                 return entry.first
         return self.end_offset
 
-    def _compact(self, start_offset: int) -> None:
+    def _advance_and_merge(self, start_offset: int) -> None:
         """Drop the ranges below a new start offset, join equal neighbours and count the offsets in flight."""
         kept: list[_Range] = []
         in_flight = 0
@@ -575,7 +607,9 @@ def check_acknowledgements(batches: Sequence[AcknowledgementBatch], *, may_renew
         previous_last = last
 
 
-def _runs(batches: Sequence[AcknowledgementBatch], start_offset: int) -> Iterator[tuple[int, int, int]]:
+def _acknowledgement_runs(
+    batches: Sequence[AcknowledgementBatch], start_offset: int
+) -> Iterator[tuple[int, int, int]]:
     """Yield (first, end, acknowledge type) for each run of equal types from `start_offset` on."""
     for first, last, types in batches:
         if last < start_offset:

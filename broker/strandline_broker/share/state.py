@@ -1,8 +1,15 @@
-"""The durable state of a share partition, and the interface through which brokers access it.
+"""The progress of a share group as it is stored, and the interface through which brokers read and change it.
 
-A *share partition* is one share group's view of one partition. The share coordinator stores its state in
-`__share_group_state`. The group coordinator initializes and deletes the state, and the partition's leader reads and
-updates it.
+A share group hands out single records, so one committed offset cannot describe its progress. It needs a state for each
+*share partition*, which is one group's view of one partition. For example:
+
+    start offset 100           the group is done with all records below 100
+    100-104 AVAILABLE, 1       delivered once and released, so they will be delivered again
+    105-109 ACKNOWLEDGED, 1    done, but the start offset cannot pass 100-104 yet
+
+Three parties use this state. The *share coordinator* stores it in the topic `__share_group_state`. The group coordinator
+initializes and deletes it. The partition's leader reads it once, and then updates it as consumers acknowledge records.
+The last two reach the share coordinator through a `ShareStateStore`.
 
 Source: Apache Kafka 4.2, `Persister`, `PersisterStateBatch`, `RecordState`.
 """
@@ -38,6 +45,7 @@ class DeliveryState(IntEnum):
     ARCHIVING = 3
     """The record is never delivered again, but its dead letter may not be written yet. Since format 7."""
     ARCHIVED = 4
+    """The record is never delivered again, although no consumer accepted it: it failed, or is not for consumers."""
 
 
 COMPLETE_STATES: Final = frozenset({DeliveryState.ACKNOWLEDGED, DeliveryState.ARCHIVED})
@@ -54,28 +62,31 @@ class StateBatch(NamedTuple):
 
 
 class ShareState(NamedTuple):
-    """The stored state of a share partition, or an update to it.
-
-    The group is done with all records below `start_offset`. `batches` are sorted and disjoint, and an offset in none of
-    them is available with a delivery count of 0. `delivery_complete_count` counts the acknowledged and archived offsets
-    from `start_offset` on. `state_epoch` rises whenever the group coordinator initializes the state again.
-
-    `record_epoch` is the leader epoch of the highest record that the state describes, `record_epoch_start` is the first
-    offset of that epoch, and `earlier_epochs` are the epochs before it. A new leader uses them to detect a truncation
-    (`lineage`). If the start is UNSET, `record_epoch` is only an upper limit, or is UNSET too.
-
-    `generation` is a random number that changes whenever progress is discarded. An update repeats the generation that its
-    leader read, because the state epochs of a recreated or restored group start again.
-    """
+    """The stored state of a share partition. An update has the same form, with only the batches that have changed."""
 
     state_epoch: int
+    """Rises whenever the group coordinator initializes the state again."""
     start_offset: int
+    """The group is done with all records below this offset."""
     record_epoch: int
+    """The leader epoch of the highest record that the state describes.
+
+    A new leader compares this epoch and `earlier_epochs` with its log, to detect a truncation (`share.lineage`).
+    """
     delivery_complete_count: int
+    """The number of acknowledged and archived offsets from `start_offset` on."""
     batches: Sequence[StateBatch]
+    """Sorted and disjoint. An offset that is in no batch is available, with a delivery count of 0."""
     generation: int = UNSET
+    """A random number that changes whenever the progress is discarded, for example by a reset of the group's offsets.
+
+    An update repeats the generation that its leader read, so that the coordinator can reject an update of discarded
+    progress. `state_epoch` cannot do that, because it starts again when a group is recreated or restored.
+    """
     record_epoch_start: int = UNSET
+    """The first offset of `record_epoch`. If this is UNSET, `record_epoch` is only an upper limit, or is UNSET too."""
     earlier_epochs: Sequence[EpochStart] = ()
+    """The last leader epochs before `record_epoch`, oldest first."""
 
     @property
     def epochs(self) -> tuple[EpochStart, ...]:

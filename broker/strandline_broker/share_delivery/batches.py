@@ -1,8 +1,19 @@
 """Finds the record batches that a share fetch delivers, in the local log or in the bucket.
 
-The leader must know which offsets it locks, so it reads the header of each batch. It also verifies the checksum, because a
-client rejects a damaged batch, which would archive its records before their repair. It never decodes records. Transaction
-markers, empty batches and, with `read_committed`, aborted batches are left out of the response.
+An ordinary fetch sends a range of bytes without looking at it. A share fetch must know exactly which offsets it sends,
+because the leader locks them for the member. The leader therefore reads the header of each batch, but it never decodes
+records. `PartitionReader.acquire` connects these steps, each of which pulls batches from the one before as needed:
+
+1. `_scan` walks through the batches and verifies their checksums. A client would reject a damaged batch, and its records
+   would be archived before the damage could be repaired.
+2. For the local log, `_stop_at_damage` makes sure that no offsets are missing because of damage.
+3. `_Cursor` offers the batches to `SharePartition.acquire`, which decides how many the member gets. The cursor notes
+   their byte ranges for the response.
+
+Transaction markers, empty batches and, with `read_committed`, aborted batches are *not for consumers*. They are left out
+of the response.
+
+`PartitionReader.read_batches` is a second entry point. It copies the batches of given offsets, for dead letters.
 """
 
 from __future__ import annotations
@@ -47,8 +58,10 @@ if TYPE_CHECKING:
 MAX_BATCHES: Final = 20_000
 """Most batches that one fetch examines in one partition. A read from the bucket has fewer."""
 REMOTE_READ_BYTES: Final = 1 << 20
+"""The size of one read from the bucket. It also limits how much of the log `PartitionReader.read_batches` scans."""
 _REMOTE_TIMEOUT_S: Final = 30.0
 _CHUNK_BYTES: Final = 16 << 10
+"""The smallest read of a scan, so that small batches do not each need their own read."""
 _ABORTED_LOOKAHEAD: Final = 10_000
 """Number of offsets that one lookup of aborted transactions covers."""
 # Base offset, length, magic, attributes, last offset delta, producer id and record count.
@@ -61,13 +74,18 @@ It is a plain tuple because a fetch creates one for each batch, and a NamedTuple
 
 
 class _Aborted:
-    """Tells whether a transactional batch was aborted. `lookup` returns the transactions that overlap two offsets."""
+    """Tells whether a transactional batch was aborted, while a scan moves forward through the log.
+
+    `lookup` returns the aborted transactions that overlap a range of offsets. It is called for one stretch of
+    `_ABORTED_LOOKAHEAD` offsets at a time, and never beyond `end_offset`.
+    """
 
     def __init__(self, lookup: Callable[[int, int], Sequence[AbortedTransaction]], end_offset: int) -> None:
         self._lookup = lookup
         self._end_offset = end_offset
+        # `_by_producer` is complete for the offsets below this one.
         self._known_until = 0
-        # Each producer's aborted transactions, the oldest last.
+        # Each producer's aborted transactions, newest first, so that those which the scan has passed can be popped.
         self._by_producer: dict[int, list[AbortedTransaction]] = {}
 
     def contains(self, producer_id: int, offset: int) -> bool:
@@ -90,7 +108,11 @@ def _scan(
     aborted: _Aborted | None,
     name: str,
 ) -> Iterator[_Batch]:
-    """Yield the batches between two positions that are below `end_offset`. `read` takes a length and a position."""
+    """Yield the batches that begin below `end_offset`, after verifying each. Raises CorruptBatch.
+
+    `read` takes a length and a byte position, and `positions` are the byte positions at which the scan starts and stops.
+    `aborted` is None if aborted batches are delivered too. `name` identifies the data in error messages.
+    """
     position, end_position = positions
     # One read usually covers several batches. `chunk` holds the bytes from `chunk_start` to `chunk_end`.
     chunk: bytes | memoryview = b""
@@ -125,8 +147,13 @@ def _scan(
         position += size
 
 
-def _checked(batches: Iterator[_Batch], log: Log, segment: Segment, offset: int) -> Iterator[_Batch]:
-    """Raise CorruptBatch where damage would make a share partition archive records that were never delivered."""
+def _stop_at_damage(batches: Iterator[_Batch], log: Log, segment: Segment, offset: int) -> Iterator[_Batch]:
+    """Pass on the batches of a segment, but raise CorruptBatch at known damage or at offsets that should not be missing.
+
+    A share partition archives the offsets for which it finds no batch. That is right where compaction has removed
+    records. Where damage has removed them, it would drop records that were never delivered and can still be repaired.
+    `offset` is the first offset that the caller expects.
+    """
     gaps_below = log.gaps_below
     for batch in batches:
         base, end, position, _, _ = batch
@@ -140,7 +167,7 @@ def _checked(batches: Iterator[_Batch], log: Log, segment: Segment, offset: int)
         offset = end
 
 
-def _select(
+def _copy_batches(
     batches: Iterator[_Batch], read: Callable[[int, int], bytes | memoryview], offsets: Sequence[int]
 ) -> SourceBatches:
     """Copy the batches that contain any of the ascending `offsets`, from about `REMOTE_READ_BYTES` of the log."""
@@ -160,12 +187,20 @@ def _select(
 
 
 class _Cursor:
-    """A `BatchSource` that collects byte ranges. A read error ends the batches, because earlier ones may be locked."""
+    """The `BatchSource` of one fetch. It moves through scanned batches, and collects the byte ranges of those taken.
+
+    A read error is not raised but kept in `error`, and ends the batches. Records of earlier batches may be locked
+    already, and the response must still deliver them.
+    """
 
     __slots__ = ("_batch", "_batches", "_is_taken", "_may_exceed", "_room_bytes", "error", "is_done", "spans")
 
     def __init__(self, batches: Iterator[_Batch], room_bytes: int, *, may_exceed: bool) -> None:
-        """With `may_exceed`, the first batch may be larger than `room_bytes` (KIP-74)."""
+        """`room_bytes` is the space left in the response.
+
+        With `may_exceed`, the first batch is taken even if it is larger, so that a large batch cannot block a consumer
+        forever (KIP-74).
+        """
         self._batches = islice(batches, MAX_BATCHES)
         self._room_bytes = room_bytes
         self._may_exceed = may_exceed
@@ -236,7 +271,7 @@ class _Cursor:
 
 
 class _RemoteSpan(NamedTuple):
-    """The read from the bucket that has the offsets `[first, end)`, and a known position within it."""
+    """Describes the last read from the bucket, which has the offsets `[first, end)`, so that later fetches can reuse it."""
 
     first: int
     end: int
@@ -263,7 +298,12 @@ class PartitionReader:
     def acquire(
         self, state: SharePartition, offset: int, demand: Demand, room_bytes: int, *, committed: bool
     ) -> tuple[list[AcquiredRecords], list[Part]]:
-        """Acquire records from `offset` on, and return them with the batches that contain them. Raises KafkaError."""
+        """Acquire records from `offset` on, and return them with the batches that contain them. Raises KafkaError.
+
+        This never waits. If the data must first come from the bucket, or from the disk because it is not in the page
+        cache, the result is empty, and the reader's waiter is woken when the data has arrived. `room_bytes` is the space
+        left in the response, and `committed` stands for the isolation level `read_committed`.
+        """
         tier, cold_reads = self._partition.tier, self._partition.log.files.cold_reads
         try:
             if tier is not None and tier.holds(offset):
@@ -271,6 +311,7 @@ class PartitionReader:
             with cold_reads:
                 return self._acquire_local(state, offset, demand, room_bytes, committed=committed)
         except ColdRead as cold:
+            # The data is not in the page cache, and a thread is loading it. Wait for the thread, unless it is overdue.
             if cold_reads.is_overdue(cold.load):
                 raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, str(cold)) from cold
             cold.load.waiters[self._waiter] = lambda: self._waiter.data_arrived(0)
@@ -286,7 +327,10 @@ class PartitionReader:
             raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, f"{self._partition!r}: {error}") from error
 
     async def read_batches(self, offsets: Sequence[int]) -> SourceBatches:
-        """Return the batches for the first of some ascending offsets that were delivered. Raises KafkaError."""
+        """Return copies of the batches that contain the ascending `offsets`, which were delivered before.
+
+        One call may cover only the first few offsets. The result's `end_offset` says how far it got. Raises KafkaError.
+        """
         try:
             batches = await self._partition.log.when_cached(lambda: self._read_local_batches(offsets))
         except CorruptBatch as error:
@@ -310,7 +354,7 @@ class PartitionReader:
             return SourceBatches((), end)  # compaction has removed the last batches of the log
         segment, position = location
         batches = _scan(segment.pread, (position, segment.size), end, None, segment.path)
-        return _select(_checked(batches, partition.log, segment, first), segment.pread, offsets)
+        return _copy_batches(_stop_at_damage(batches, partition.log, segment, first), segment.pread, offsets)
 
     async def _read_remote_batches(self, offsets: Sequence[int]) -> SourceBatches:
         tier = self._partition.tier
@@ -324,7 +368,7 @@ class PartitionReader:
             async with asyncio.timeout(_REMOTE_TIMEOUT_S):
                 data = memoryview(await tier.remote.read(offsets[0], REMOTE_READ_BYTES))
             batches = _scan(read, (0, len(data)), offsets[-1] + 1, aborted=None, name="the bucket")
-            return _select(batches, read, offsets)
+            return _copy_batches(batches, read, offsets)
         except (RemoteError, CorruptBatch, TimeoutError) as error:
             text = f"the bucket does not return offset {offsets[0]}"
             self._log.log(logging.WARNING, "bucket", f"{self._partition!r}: {text}: {error!r}")
@@ -343,7 +387,7 @@ class PartitionReader:
         file = segment.file_to_send
         aborted = _Aborted(partition.log.aborted_transactions, end_offset) if committed else None
         batches = _scan(segment.pread, (position, segment.size), end_offset, aborted, segment.path)
-        batches = _checked(batches, partition.log, segment, offset)
+        batches = _stop_at_damage(batches, partition.log, segment, offset)
         cursor = _Cursor(batches, room_bytes, may_exceed=not demand.has_records)
         acquired = state.acquire(cursor, demand)
         if cursor.error is not None and not acquired:
@@ -368,6 +412,7 @@ class PartitionReader:
     def _acquire_remote(
         self, state: SharePartition, offset: int, demand: Demand, room_bytes: int, *, committed: bool
     ) -> tuple[list[AcquiredRecords], list[Part]]:
+        """Acquire records from a finished read of the bucket. Without one, start a read and return no records."""
         read = self._get_or_start_read(offset)
         span = self._span
         if read is None or read.data is None or span is None:
@@ -396,6 +441,7 @@ class PartitionReader:
             self._span = span._replace(resume_offset=resume_offset, resume_position=resume_position)
         if acquired:
             _, last_offset, _ = acquired[-1]
+            # Once the last record of the read is delivered, its data need not occupy the cache any longer.
             if last_offset + 1 >= span.end:
                 self._remote_reads.consume(read)
         return acquired, [data[start:end] for start, end in cursor.spans]

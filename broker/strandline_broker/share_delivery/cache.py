@@ -1,4 +1,17 @@
-"""The share partitions that this broker has loaded. Each stays only while a session, lock, write or letter needs it."""
+"""Keeps the share partitions that this broker has loaded, and limits how much memory they use together.
+
+A *share partition* is one share group's view of one partition. Its leader loads its state from the share coordinator when
+a member first fetches from it. The resulting `SharePartitionLeader` stays here while a session, a lock, a write or a dead
+letter needs it, and then closes and removes itself.
+
+The cache also counts, for each share partition, the records that the group will never process:
+
+- *Lost* records were deleted from the log before the group had finished them.
+- *Failed* records were dropped at the delivery limit, or reported in a dead letter.
+
+These counts are kept in memory since the broker's start, and outlive the loaded share partition. Their number is limited
+too. Once a count did not fit, the queries return None for "unknown" instead of a number that is too low.
+"""
 
 from __future__ import annotations
 
@@ -18,8 +31,9 @@ if TYPE_CHECKING:
     from strandline_broker.wire.share import TopicIdPartition
 
 MAX_SHARE_PARTITIONS: Final = 20_000
+"""The most share partitions that a broker loads, and the most for which it keeps each kind of count."""
 MAX_RANGES: Final = 500_000
-"""Above this number of ranges in all share partitions, those with offsets in flight get no new records."""
+"""The limit on the ranges of offsets that all share partitions hold in memory together. See `SharePartitions.has_room`."""
 
 _Key: TypeAlias = "tuple[str, TopicIdPartition]"
 """A group id and a partition."""
@@ -34,32 +48,39 @@ class SharePartitions:
         self._leaders: dict[_Key, SharePartitionLeader] = {}
         self._range_count = 0
         self._failed: dict[_Key, FailedRecords] = {}
-        """Counted since this broker started. A count outlives its share partition, which closes when it is idle."""
-        self._has_all_failed = True
+        """The numbers of failed records."""
+        self._are_failed_counts_complete = True
         """False once `_failed` has been too full for a count. A missing entry then no longer means zero."""
         self._lost: dict[_Key, int] = {}
-        """Like `_failed`, for the offsets that were deleted before the group finished them."""
-        self._has_all_lost = True
+        """The numbers of lost records."""
+        self._are_lost_counts_complete = True
 
     def __len__(self) -> int:
         return len(self._leaders)
 
     def get(self, group_id: str, name: TopicIdPartition) -> SharePartitionLeader:
-        """Return a loaded share partition for acknowledgements. Raises KafkaError."""
+        """Return a share partition that is already loaded, for acknowledgements. Raises KafkaError otherwise.
+
+        Loading it would not help, because locks exist only in memory, so the member could not hold any.
+        """
         leader = self._leaders.get((group_id, name))
         if leader is None or not leader.is_current:
-            self._led_partition(name)  # raises a more specific error if this broker is not the leader
+            self._partition_as_leader(name)  # raises a more specific error if this broker is not the leader
             raise not_acquired()
         return leader
 
     def get_or_load(self, group_id: str, name: TopicIdPartition) -> SharePartitionLeader:
-        """Return a share partition, to which the caller must add a session at once. Raises KafkaError."""
+        """Return the loaded share partition, or a new one that is not loaded yet. Raises KafkaError.
+
+        The caller must add a session at once. That starts the loading, and the end of the last session is what eventually
+        removes the share partition from the cache.
+        """
         leader = self._leaders.get((group_id, name))
         if leader is not None:
             if leader.is_current:
                 return leader
             leader.close(KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER))
-        partition = self._led_partition(name)
+        partition = self._partition_as_leader(name)
         if len(self._leaders) >= MAX_SHARE_PARTITIONS:
             raise LimitReached(
                 "share_partitions",
@@ -72,7 +93,7 @@ class SharePartitions:
         self._leaders[group_id, name] = leader
         return leader
 
-    def _led_partition(self, name: TopicIdPartition) -> Partition:
+    def _partition_as_leader(self, name: TopicIdPartition) -> Partition:
         partition = self._replicas.find(*name)
         if partition is None:
             raise self._replicas.absence_error(*name)
@@ -80,7 +101,11 @@ class SharePartitions:
         return partition
 
     def has_room(self, leader: SharePartitionLeader, offset: int) -> bool:
-        """Return whether the limit on ranges allows a share partition to deliver from `offset`."""
+        """Return whether `MAX_RANGES` allows a share partition to deliver from `offset`.
+
+        At the limit, two kinds of delivery are still allowed, so that every group can make progress: that of a share
+        partition with nothing in flight, and the repeated delivery of records that are already in flight.
+        """
         if self._range_count < MAX_RANGES or not leader.has_ranges or not leader.is_new(offset):
             return True
         note_reached("share_ranges", f"share partitions have {self._range_count} ranges of offsets in flight")
@@ -96,16 +121,16 @@ class SharePartitions:
         if key in self._lost or len(self._lost) < MAX_SHARE_PARTITIONS:
             self._lost[key] = self._lost.get(key, 0) + count
         else:
-            self._has_all_lost = False
+            self._are_lost_counts_complete = False
 
     def losses(self) -> dict[str, dict[tuple[str, int], int]] | None:
-        """Return the counts of `count_lost` by group, then by topic and partition. None means that some are missing."""
+        """Return the numbers of lost records by group, then by topic and partition, or None if some were not counted."""
         losses: dict[str, dict[tuple[str, int], int]] = {}
         for (group_id, name), count in self._lost.items():
             partition = self._replicas.find(*name)
             if partition is not None:
                 losses.setdefault(group_id, {})[partition.topic, partition.index] = count
-        return losses if self._has_all_lost else None
+        return losses if self._are_lost_counts_complete else None
 
     def count_dropped(self, leader: SharePartitionLeader, count: int) -> None:
         """Add to the number of offsets that a share partition dropped at the delivery limit."""
@@ -117,29 +142,30 @@ class SharePartitions:
 
     def _count_failed(self, leader: SharePartitionLeader, added: FailedRecords) -> None:
         key = _key_of(leader)
-        may_add_key = self._has_all_failed and len(self._failed) < MAX_SHARE_PARTITIONS
+        # After a count was discarded, no key is added even if there is room again, because its count could be too low.
+        may_add_key = self._are_failed_counts_complete and len(self._failed) < MAX_SHARE_PARTITIONS
         if key in self._failed or may_add_key:
             self._failed[key] = self._failed.get(key, FailedRecords()).plus(added)
         else:
-            self._has_all_failed = False
+            self._are_failed_counts_complete = False
 
     def failures(self) -> dict[str, dict[tuple[str, int], FailedRecords]] | None:
-        """Like `losses`, for dropped records and dead letters."""
+        """Return the numbers of failed records by group, then by topic and partition, or None if some were not counted."""
         failures: dict[str, dict[tuple[str, int], FailedRecords]] = {}
         for (group_id, name), failed in self._failed.items():
             partition = self._replicas.find(*name)
             if partition is not None:
                 failures.setdefault(group_id, {})[partition.topic, partition.index] = failed
-        return failures if self._has_all_failed else None
+        return failures if self._are_failed_counts_complete else None
 
     def deliveries(self, group_id: str, name: TopicIdPartition) -> tuple[int, int | None]:
-        """Return the numbers of offsets that members hold and that were dropped. The second may be unknown."""
+        """Return how many offsets the members hold locks on, and how many were dropped. The second is None if unknown."""
         leader = self._leaders.get((group_id, name))
         acquired_count = leader.acquired_count if leader is not None else 0
         failed = self._failed.get((group_id, name))
         if failed is not None:
             return acquired_count, failed.dropped
-        dropped_count = 0 if self._has_all_failed else None
+        dropped_count = 0 if self._are_failed_counts_complete else None
         return acquired_count, dropped_count
 
     def remove(self, leader: SharePartitionLeader) -> None:

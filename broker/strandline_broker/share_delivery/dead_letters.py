@@ -1,12 +1,18 @@
-"""Writes the dead letters of a share partition to its group's dead-letter topic, the *target* (design section 6.6).
+"""Writes the dead letters of one share partition to its group's dead-letter topic, the *target*.
 
-    ARCHIVING is stored ──▶ the letter is committed in the target ──▶ ARCHIVED is stored
+A *dead letter* reports a record that a consumer has rejected or that reached the delivery limit. No such record may be
+forgotten without its letter, even if the leader crashes. The record therefore passes three steps (design section 6.6):
 
-A leader that loads ARCHIVING writes the letter again, so each letter is written at least once. A failed write is retried
-until it succeeds or the group no longer has a target.
+1. The share coordinator stores the state ARCHIVING for the record. Its letter is now *due*.
+2. `DeadLetterWriter` writes the letter, and waits until the target has committed it.
+3. The share coordinator stores the state ARCHIVED.
 
-The share partitions of a broker wait for their turn (`turns.py`), each at most once. Payloads are read only during a turn,
-so an unavailable target holds no records in memory.
+A new leader that loads ARCHIVING writes the letter again, so each letter is written at least once. A failed write is
+retried until it succeeds or the group no longer has a target. Meanwhile the group's start offset cannot pass the record.
+
+A letter can include the *payload* of its record: the key, value and headers. To limit the memory for payloads, only a few
+share partitions of a broker write letters at a time, and the others wait for their *turn* (`turns.py`). Payloads are read
+only during a turn, so an unavailable target keeps no records in memory.
 """
 
 from __future__ import annotations
@@ -40,9 +46,9 @@ if TYPE_CHECKING:
 
 MAX_LETTERS_PER_TURN: Final = 2_000
 MAX_LETTER_BYTES: Final = (16 << 20) - 1024
-"""Leaves room for the rest of a Produce request within `Limits.max_broker_frame_bytes`."""
+"""The largest batch of letters. It leaves room for the rest of a Produce request in `Limits.max_broker_frame_bytes`."""
 REPORT_AFTER_S: Final = 10.0
-"""Failures become a problem after this time, which is longer than an ordinary election."""
+"""How long writes must fail before the broker's status reports it. An ordinary election of a leader takes less time."""
 _MAX_RETRY_DELAY_S: Final = 3.0
 _REFRESH_TIMEOUT_S: Final = 30.0
 
@@ -83,7 +89,7 @@ class _Target(NamedTuple):
 
 
 class DeadLetterWriter:
-    """The letters of one loaded share partition."""
+    """Writes the letters of one loaded share partition, in a task that runs only while letters are due."""
 
     def __init__(self, leader: Leader, reader: PartitionReader, env: Environment) -> None:
         self._leader = leader
@@ -99,7 +105,10 @@ class DeadLetterWriter:
         return self._settings() is not None
 
     def _settings(self) -> dead_letters.DeadLetterSettings | None:
-        """Return the group's settings, or None if it has no target or the records are dead letters themselves."""
+        """Return the group's dead-letter settings, or None if failed records of this partition get no letters.
+
+        That is so if the group has no target, or if the partition itself belongs to a dead-letter topic.
+        """
         source = self._env.view.topic_by_id(self._leader.key.topic_id)
         if source is not None and dead_letters.accepts_letters(source.config):
             return None
@@ -120,11 +129,11 @@ class DeadLetterWriter:
         """Write letters until none is due. Retry after a failure, and report a problem if the failures last."""
         env = self._env
         backoff = Backoff(env.rng, cap_s=_MAX_RETRY_DELAY_S)
-        progress_at = env.loop.time()
+        last_progress_at = env.loop.time()
         while self._leader.is_current and state.due_letters(1):
             try:
-                if self._target() is None:
-                    await self._drop_waiting(state)
+                if self._check_target() is None:
+                    await self._archive_without_letters(state)
                 else:
                     async with self._turns.take():
                         await self._write_letters(state)
@@ -135,29 +144,33 @@ class DeadLetterWriter:
                 cause = "the broker has logged an internal error"
             else:
                 backoff.reset()
-                progress_at = env.loop.time()
+                last_progress_at = env.loop.time()
                 self._clear_problem()
                 continue
-            if env.loop.time() - progress_at >= REPORT_AFTER_S:
+            if env.loop.time() - last_progress_at >= REPORT_AFTER_S:
                 self._report_problem(cause)
+            # An administrator may have ended the blockage by resetting or deleting the group. Only a write to the share
+            # coordinator reveals that, and a blocked share partition may have nothing else to write.
             self._leader.verify_state()
             await asyncio.sleep(backoff.next_s())
 
-    async def _drop_waiting(self, state: SharePartition) -> None:
-        """Archive the waiting records without letters, if the store confirms that they need none. Raises _BlockedError.
+    async def _archive_without_letters(self, state: SharePartition) -> None:
+        """Archive the records whose letters are due, because the group no longer has a target. Raises _BlockedError.
 
-        This broker's view may be older than that of the leader which stored ARCHIVING.
+        This cannot be undone, and this broker may simply not have heard of the target yet: its view of the cluster may be
+        older than that of the leader which stored ARCHIVING. The group's configs are therefore read again first.
         """
         offsets = list(state.due_letters(state.archiving_count))
         are_configs_fresh = await self._refresh_configs()
         if not are_configs_fresh:
             raise _BlockedError("the group's configs cannot be read from the cluster store")
-        if self._target() is None:
+        if self._check_target() is None:
             self._leader.finish_archiving(offsets, has_letters=False)
 
     async def _refresh_configs(self) -> bool:
         """List the sources of group configs again, and return whether that succeeded."""
-        # The view does not count as stale if only the AccessRules are unavailable, so `refresh` would wait for them.
+        # `refresh` gives up when the view is stale. But the view does not count as stale if only the AccessRules are
+        # unavailable, so without this timeout `refresh` would keep waiting for them.
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_REFRESH_TIMEOUT_S):
                 for kind in GROUP_CONFIG_KINDS:
@@ -168,14 +181,14 @@ class DeadLetterWriter:
         return False
 
     async def _write_letters(self, state: SharePartition) -> None:
-        """Archive some of the records that wait for a letter. Raises _BlockedError."""
-        target = self._target()
+        """Use one turn: write the letters for the lowest due offsets, and archive those offsets. Raises _BlockedError."""
+        target = self._check_target()
         delivery_counts = state.due_letters(MAX_LETTERS_PER_TURN)
         if target is None:
             return
-        batches = await self._build(target, delivery_counts)
+        batches = await self._build_letters(target, delivery_counts)
         for batch in batches:
-            if self._target() != target:
+            if self._check_target() != target:
                 return  # the settings or the permissions have changed meanwhile
             try:
                 await self._env.producer.produce(target.topic_id, target.partition, batch.data)
@@ -185,8 +198,12 @@ class DeadLetterWriter:
                 ) from error
             self._leader.finish_archiving(batch.offsets, has_letters=True)
 
-    def _target(self) -> _Target | None:
-        """Return the target, or None if the records need no letters. Raises _BlockedError."""
+    def _check_target(self) -> _Target | None:
+        """Return where letters may go now, or None if the records need no letters.
+
+        Raises _BlockedError if the group has a target that cannot be used, for example for lack of a permission. A
+        missing permission to read the failed records does not block the letters. They are then written without payloads.
+        """
         view, source = self._env.view, self._leader.partition
         if view.state is None or not self._leader.is_current:
             raise _BlockedError(ErrorCode.NOT_LEADER_OR_FOLLOWER.name)
@@ -217,7 +234,8 @@ class DeadLetterWriter:
         index = source.index % topic.partition_count
         return _Target(topic.topic_id, index, _max_batch_bytes(topic.config), has_payloads, omission)
 
-    async def _build(self, target: _Target, delivery_counts: Mapping[int, int]) -> list[LetterBatch]:
+    async def _build_letters(self, target: _Target, delivery_counts: Mapping[int, int]) -> list[LetterBatch]:
+        """Read the failed records if the letters include them, and encode the letters in a thread. Raises _BlockedError."""
         env, source = self._env, self._leader.partition
         delivery_limit, _ = env.limits(self._group_id)
         builder = LetterBuilder(
@@ -256,5 +274,6 @@ def _max_batch_bytes(topic_config: Mapping[str, str]) -> int:
     limit = min(config.max_message_bytes, config.segment_bytes, MAX_LETTER_BYTES)
     if topic_config.get("compression.type", "producer") in ("producer", "uncompressed"):
         return limit
-    # Compression adds a frame, and slightly expands random data.
+    # The topic's leader will compress the batch. That adds a frame and slightly expands data that cannot be compressed,
+    # so leave a margin for both.
     return min(limit - limit // 64 - 64, config.max_decompressed_message_bytes)

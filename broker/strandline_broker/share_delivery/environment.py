@@ -1,4 +1,11 @@
-"""The services and the group settings that a broker's share partitions use."""
+"""Bundles what every share partition on a broker needs, so that each one is given a single object.
+
+The `Environment` has the broker's services, such as the connection to the share coordinators, and the few things that all
+share partitions use together, such as the counters for metrics.
+
+It also looks up the settings of a share group. A group's own config takes precedence over the broker's default. Each
+lookup reads the current cluster state, because an administrator can change a group's configs at any time.
+"""
 
 from __future__ import annotations
 
@@ -31,22 +38,29 @@ class Environment:
 
     config: BrokerConfig
     view: ClusterView
+    """The broker's copy of the cluster state, which has the topics and the groups' configs."""
     store: ShareStateStore
+    """Reads and writes the stored state of share partitions at their share coordinators."""
     remote_reads: RemoteReads
+    """Runs and caches the reads of records that are only in the bucket."""
     clock: Clock
     rng: random.Random
     loop: asyncio.AbstractEventLoop
     log: RateLimitedLog
     problems: Problems
+    """The conditions that the broker reports in its status."""
     producer: BrokerProducer
+    """Writes dead letters."""
     allows_on_topic: Callable[[str, str, Operation, str], bool]
-    """Decides by a principal, its host, an operation and a topic's name."""
+    """Takes a principal, its host, an operation and a topic's name, and returns whether the ACLs allow that."""
     letter_turns: TurnQueue = field(default_factory=TurnQueue)
+    """Limits how many share partitions read records for dead letters at a time (`turns.py`)."""
     slow_letter_turns: TurnQueue = field(default_factory=TurnQueue)
+    """The same for share partitions whose last turn was slow, so that they do not delay the others."""
     counters: DeliveryCounters = field(default_factory=DeliveryCounters)
 
     def new_turns(self, group_id: str) -> Turns:
-        """Return the turns for a task that reads records for a group's dead letters."""
+        """Return the object through which one task of a group waits for its turns to read records for dead letters."""
         return Turns(group_id, self.letter_turns, self.slow_letter_turns)
 
     def group_configs(self, group_id: str) -> Mapping[str, str]:
@@ -56,21 +70,22 @@ class Environment:
     def limits(self, group_id: str) -> tuple[int, int]:
         """Return a group's delivery limit, and the number of records that it may have in flight in a partition."""
         config = self.config
-        delivery_limit = self._number(
+        delivery_limit = self._int_setting(
             group_id, "share.delivery.count.limit", config.group_share_delivery_count_limit
         )
-        max_in_flight = self._number(
+        max_in_flight = self._int_setting(
             group_id, "share.partition.max.record.locks", config.group_share_partition_max_record_locks
         )
         return delivery_limit, max_in_flight
 
     def lock_duration_ms(self, group_id: str) -> int:
         """Return the time that a group's members have to acknowledge a record."""
-        return self._number(
+        return self._int_setting(
             group_id, "share.record.lock.duration.ms", self.config.group_share_record_lock_duration_ms
         )
 
-    def _number(self, group_id: str, name: str, default: int) -> int:
+    def _int_setting(self, group_id: str, name: str, default: int) -> int:
+        """Return a group's numeric config, or `default` if the group does not set it to a valid number."""
         text = self.group_configs(group_id).get(name, "")
         return int(text) if text.isdecimal() else default
 

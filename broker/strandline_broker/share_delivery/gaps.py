@@ -1,8 +1,14 @@
-"""Archives the gaps inside compacted batches before their last attempt, so that they get no dead letter.
+"""Prevents dead letters for offsets that never had a record for the group to process.
 
-A *gap* is an offset whose record compaction has removed. A leader delivers batches without decoding them, and relies on the
-workers to report gaps. Workers that crash report none. After the last attempt, a gap cannot be told from a failed record
-that was removed since, which needs a letter.
+Compaction can remove single records from a batch. Such an offset is a *gap*. The leader delivers batches without decoding
+them, so it locks the gaps along with the records, and normally the consumer reports them as gaps. A consumer that crashes
+reports nothing. The gaps then reach the delivery limit like real records, and would each get a dead letter.
+
+The leader cannot sort this out when it writes the letters. By then, a missing record may also be one that did fail and
+was compacted afterwards, and that record needs its letter. So the leader looks just before the last delivery: it holds
+the delivery back, decodes the batches in a thread, and archives the gaps that it finds.
+
+`SharePartitionLeader` does this only for groups with a dead-letter topic, and only where the log can have gaps.
 """
 
 from __future__ import annotations
@@ -27,7 +33,7 @@ if TYPE_CHECKING:
 
 
 class GapSearch:
-    """The search of one loaded share partition. It calls `on_done` when deliveries may continue."""
+    """Searches one loaded share partition for gaps. It calls `on_done` after each search, so that deliveries continue."""
 
     def __init__(self, reader: PartitionReader, turns: Turns, on_done: Callable[[], None]) -> None:
         self._reader = reader
@@ -38,7 +44,11 @@ class GapSearch:
         self._task: asyncio.Task[None] | None = None
 
     def examine(self, state: SharePartition, offset: int) -> bool:
-        """Return whether the next offset may be delivered now. Otherwise, start a search unless one is running."""
+        """Return whether `offset` may be delivered now.
+
+        It may not if this is its last delivery and no search has covered it. In that case a search is started, unless one
+        is running. The search also covers the later offsets that have one delivery left.
+        """
         if offset in self._examined:
             return True
         offsets = state.last_attempts_from(offset)
@@ -54,15 +64,18 @@ class GapSearch:
             self._task.cancel()
 
     async def _search(self, state: SharePartition, offsets: Sequence[int]) -> None:
+        """Archive the gaps among the first of `offsets`, as far as one read reaches, and mark that part as examined."""
         examined = set(offsets)
         try:
-            # The delivery reads the same batches, and reports the error.
+            # If the batches cannot be read or decoded, the offsets still count as examined, so that the search does not
+            # block them forever. The delivery reads the same batches, and reports a read error itself.
             with contextlib.suppress(KafkaError, DecodeError):
                 async with self._turns.take():
                     source = await self._reader.read_batches(offsets)
                     examined = {offset for offset in offsets if offset < source.end_offset}
                     gaps = await in_thread(partial(_find_gaps, source.batches, offsets))
                 for offset in gaps:
+                    # The start offset may have passed the gap while the search was running.
                     if offset >= state.start_offset:
                         state.skip(offset, offset + 1)
         finally:

@@ -1,16 +1,30 @@
-"""Runs one share partition on its leader: loads it, stores its changes, expires its locks and wakes its fetches.
+"""Serves one share group from one partition, on the broker that leads the partition.
+
+`SharePartition` decides which member gets which records, but does no I/O. `SharePartitionLeader` surrounds it with
+everything that takes time: it loads the state from the share coordinator, writes changes back, expires locks, and wakes
+the fetches that wait for records.
 
     loading ──▶ serving ◀──▶ failing: a call failed and is retried
        └───────────┴──▶ closed: leadership ended, the stored state was reset, or nothing uses the share partition
 
-At most one call to the share coordinator is in flight, so the acknowledgements that arrive meanwhile share the next write.
+A *call* is a load or a write at the share coordinator. At most one is in flight, so all acknowledgements that arrive
+meanwhile share the next write. Methods do not start calls themselves. They change the state and then run
+`_start_due_call`, which decides what is needed next.
 
-**A deposed leader** may not know of its successor, and must not deliver what the successor has confirmed. The successor's
-read fences this leader's writes. A leader therefore delivers only to a fetch that arrived less than `LEASE_S` after the
-start of a successful write, and makes an empty write if there is none. The successor confirms nothing for `LEASE_S` after
-its read. A busy share partition writes all the time, so the lease costs it nothing.
+**The lease.** A broker may have been replaced as the leader without knowing it. It must not deliver a record whose
+acknowledgement the new leader has already confirmed to a consumer. Three rules prevent that:
 
-A reset of the group's offsets also fences writes, so an empty write verifies that the loaded state is still the stored one.
+1. Once the new leader has read the state, the share coordinator rejects the old leader's writes.
+2. A successful write thus proves that no new leader had read the state when the write began. It gives the leader a
+   *lease*: the leader may deliver to the fetches that arrive until `LEASE_S` after that moment.
+3. The new leader confirms no acknowledgement for `LEASE_S` after its read, so the old lease has ended by then.
+
+A busy share partition writes all the time, so the lease costs it nothing. An idle one makes an *empty write*, without any
+changes, when a fetch needs a new lease.
+
+**Resets.** An administrator can reset the group's offsets at the share coordinator, and the leader is not told. Its next
+write is rejected, however. An empty write therefore also *verifies* that the loaded state is still the stored one. The
+leader does that for each new share session, which is a member's series of fetches on this broker.
 """
 
 from __future__ import annotations
@@ -44,12 +58,15 @@ if TYPE_CHECKING:
     from strandline_broker.wire.share import AcknowledgementBatch, AcquiredRecords
 
 LEASE_S: Final = 0.5
+"""The length of a lease, and therefore also how long a new leader delays its first confirmations."""
 VERIFY_INTERVAL_S: Final = 30.0
 """How often a share partition that has fetches but no writes checks whether its stored state was reset."""
 _READ_FAILURES_UNTIL_BLOCKED: Final = 2
+"""After this many failed reads in a row, the broker's status reports that the group is blocked."""
 _MAX_RETRY_DELAY_S: Final = 1.0
 
 Confirmation = Callable[[KafkaError | None], None]
+"""Reports the outcome of acknowledgements: None once they are committed, or an error if their outcome is unknown."""
 
 
 class ShareWaiter(Protocol):
@@ -105,16 +122,19 @@ class SharePartitionLeader:
         self._session_count = 0
         self._read_failures = 0
         """The number of consecutive attempts that could not read the next records."""
-        # Deleted offsets that were skipped but not yet added to this broker's count, and the offset that they are below.
-        self._uncounted_lost = self._lost_below = 0
+        self._uncounted_lost = 0
+        """How many offsets were skipped because they left the log, and are not reported to the owner yet."""
+        self._lost_below = 0
+        """The log start at the last such skip. All of those offsets are below it."""
         self.is_closed = False
         self.error: KafkaError | None = None
         """Why the share partition closed or the last call failed. Closed without an error, it may be loaded again."""
         self._waiters: dict[ShareWaiter, None] = {}
+        """The waiting fetches in the order of their arrival. The dict serves as an ordered set."""
         self._is_wake_scheduled = False
         # Acknowledgements that wait for the next write, and for the write in flight.
-        self._unwritten: list[Confirmation] = []
-        self._writing: list[Confirmation] = []
+        self._awaiting_next_write: list[Confirmation] = []
+        self._awaiting_current_write: list[Confirmation] = []
         self._lease_end = -math.inf
         """Only fetches that arrived before this time may get records."""
         self._writable_from = -math.inf
@@ -123,7 +143,7 @@ class SharePartitionLeader:
         """Whether a write must renew the lease, even if nothing has changed."""
         self._backoff = Backoff(env.rng, cap_s=_MAX_RETRY_DELAY_S)
         self._lock_timer: asyncio.TimerHandle | None = None
-        self._pause: asyncio.TimerHandle | None = None
+        self._pause_timer: asyncio.TimerHandle | None = None
         """While this timer is set, no call to the share coordinator starts."""
         self._is_calling = False
         """Whether a load or a write is in flight."""
@@ -144,7 +164,11 @@ class SharePartitionLeader:
         return self._state.acquired_count if self._state is not None and self.is_current else 0
 
     def serves(self, session_number: int) -> bool:
-        """Return whether the state is loaded, and was still the stored one after a session was added."""
+        """Return whether the session with this number from `add_session` may get records.
+
+        The state must be loaded, the last call must not have failed, and a call that began after the session was added
+        must have shown that the group's offsets were not reset.
+        """
         return self._state is not None and self.error is None and session_number <= self._verified_sessions
 
     # -- sessions and waiting fetches ----------------------------------------------------------------------------------
@@ -153,21 +177,26 @@ class SharePartitionLeader:
         """Count a session and return its number. It gets no records until a reset of the group's offsets is ruled out."""
         self._session_count += 1
         self._added_sessions += 1
-        self._proceed()
+        self._start_due_call()
         return self._added_sessions
 
     def remove_session(self, member_id: str | None) -> int:
-        """Stop counting a session. If `member_id` is given, release that member's records and return their number."""
+        """Stop counting a session, and return the number of records that this has released.
+
+        With a `member_id`, the records that this member has locked become available to others. With None, all locks stay
+        until they are acknowledged or expire.
+        """
         self._session_count -= 1
         released = 0
         if member_id is not None and self._state is not None and self.is_current:
             released = self._state.release_member(member_id)
-        self._proceed()
+        self._start_due_call()
         return released
 
     def add_waiter(self, waiter: ShareWaiter) -> None:
         """Queue a fetch. Fetches get records in the order in which they began to wait."""
         if not self._waiters:
+            # The partition wakes this object through `data_arrived`, on behalf of all fetches in the queue.
             self.partition.fetch_waiters[self] = None
             self.partition.wait_for_stable(self)
         self._waiters[waiter] = None
@@ -180,7 +209,10 @@ class SharePartitionLeader:
             self.partition.stable_waiters.pop(self, None)
 
     def data_arrived(self, byte_count: int) -> None:
-        """Wake the waiting fetches in the next loop iteration, when a produce burst has been written."""
+        """Wake the waiting fetches, because there may be records for them. `byte_count` is ignored.
+
+        They are woken in the next iteration of the event loop, so that a burst of produce requests wakes them only once.
+        """
         if self._waiters and not self._is_wake_scheduled:
             self._is_wake_scheduled = True
             self._env.loop.call_soon(self._wake)
@@ -211,11 +243,16 @@ class SharePartitionLeader:
     # -- records -------------------------------------------------------------------------------------------------------
 
     def next_offset(self, *, committed: bool) -> int | None:
-        """Return the first offset that a fetch could acquire, or None. Offsets below the log start are archived first."""
+        """Return the first offset that a fetch could acquire now, or None if there is none.
+
+        This has two side effects. Offsets that have been deleted from the log are archived first. And if there is nothing
+        to deliver, the state is verified from time to time, because a reset may have made records available again.
+        """
         state, partition = self._state, self.partition
         if state is None:
             return None
-        # Records whose objects are missing are above this offset. They may return, so they are not archived.
+        # Only offsets below the log start are given up. If objects are missing from the bucket, the log start does not
+        # move, so the group waits for those records. They may be restored.
         log_start = partition.log_start_offset
         if log_start > state.start_offset:
             lost = state.skip(state.start_offset, log_start)
@@ -223,7 +260,7 @@ class SharePartitionLeader:
                 self._uncounted_lost += lost
                 self._lost_below = log_start
             self._clear_read_failures()
-            self._proceed()
+            self._start_due_call()
         offset = state.next_offset()
         end = partition.last_stable_offset if committed else partition.high_watermark
         if offset is not None and offset < end:
@@ -232,9 +269,10 @@ class SharePartitionLeader:
         return None
 
     def _count_lost(self, start_offset: int) -> None:
-        """Count the lost offsets that the stored start offset has certainly passed.
+        """Report to the owner those skipped offsets that are certainly below the stored `start_offset`.
 
-        The group's coordinator counts all deleted offsets from the start offset on, which a lock or a letter can hold back.
+        The group's coordinator counts every deleted offset from the stored start offset on as lost. A lock or a dead
+        letter can hold that start offset back. Reporting the offsets above it here too would count them twice.
         """
         possibly_ahead = max(0, self._lost_below - start_offset)
         passed = self._uncounted_lost - possibly_ahead
@@ -244,14 +282,18 @@ class SharePartitionLeader:
 
     def verify_state(self) -> None:
         """Check whether the stored state was reset or deleted, unless a recent write has done so."""
+        # Asking for a lease that covers a time in the past causes an empty write only if no write has succeeded since.
         self.request_lease(self._env.loop.time() - VERIFY_INTERVAL_S)
 
     def request_lease(self, arrived_at: float) -> bool:
-        """Return whether a fetch that arrived at this time may get records. If not, it is woken when it may."""
+        """Return whether the lease covers a fetch that arrived at this time.
+
+        If it does not, a write is started to renew the lease, and the waiting fetches are woken when it has succeeded.
+        """
         if arrived_at < self._lease_end:
             return True
         self._wants_lease = True
-        self._proceed()
+        self._start_due_call()
         return False
 
     @property
@@ -268,6 +310,8 @@ class SharePartitionLeader:
     ) -> tuple[list[AcquiredRecords], list[Part]]:
         """Acquire records from the result of `next_offset` on, and return them with their batches. Raises KafkaError."""
         assert self._state is not None, "it has a next offset"
+        # Before a record's last delivery, a group with dead letters must rule out that compaction has removed the record
+        # (`gaps.py`). That concerns only repeated deliveries in the part of the log that can have gaps.
         may_be_gap = not self.is_new(offset) and offset < self.partition.log.gaps_below
         if may_be_gap and self._letters.is_enabled():
             may_deliver = self._gaps.examine(self._state, offset)
@@ -286,11 +330,11 @@ class SharePartitionLeader:
                 self._clear_read_failures()
             return acquired, parts
         finally:
-            self._proceed()
+            self._start_due_call()
 
     def _resume_after_gap_search(self) -> None:
         self.data_arrived(0)
-        self._proceed()
+        self._start_due_call()
 
     def _note_read_failure(self, error: KafkaError) -> None:
         """Report that the group waits, once the failure has repeated."""
@@ -333,8 +377,8 @@ class SharePartitionLeader:
         if self._lock_timer is not None:
             self._expire_locks_by(renewed_deadline)  # the group's lock duration may have been lowered
         if must_wait:
-            self._unwritten.append(confirm)
-        self._proceed()
+            self._awaiting_next_write.append(confirm)
+        self._start_due_call()
         return must_wait
 
     def _expire_locks_by(self, deadline: float) -> None:
@@ -352,7 +396,7 @@ class SharePartitionLeader:
         next_deadline = self._state.next_lock_deadline()
         if next_deadline is not None:
             self._expire_locks_by(next_deadline)
-        self._proceed()
+        self._start_due_call()
 
     def _report_dropped(self, first: int, last: int) -> None:
         self._owner.count_dropped(self, last - first + 1)
@@ -377,15 +421,19 @@ class SharePartitionLeader:
                 f"{offsets[-1]} of {self.partition.topic}-{self.partition.index}, because dead letters were disabled"
             )
             self._env.log.log(logging.WARNING, "letters-disabled", text)
-        self._proceed()
+        self._start_due_call()
 
     # -- calls to the share coordinator --------------------------------------------------------------------------------
 
-    def _proceed(self) -> None:
-        """Start the next call to the share coordinator if one is due, or close if nothing uses the share partition."""
+    def _start_due_call(self) -> None:
+        """Start the next call to the share coordinator if one is needed, or close if nothing uses the share partition.
+
+        It is safe to run this after any change. While a call is in flight or a pause lasts, it only updates the owner's
+        count of ranges, and it runs again when the pause ends or the call succeeds.
+        """
         state = self._state
         self._count_ranges()
-        if self.is_closed or self._is_calling or self._pause is not None:
+        if self.is_closed or self._is_calling or self._pause_timer is not None:
             return
         if state is None:
             if self._session_count == 0:
@@ -394,9 +442,9 @@ class SharePartitionLeader:
                 self._start_loading()
             return
         is_unused = self._session_count == 0 and not state.archiving_count
-        if is_unused and self.error is not None and not self._unwritten:
+        if is_unused and self.error is not None and not self._awaiting_next_write:
             self.close(None)  # no client waits for a retry of the failed write
-        elif self._unwritten or state.has_pending_changes:
+        elif self._awaiting_next_write or state.has_pending_changes:
             self._write(state)
         elif is_unused:
             # A remaining lock keeps the share partition loaded until the lock timer fires.
@@ -408,7 +456,7 @@ class SharePartitionLeader:
     def _start_loading(self) -> None:
         self._is_calling = True
         self._loading = self._env.loop.create_task(self._load())
-        self._loading.add_done_callback(self._loaded)
+        self._loading.add_done_callback(self._on_load_done)
 
     def _count_ranges(self) -> None:
         """Report a change in the number of ranges to the owner."""
@@ -436,6 +484,8 @@ class SharePartitionLeader:
                 env.store, key, partition, epoch, stored, strategy=strategy, now_ms=env.clock.now_ms()
             )
         else:
+            # Another leader may have served this state and may still have a lease. A state without a start offset, as in
+            # the branch above, has never been served.
             self._writable_from = env.loop.time() + LEASE_S
             stored = await undo_truncated(env.store, key, partition, epoch, stored)
         self._epochs = stored.epochs
@@ -453,27 +503,31 @@ class SharePartitionLeader:
         self._lease_end = started_at + LEASE_S
         self._verified_sessions = added_sessions
 
-    def _loaded(self, call: asyncio.Future[None]) -> None:
+    def _on_load_done(self, call: asyncio.Future[None]) -> None:
         has_succeeded = self._finish_call(call)
         if has_succeeded:
             self._wake(everyone=True)
-            self._proceed()
+            self._start_due_call()
 
     def _write(self, state: SharePartition) -> None:
+        """Start a write with all pending changes, which may be none.
+
+        A write with acknowledgements is postponed while a former leader may still have a lease.
+        """
         now = self._env.loop.time()
-        if now < self._writable_from and self._unwritten:
+        if now < self._writable_from and self._awaiting_next_write:
             # A former leader may still deliver the acknowledged records, so wait for the end of its lease.
-            self._pause = self._env.loop.call_at(self._writable_from, self._resume)
+            self._pause_timer = self._env.loop.call_at(self._writable_from, self._resume)
             self._writable_from = -math.inf
             return
         if not self.is_current:
             self.close(KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER))  # the log may have been truncated since
             return
         update = state.begin_update(self._epochs_below)
-        self._writing, self._unwritten = self._unwritten, []
+        self._awaiting_current_write, self._awaiting_next_write = self._awaiting_next_write, []
         self._is_calling = True
         call = asyncio.ensure_future(self._env.store.write(self.key, self._leader_epoch, update))
-        call.add_done_callback(partial(self._written, state, update, now, self._added_sessions))
+        call.add_done_callback(partial(self._on_write_done, state, update, now, self._added_sessions))
 
     def _epochs_below(self, end: int) -> tuple[EpochStart, ...]:
         """Return the epochs for an update. They are recomputed only if the record before `end` has another epoch."""
@@ -482,7 +536,7 @@ class SharePartitionLeader:
             self._epochs = epochs_below(end, known, log.entries)
         return self._epochs
 
-    def _written(
+    def _on_write_done(
         self,
         state: SharePartition,
         update: ShareState,
@@ -491,8 +545,9 @@ class SharePartitionLeader:
         call: asyncio.Future[None],
     ) -> None:
         """Handle the end of a write. `started_at` and `added_sessions` are from the moment when it began."""
-        # Fetches may be waiting for this write itself, even if no record is left for them.
-        is_awaited = self._wants_lease or not self.serves(added_sessions)
+        # If this write renews the lease or verifies new sessions, fetches may be waiting for the write itself. They must
+        # all be woken, even if no record is left for them.
+        must_wake_everyone = self._wants_lease or not self.serves(added_sessions)
         has_succeeded = self._finish_call(call)
         if not has_succeeded:
             return
@@ -504,15 +559,19 @@ class SharePartitionLeader:
         self._lease_end = started_at + LEASE_S
         self._verified_sessions = added_sessions
         self._wants_lease = False  # the fetches that the new lease does not cover request another
-        confirmations, self._writing = self._writing, []
+        confirmations, self._awaiting_current_write = self._awaiting_current_write, []
         # Fetches that were already waiting get records before the fetches that carried these acknowledgements.
-        self._wake(everyone=is_awaited)
+        self._wake(everyone=must_wake_everyone)
         for confirm in confirmations:
             confirm(None)
-        self._proceed()
+        self._start_due_call()
 
     def _finish_call(self, call: asyncio.Future[None]) -> bool:
-        """Return whether a call succeeded. Otherwise close, or fail the acknowledgements and retry after a pause."""
+        """Note that a call has ended, and return whether it succeeded and the share partition is still open.
+
+        An error that ends this leader's use of the state closes the share partition. After any other error, the waiting
+        acknowledgements fail, and the call is retried after a pause.
+        """
         self._is_calling, self._loading = False, None
         error = KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE) if call.cancelled() else call.exception()
         if self.is_closed:
@@ -542,17 +601,17 @@ class SharePartitionLeader:
         if error.code is ErrorCode.KAFKA_STORAGE_ERROR and self._state is None:
             self._note_read_failure(error)
         self.error = error
-        self._pause = self._env.loop.call_later(self._backoff.next_s(), self._resume)
+        self._pause_timer = self._env.loop.call_later(self._backoff.next_s(), self._resume)
         self._fail_acknowledgements(error)
 
     def _resume(self) -> None:
-        self._pause = None
-        self._proceed()
+        self._pause_timer = None
+        self._start_due_call()
 
     def _fail_acknowledgements(self, error: KafkaError) -> None:
-        confirmations = [*self._writing, *self._unwritten]
-        self._writing = []
-        self._unwritten = []
+        confirmations = [*self._awaiting_current_write, *self._awaiting_next_write]
+        self._awaiting_current_write = []
+        self._awaiting_next_write = []
         for confirm in confirmations:
             confirm(error)
 
@@ -563,17 +622,20 @@ class SharePartitionLeader:
         self.is_closed = True
         self.error = error
         self._state = None
-        for pending in (self._lock_timer, self._pause, self._loading):
+        for pending in (self._lock_timer, self._pause_timer, self._loading):
             if pending is not None:
                 pending.cancel()
         self._letters.close()
         self._gaps.close()
-        self._count_lost(self._lost_below)  # the stored state does not say why an offset is archived
+        # Report all remaining skipped offsets now. The stored state does not say why an offset was archived, so they
+        # could not be counted after another load.
+        self._count_lost(self._lost_below)
         self._count_ranges()
         self._clear_read_failures()
         self._owner.remove(self)
-        if self._waiters or self._writing or self._unwritten:
-            # The caller may be handling another request, or changing the roles of partitions.
+        if self._waiters or self._awaiting_current_write or self._awaiting_next_write:
+            # Notify them later, because the caller may be in the middle of another request or of changing the roles of
+            # partitions, and their callbacks must not run inside that.
             self._env.loop.call_soon(self._notify_of_close)
 
     def _notify_of_close(self) -> None:

@@ -1,4 +1,10 @@
-"""Appends a batch of the broker's own to any partition, with `acks=all`. The caller authorizes the write and retries."""
+"""Lets the broker write a record batch to any partition, like a producer with `acks=all`.
+
+Share groups need this for their dead letters, because any broker may lead the partition of the dead-letter topic. If this
+broker does, the batch is appended directly. Otherwise it is sent to the leader in a Produce request.
+
+`BrokerProducer` makes one attempt and checks no ACLs. The caller must authorize the write and retry after a failure.
+"""
 
 from __future__ import annotations
 
@@ -26,16 +32,18 @@ if TYPE_CHECKING:
     from strandline_broker.seams.clock import Clock
 
 _VERSION: Final = 13
-"""It names topics by id, so a batch cannot reach a topic that was created again."""
+"""The version of Produce. It names topics by id, so a batch cannot reach a new topic that reuses a deleted one's name."""
 _COMMIT_TIMEOUT: Final = timedelta(seconds=5)
+"""The timeout in the Produce request: how long the other broker waits for its replicas."""
 _TIMEOUT_S: Final = 10.0
+"""The limit for a whole attempt, including the time to connect."""
 
 
 class _Commit:
-    """Waits for a local append."""
+    """The `AppendWaiter` of a local append. It takes the place of a produce request, and sets `done` on any outcome."""
 
     def __init__(self) -> None:
-        self.acks = -1
+        self.acks = -1  # Kafka's value for `acks=all`
         self.waits_below_min_isr = False
         self.done = asyncio.Event()
 
@@ -58,7 +66,7 @@ class BrokerProducer:
         self._connect = connect
         self._clock = clock
         self._idle_links: dict[int, list[BrokerLink]] = {}
-        """By broker id. Concurrent calls use separate links, so that a stalled partition delays no other."""
+        """The unused connections, by broker id. Each call has one to itself, so a stalled partition delays no other."""
 
     async def produce(self, topic_id: UUID, index: int, batch: bytes) -> None:
         """Return when the batch is committed. Raises KafkaError, after which the outcome is unknown."""
@@ -77,20 +85,24 @@ class BrokerProducer:
             raise KafkaError(ErrorCode(error_code))
 
     async def _append(self, partition: Partition, batch: memoryview) -> int:
+        """Append the batch to a partition that this broker leads, wait for the outcome, and return its error code."""
         if self._pressure.is_rejecting:
             raise self._pressure.reject_batch()
         commit = _Commit()
         result = new_result(partition.index)
         now_ms = self._clock.now_ms()
+        # The topic config for which the batch's records were validated, or None if they have not been.
         validated_for = None
         while True:
             try:
                 partition.stage(commit, result, batch, now_ms, validated_for)
                 break
             except DeepValidationRequiredError as required:
-                # Validate the records for the current config in a thread, and stage the batch again.
+                # The records must be checked one by one, which is too slow for the event loop. Do that in a thread and
+                # try again. The loop can repeat, because the topic's config may change meanwhile.
                 validated_for = required.config
                 batch = await in_thread(partial(validate_records, batch, validated_for, now_ms))
+        # `commit` writes the staged batch to the log, and returns whether the log now needs a sync.
         if partition.commit():
             partition.log.sync_soon()
         try:

@@ -1,12 +1,35 @@
-"""Runs the tiering protocol for one partition in one leader epoch.
+"""Keeps the bucket up to date with one partition, for as long as this broker leads it in one leader epoch.
 
-`strandline_tiered.protocol` makes all decisions (design 7.3), and `Archiver` connects it to the bucket, the local log
-and the clock. The archiver delivers events one at a time on the event loop, and runs the resulting effects as tasks: at
-most `max_uploads` uploads, and one task for each other kind of effect. It delays each `Failed` event with a jittered
-backoff, so that an unavailable bucket is not retried in a tight loop. Other events are not delayed.
+With tiered storage, the leader uploads each sealed segment, which is a segment that no longer grows. It also writes a
+*manifest*, the list of the partition's objects in the bucket. Local segments may be deleted afterwards, and their records
+are then *offloaded*: they exist only in the bucket.
 
-A leader whose log may lack records, such as after an unclean election, has `Alignment.LOG` and serves no request. The
-archiver then runs the *alignment*: it makes the log agree with the bucket's manifest, if necessary by replacing the log.
+The rules that make this safe across leader changes are a pure state machine, the *protocol*
+(`strandline_tiered.protocol.machine`, design 7.3). `Archiver` is the loop around it that does the I/O:
+
+    an event ──▶ `Archiver.handle` ──▶ the protocol's next state, and its effects
+        ▲                                                                 │
+        └────── the result ◀── a task executes each effect ◀──────────────┘
+
+An *event* says what has happened, such as "the log has changed" or "the upload failed". An *effect* says what to do, such
+as "upload this segment". Events are delivered one at a time on the event loop. At most `max_uploads` uploads run at once,
+and one task for each other kind of effect. The protocol retries as soon as it hears of a failure, so the archiver delays
+each `Failed` event with a backoff.
+
+The protocol's state has three manifests: the *draft* of the next one, the *published* one that readers use, and the
+*confirmed* one, which was stored before any later leader appeared. Only a confirmed manifest permits deletions. Objects
+whose deletion it permits are *condemned*.
+
+Besides this loop, the archiver handles four less common situations:
+
+- **Alignment.** After an unclean election, the leader's log may lack records that the bucket has. The partition then has
+  `Alignment.LOG` and serves no request until the archiver has made the log agree with the manifest. If necessary, it
+  replaces the log, which is called a *reset*.
+- **New replicas** start where the bucket ends instead of copying the whole log. The archiver computes that offset.
+- **An unusable manifest** is rebuilt from the segment objects.
+- **Another copy of the cluster**, such as a *clone* restored from a backup, may have written to the same bucket. If its
+  manifest has other records than the log, the two have *diverged*, and the archiver changes neither until an
+  administrator decides. In a *takeover*, the administrator has declared this cluster the bucket's owner (design 11.7).
 """
 
 from __future__ import annotations
@@ -102,6 +125,7 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
+# The backoff after a failed request to the bucket grows from the first of these delays to the second.
 FIRST_RETRY_S = 0.2
 LONGEST_RETRY_S = 30.0
 REPORT_AFTER_S = 10.0
@@ -115,7 +139,8 @@ MAX_START_BYTES = 1 << 20
 KEEP_TOMBSTONES_S = 30.0
 """How long the cleaner keeps tombstones for uploads while requests to the bucket fail."""
 _POLL_INTERVAL_S = 0.05
-_UPKEEP = (Delete, ListAll, ReadPage, Repair)
+"""How often the archiver checks whether the upload that a new replica waits for has finished."""
+_MAINTENANCE_EFFECTS = (Delete, ListAll, ReadPage, Repair)
 """Effects whose failure does not keep new records from reaching the bucket."""
 _SKIP_DAMAGE = (
     "put back a good copy of the object, "
@@ -128,7 +153,7 @@ _REPORT_AT_ONCE = float("-inf")
 
 
 class _LogSummary(NamedTuple):
-    """The facts whose change the protocol must hear about."""
+    """The facts about the log that can give the protocol new work. `Archiver.poll_log` sends an event when one changes."""
 
     active_base_offset: int
     stable_offset: int
@@ -144,7 +169,10 @@ def _new_backoff(rng: random.Random) -> Backoff:
 
 
 class _Retries:
-    """The backoff of one kind of effect. A success ends the wait of all failed effects of that kind."""
+    """The backoff that all failed effects of one kind share, for example all uploads.
+
+    If one of them succeeds, the bucket works again, so `end` lets the others retry without waiting out their delays.
+    """
 
     def __init__(self, rng: random.Random) -> None:
         self._backoff = _new_backoff(rng)
@@ -158,14 +186,23 @@ class _Retries:
 
 
 class Archiver:
-    """Executes the tiering protocol's effects for one partition and epoch.
+    """Executes the tiering protocol's effects for one partition in one leader epoch.
 
-    `state` is public for reporting. `BucketScrub` and `BucketRepair` use the members of `ArchiverInterface`.
+    The owner calls `begin` once, `poll_log` regularly, and `close` when the leadership ends. It may read `state` for
+    reports. `BucketScrub` and `BucketRepair` use the members that `ArchiverInterface` lists.
 
-    - `wants_epoch` makes the leader request a writable epoch, because the controller will not assign one.
-    - `distrusts_epochs` means that this broker found another writer's objects in its previous epoch.
+    The arguments that set the archiver's behaviour are:
+
+    - `may_write` is False if the leader has resumed its epoch after a restart. It then only claims the epoch and reads.
+    - `max_uploads` is the number of segments that may be uploaded at the same time.
+    - `wants_epoch` makes the leader request a new epoch in which it may write, because the controller will not assign
+      one.
+    - `distrusts_epochs` means that this broker found another writer's objects in its previous epoch. Equal leader epochs
+      then do not prove that the log and a manifest have the same records.
+    - `ownership` says whether this cluster owns the bucket, and whether it may delete there.
     - `protects_compacted` returns whether the cluster's format version permits the manifests of compacted partitions.
-    - `may_lose_records` returns whether the topic has `unclean.leader.election.enable`.
+    - `may_lose_records` returns whether the topic has `unclean.leader.election.enable`. A reset may then skip records
+      that are damaged in the bucket.
     """
 
     def __init__(
@@ -198,6 +235,7 @@ class Archiver:
         self.reader = reader
         self._leadership = partition.leadership
         self.remote: BucketLog | None = None
+        """Reads the records that the published manifest lists. None until the protocol has adopted a manifest."""
         self.clock = clock
         self._loop = loop
         self._rng = rng
@@ -207,33 +245,36 @@ class Archiver:
         self._distrusts_epochs = distrusts_epochs
         self._ownership = ownership
         # Whether `_serve_offloaded` was started.
-        self._serves_offloaded = False
-        # The `abandoned_below` with which the replacement of a diverging manifest was last tried.
+        self._has_started_serving_offloaded = False
+        # The protocol's `abandoned_below` at the last attempt to replace a diverging manifest. Another attempt is made
+        # only when that offset changes, which means that an administrator has deleted records.
         self._replaced_below: int | None = None
         self._protects_compacted = protects_compacted
         # When `is_failing` last became true, and whether the status reports that.
         self._failing_since = 0.0
         self._is_failure_reported = False
         self._may_lose_records = may_lose_records
-        # The inputs of the last measurement that found no worthwhile rewrite.
+        # What `check_rewrite` saw when it last found that no rewrite was worthwhile.
         self._rewrite_inputs: tuple[int, ...] = ()
         # A dict preserves the creation order, so tasks are cancelled deterministically.
         self._tasks: dict[asyncio.Task[None], None] = {}
         # The kinds of effects whose last attempt has failed.
         self._backoffs: dict[type[Effect], _Retries] = {}
+        # How many effects of each kind were started. `_report_result` tells from it whether a failed effect was retried.
         self._effects_started: Counter[type[Effect]] = Counter()
-        # Events queued while the local log is being reset, because the protocol must not see the old log. Otherwise None.
+        # None normally. While the local log is being reset, the protocol must not see the old log, so this is a list in
+        # which the events wait until the reset has finished.
         self._queued_events: list[Event] | None = None
         self._log_summary: _LogSummary | None = None
         self._closed = False
         # Whether `_repair_log` was started. It runs at most once.
-        self._is_repairing = False
+        self._has_started_log_repair = False
         # Whether `_prepare_start` is running, and until when its last result is reused.
-        self._is_preparing = False
+        self._is_preparing_start = False
         self._start_valid_until = float("-inf")
         self.state: ArchiverState
         self.pins = Pins(deletable=None)
-        """Which condemned objects may be deleted. `set_pins` changes it."""
+        """Which condemned objects may be deleted, given that restore points may still need some. See `set_pins`."""
         self.problem = ""
         """Why the alignment has not finished, or an empty string."""
         self.failures = 0
@@ -261,6 +302,8 @@ class Archiver:
     def should_copy(self) -> bool:
         """Whether the topic's configuration sends new segments to the bucket."""
         config = self.partition.log.config
+        # The cluster's format version does not permit compacted partitions in the bucket. Uploads continue only for a
+        # partition whose manifest is already marked as compacted.
         if config.compact and not self._protects_compacted():
             draft = self.state.draft
             if draft is None or not draft.compacted:
@@ -270,7 +313,7 @@ class Archiver:
     @property
     def is_failing(self) -> bool:
         """Whether a request that uploads depend on has failed and waits for its retry."""
-        return any(kind not in _UPKEEP for kind in self._backoffs)
+        return any(kind not in _MAINTENANCE_EFFECTS for kind in self._backoffs)
 
     @property
     def losses(self) -> tuple[Loss, ...]:
@@ -283,7 +326,11 @@ class Archiver:
         return history_of(self.partition.log.epochs.entries)
 
     def begin(self) -> None:
-        """Start the protocol by claiming the epoch, even if it is a resumed one."""
+        """Start the protocol, and register the callbacks through which the partition reaches the archiver.
+
+        The protocol's first effect is the *claim*, an empty object that shows former leaders that their epochs are over.
+        A leader that has resumed its epoch repeats the claim.
+        """
         assert self.keys.partition == self.partition.index, "the keys belong to this partition"
         self.state, effects = begin(
             self.keys.topic_id,
@@ -336,7 +383,11 @@ class Archiver:
 
     @property
     def _may_delete(self) -> bool:
-        """Whether condemned objects may go now. The gate would defer them, but could not check the pins again."""
+        """Whether the cluster may delete condemned objects now.
+
+        The bucket's gate (`tiering.gate`) would postpone an early deletion by itself. But a restore point may pin the
+        object during that delay, and the gate cannot check the pins. So no deletion is issued in the first place.
+        """
         return self._ownership.may_delete_records and self._ownership.may_remove_objects
 
     def set_pins(self, pins: Pins) -> None:
@@ -350,7 +401,11 @@ class Archiver:
         self.handle(ScrubDue())
 
     def check_rewrite(self) -> None:
-        """Start a rewrite of a compacted log if it saves enough space. Raises KafkaError."""
+        """Start a rewrite of a compacted log if it saves enough space. Raises KafkaError.
+
+        The cleaner removes records only from the local log. A *rewrite* uploads the cleaned records again, in place of
+        the larger objects in the bucket.
+        """
         state, log, now_ms = self.state, self.partition.log, self.clock.now_ms()
         draft = state.draft
         if draft is None or not draft.compacted or not self.copies:
@@ -371,9 +426,11 @@ class Archiver:
 
     @property
     def waits_for_active_segment(self) -> bool:
-        """Whether a replacement needs the active segment.
+        """Whether the upload of a compacted log cannot finish until the active segment is sealed.
 
-        Its records may have caused removals in the sealed segments, or a rewrite must replace their uploaded copy.
+        There are two such cases. A rewrite must replace records of the active segment that are already in the bucket. Or
+        the cleaner has removed records from sealed segments in favour of newer ones in the active segment, so that the
+        sealed segments alone would lack those keys.
         """
         log, draft = self.partition.log, self.state.draft
         if draft is None:
@@ -386,7 +443,12 @@ class Archiver:
         return has_sealed_backlog and base < log.compaction.superseded_below
 
     def _removal_limit(self) -> int:
-        """Return the offset from which the cleaner must keep tombstones, because their removal would force a rewrite."""
+        """Return the offset from which the log cleaner must keep tombstones for now.
+
+        If the cleaner removed a tombstone before its upload, the bucket would keep the deleted key's old value, and only
+        a rewrite could correct that. The result is 0 to keep all tombstones, and `LONG_MAX` to keep none for the bucket's
+        sake.
+        """
         state = self.state
         keeps_failing = self.is_failing and self.clock.monotonic() > self._failing_since + KEEP_TOMBSTONES_S
         if not self.copies or keeps_failing or state.phase in (ArchiverPhase.STUCK, ArchiverPhase.SUPERSEDED):
@@ -396,8 +458,9 @@ class Archiver:
         next_append = state.append.end_offset if state.append else state.draft.upload_from
         next_rewrite = state.rewrite.end_offset if state.rewrite else LONG_MAX
         next_offset = min(next_append, next_rewrite)
+        # An upload in progress is abandoned if the cleaner removes any further tombstone while that upload is still below
+        # `removed_below`, the end of the earlier removals. Keep all tombstones until it has passed.
         if next_offset < self.partition.log.compaction.offsets.removed_below:
-            # Any removal changes the removal count, which abandons a replacement that is still below `removed_below`.
             return 0
         return next_offset
 
@@ -423,14 +486,14 @@ class Archiver:
             assert self.state.published is not None
             self._publish_to_readers(self.state.published)
         self._start_effects(effects)
-        self._request_epoch(event)
+        self._request_epoch_if_needed(event)
         if self._is_replacing_log:
             return  # one of the effects has started a reset, which ends with another event
         phase = self.state.phase
         if phase is not former.phase and phase in (ArchiverPhase.READY, ArchiverPhase.STUCK):
             self._on_loaded()
-        if self._is_aligning and may_append(self.state) and not self._is_repairing:
-            self._serve_or_repair()
+        if self._is_aligning and may_append(self.state) and not self._has_started_log_repair:
+            self._finish_alignment_or_repair()
 
     def _on_loaded(self) -> None:
         """Start the work that had to wait until the protocol was ready or stuck."""
@@ -442,19 +505,21 @@ class Archiver:
         if self.tier.wanted_log_start:
             self._raise_log_start()
 
-    def _serve_or_repair(self) -> None:
+    def _finish_alignment_or_repair(self) -> None:
         """Start serving, after a repair if the log needs one. Call this once the protocol allows appends."""
         log, manifest = self.partition.log, self.state.published
         uploaded_end = 0
         if manifest is not None and manifest.parts:
             uploaded_end = manifest.parts[-1].end_offset
+        # Only completed transactions are uploaded, so one that is open in the uploaded range has lost its marker.
         lacks_markers = log.first_unstable_offset < uploaded_end
+        # The cleaner has removed records in favour of newer ones, and the log now ends before those newer ones.
         lacks_superseding_records = log.end_offset < log.compaction.offsets.compacted_below
         if lacks_markers or lacks_superseding_records:
-            self._is_repairing = True
+            self._has_started_log_repair = True
             self.spawn(self._repair_log(uploaded_end))
         else:
-            self._serve()
+            self._finish_alignment()
 
     async def _repair_log(self, end: int) -> None:
         """Repair a log that lost its tail in the election, and then start serving.
@@ -472,7 +537,7 @@ class Archiver:
             assert self.remote is not None, "the manifest is loaded"
             await self._end_transactions(self.remote, end)
         if not self.has_ended:
-            self._serve()
+            self._finish_alignment()
 
     async def _end_transactions(self, remote: BucketLog, end: int) -> None:
         """Complete the transactions whose markers this log has lost.
@@ -507,7 +572,7 @@ class Archiver:
             await asyncio.sleep(backoff.next_s())
         self._set_alignment_problem("")
 
-    def _serve(self) -> None:
+    def _finish_alignment(self) -> None:
         """End the alignment, because the log now agrees with the bucket."""
         partition = self.partition
         logger.info(
@@ -516,18 +581,21 @@ class Archiver:
         self._set_alignment_problem("")
         partition.finish_alignment()
 
-    def _request_epoch(self, event: Event) -> None:
-        """Request a higher leader epoch if this one can no longer write to the bucket.
+    def _request_epoch_if_needed(self, event: Event) -> None:
+        """Ask the cluster store for a new leader epoch if the archiver cannot write to the bucket in this one.
 
-        If another leader was elected, the cluster store rejects the request. If the bucket shows a higher epoch although
-        no other leader was elected, the cluster store was restored from a backup and does not know about that epoch.
-        The next epoch compares the log with the bucket, and only a log that is behind is then reset.
+        There are three cases, in the order of the branches below:
+
+        1. The bucket has objects of a higher epoch. Usually another leader was elected, and the cluster store rejects the
+           request. If none was, the store was restored from a backup and does not know that epoch.
+        2. The bucket has all records of the log, and more. The leader stops serving, and aligns its log in the new epoch.
+        3. The archiver was created with `wants_epoch`.
         """
         former = self.tier.renewal
         if self.state.phase is ArchiverPhase.SUPERSEDED and isinstance(event, Listed):
             epochs = [name.leader_epoch for name in event.names if isinstance(name, ClaimName | ManifestName)]
             highest_epoch = max(epochs)
-            self.spawn(self._outrank(highest_epoch))
+            self.spawn(self._request_epoch_above(highest_epoch))
             logger.warning("%r: the bucket was written in epoch %d", self.partition, highest_epoch)
         elif self.state.mismatch is Mismatch.BEHIND and self._may_write:
             self.tier.renewal = Renewal(self.leader_epoch, recovering=True)
@@ -548,6 +616,7 @@ class Archiver:
         return self._closed or not self.belongs_to(self.partition)
 
     def _publish_to_readers(self, manifest: Manifest) -> None:
+        """Let fetches and the repair use a new manifest. The first manifest also creates the reader of the bucket."""
         if self.remote is None:
             self.tier.remote = self.remote = self.reader.log_of(self.keys, manifest)
             self.remote.on_gone = self._scrub.list_soon
@@ -604,7 +673,7 @@ class Archiver:
                     self.spawn(self._run_repair(effect))
                 case ResetLocalLog():
                     self._queued_events = []
-                    self.spawn(self._reset(effect))
+                    self.spawn(self._reset_local_log(effect))
                 case Upload() | UploadRange():
                     self.spawn(self._upload(effect))
                 case _:
@@ -638,7 +707,12 @@ class Archiver:
         self.tier.authorize(release.tiered_through, segment_key, is_copy=confirmed.compacted)
 
     async def _run_bucket_effect(self, effect: Any) -> None:
-        # A listing is compared with the manifest from before the request, whose objects all precede the listing.
+        """Execute an effect that is a plain request to the bucket, and deliver its result to the protocol.
+
+        Some results are completed first, or are also of interest to the scrub, the repair or the cache of segments.
+        """
+        # Take the manifest before the request. If the effect is a listing, the scrub looks for objects that the manifest
+        # has and the listing lacks. A later manifest could name objects that were uploaded after the listing.
         manifest = self.state.published
         event = await self.bucket.execute(effect)
         failure: Exception | None = self.bucket.last_failure
@@ -649,6 +723,8 @@ class Archiver:
                 event, failure = Failed(effect), error
         if isinstance(event, Listed) and isinstance(effect, ListAll) and manifest is not None:
             event = await self._scrub.examine(manifest, event)
+            # The protocol deletes the listed objects that no manifest references. Hide those that the other cluster of a
+            # takeover may have written, so that they are kept.
             own_names = tuple(name for name in event.names if not self._precedes_takeover(name.leader_epoch))
             event = replace(event, names=own_names)
         if isinstance(event, Stored):
@@ -703,12 +779,16 @@ class Archiver:
         if kind not in self._backoffs:
             self._backoffs[kind] = _Retries(self._rng)
             logger.warning("%r: %s failed: %s", self.partition, kind.__name__, failure)
-        if kind not in _UPKEEP and not self._is_failure_reported:
+        if kind not in _MAINTENANCE_EFFECTS and not self._is_failure_reported:
             self._report_failure(failure)
         await self._backoffs[kind].wait()
 
     def _report_failure(self, failure: Exception | None) -> None:
-        """Report failing uploads once, because the message of each attempt names another key."""
+        """Report failing uploads in the broker's status, once they have failed for `REPORT_AFTER_S`.
+
+        The caller does this only once for each outage. Each attempt's error names another object, so the text of the
+        problem would otherwise keep changing.
+        """
         if self.clock.monotonic() >= self._failing_since + REPORT_AFTER_S:
             self._is_failure_reported = True
             self.problems.report(
@@ -716,7 +796,11 @@ class Archiver:
             )
 
     def _set_alignment_problem(self, problem: str, *, since: float = 0.0, next_step: str = "") -> None:
-        """Record why the partition cannot serve yet. The status reports a problem that began long enough ago."""
+        """Record why the partition cannot serve yet, or with an empty `problem`, that nothing is wrong.
+
+        The broker's status shows the problem only when `REPORT_AFTER_S` has passed since the monotonic time `since`.
+        `next_step` is advice for the administrator.
+        """
         self.problem = problem
         if not problem:
             self.problems.clear(Kind.PARTITION_UNAVAILABLE, self._id, key="recovery")
@@ -734,8 +818,8 @@ class Archiver:
         is_in_local_log = start is None or start.offset >= self.partition.log.start_offset
         if is_recent and is_in_local_log:
             return True
-        if not self._is_preparing:
-            self._is_preparing = True
+        if not self._is_preparing_start:
+            self._is_preparing_start = True
             self.spawn(self._prepare_start())
         return False
 
@@ -758,7 +842,7 @@ class Archiver:
             )
             self.tier.start = None
         finally:
-            self._is_preparing = False
+            self._is_preparing_start = False
             self._start_valid_until = self.clock.monotonic() + START_VALID_S
 
     def _roll_for_new_replica(self) -> int:
@@ -823,7 +907,11 @@ class Archiver:
 
     @property
     def divergence(self) -> str:
-        """The incident by which an administrator can have a diverging manifest replaced, or an empty string."""
+        """The id with which an administrator can accept that the local log replaces a diverging manifest.
+
+        The id is derived from the manifest's key, so an acceptance applies to that manifest only. It is empty if no
+        manifest diverges, or if the replacement is already permitted.
+        """
         name = self.state.loading
         if self.state.mismatch is not Mismatch.DIVERGED or name is None:
             return ""
@@ -837,10 +925,17 @@ class Archiver:
         return epoch < takeover_epoch and takeover_epoch <= self.leader_epoch
 
     def _poll_without_manifest(self) -> None:
-        """Serve the offloaded records while no manifest can be adopted, and replace a manifest once that is accepted."""
+        """Do what is possible while the protocol has adopted no manifest.
+
+        If the manifest contradicts the log or the cluster may not write to the bucket, this can last long, so consumers
+        are given another way to the offloaded records. If an administrator has accepted the replacement of a diverging
+        manifest, that replacement is started.
+        """
         state = self.state
-        if not self._serves_offloaded and (state.mismatch is not None or self._ownership.is_shut):
-            self._serves_offloaded = True
+        if not self._has_started_serving_offloaded and (
+            state.mismatch is not None or self._ownership.is_shut
+        ):
+            self._has_started_serving_offloaded = True
             self.spawn(self._serve_offloaded())
         is_accepted = state.mismatch is Mismatch.DIVERGED and not self.divergence
         if is_accepted and self._may_write and self._replaced_below != state.abandoned_below:
@@ -848,6 +943,7 @@ class Archiver:
             self.spawn(self._replace_manifest())
 
     async def _replace_manifest(self) -> None:
+        """Replace a diverging manifest with one of only the offloaded records. Uploads then continue from its end."""
         manifest = await self._load_offloaded()
         if manifest is not None:
             logger.warning(
@@ -858,7 +954,7 @@ class Archiver:
             )
             self.handle(ManifestRebuilt(manifest))
 
-    async def _outrank(self, epoch: int) -> None:
+    async def _request_epoch_above(self, epoch: int) -> None:
         """Request a leader epoch above `epoch`, once it is certain that no other cluster owns the bucket."""
         backoff = _new_backoff(self._rng)
         while True:
@@ -872,7 +968,12 @@ class Archiver:
             self.partition.request_store_update()
 
     async def _records_differ(self, manifest: Manifest) -> bool:
-        """Compare the last common batch, if there is a sign that the manifest has another history than the log."""
+        """Return whether a manifest has other records than the local log, although their leader epochs may agree.
+
+        Two copies of a cluster can use the same epoch for different records. The proof is to compare the last batch that
+        the log and the manifest have in common. That needs a read from the bucket, so it is done only if there is a
+        reason for suspicion.
+        """
         if await self._is_deletion_by_clone(manifest):
             return True
         if self.state.recovering:
@@ -926,7 +1027,7 @@ class Archiver:
 
     # -- replacing the local log ---------------------------------------------------------------------------------------
 
-    async def _reset(self, effect: ResetLocalLog) -> None:
+    async def _reset_local_log(self, effect: ResetLocalLog) -> None:
         """Replace a local log that is shorter than the bucket's or diverges from it, and then deliver the queued events.
 
         A compacted log is downloaded in full. Any other log restarts empty at the manifest's end.

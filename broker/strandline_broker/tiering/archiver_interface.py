@@ -1,4 +1,9 @@
-"""The part of an `Archiver` that its scrub and its repair use."""
+"""Describes what the scrub and the repair of a partition's objects may use of their `Archiver`.
+
+An `Archiver` keeps the bucket up to date with one partition. It owns a `BucketScrub`, which searches for missing or
+damaged objects, and a `BucketRepair`, which replaces them. Both need to call back into the archiver. They depend on this
+protocol instead of the class, which avoids an import cycle and shows how much of the archiver they rely on.
+"""
 
 from __future__ import annotations
 
@@ -22,19 +27,25 @@ if TYPE_CHECKING:
 
 
 class ArchiverInterface(Protocol):
-    """One partition in one leader epoch. `remote` is None until the manifest is loaded. Only the archiver sets fields."""
+    """The archiver of one partition in one leader epoch. Only the archiver itself sets these fields."""
 
     partition: Partition
     leader_epoch: int
     keys: PartitionKeys
+    """Builds the keys of this partition's objects in the bucket."""
     tier: PartitionTier
+    """What the partition knows about its tiered data, such as the offset up to which local segments may be deleted."""
     state: ArchiverState
+    """The current state of the tiering protocol. Each event replaces it, so read it again after an `await`."""
     remote: BucketLog | None
+    """Reads this partition's records from the bucket. None until the manifest, the list of its objects, is loaded."""
     bucket: BucketEffects
+    """Executes the protocol's requests to the bucket, such as listings and deletions."""
     uploader: SegmentUploader
     reader: BucketReader
     clock: Clock
     problems: Problems
+    """The conditions that the broker reports in its status."""
 
     @property
     def has_ended(self) -> bool:
@@ -52,7 +63,7 @@ class ArchiverInterface(Protocol):
         ...
 
     def handle(self, event: Event) -> None:
-        """Deliver an event to the protocol."""
+        """Deliver an event to the tiering protocol, and start the work that the protocol requests in response."""
         ...
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> None:

@@ -1,4 +1,19 @@
-"""Streaming validation of a segment's record batches, for brokers and for the `--deep` option of `strandline tier`."""
+"""Checks that a segment object in the bucket contains valid record batches.
+
+A segment object consists of the segment's log, which is a series of record batches, followed by its indexes. The manifest
+has an *entry* for the object, which says what offsets to expect in it. A broker's scrub and the `--deep` option of the
+command line compare the two with a `BatchCheck`.
+
+An object can be large, so the check takes the log in chunks, which may end in the middle of a batch:
+
+    check = BatchCheck(entry)
+    check.expect_indexes(tail)    # optional: also compare the indexes with the batches
+    for chunk in chunks:
+        check.feed(chunk)
+    check.end()
+
+`BatchCheck.feed` and `BatchCheck.end` raise FormatError for an invalid log. A wrong index raises WrongIndex at the end.
+"""
 
 from __future__ import annotations
 
@@ -25,30 +40,31 @@ class BatchCheck:
     def __init__(self, entry: Entry) -> None:
         self._entry = entry
         # The bytes of an incomplete batch at the end of the last chunk.
-        self._rest = bytearray()
+        self._incomplete_batch = bytearray()
         # The position of the next batch in the log, and the lowest offset and leader epoch that it may have.
         self._position = 0
         self._next_offset = entry.name.base_offset
         self._epoch = -1
-        # Whether a batch begins at the entry's start position, without skipping any of the entry's records.
+        # An entry may use only the later part of its object, so it gives readers a byte position at which to start. This
+        # becomes true if a batch begins exactly there, and starting there skips none of the entry's records.
         self._start_seen = False
         self._indexes: _IndexCheck | None = None
 
     def expect_indexes(self, tail: Tail) -> None:
-        """See `LogCheck.expect_indexes`."""
+        """Also compare the batches with the indexes in the object's `tail`. Call this before `feed`."""
         self._indexes = _IndexCheck(*tail.index_entries())
 
     def feed(self, data: memoryview) -> None:
-        """See `LogCheck.feed`."""
-        if not self._rest:
+        """Check the batches that the next chunk of the log completes, and keep the remaining bytes. Raises FormatError."""
+        if not self._incomplete_batch:
             checked_bytes = self._check_batches(data)
-            self._rest += data[checked_bytes:]
+            self._incomplete_batch += data[checked_bytes:]
             return
         # The buffer grows in place, so that a large batch is not copied again for each chunk.
-        self._rest += data
-        with memoryview(self._rest) as view:
+        self._incomplete_batch += data
+        with memoryview(self._incomplete_batch) as view:
             checked_bytes = self._check_batches(view)
-        del self._rest[:checked_bytes]
+        del self._incomplete_batch[:checked_bytes]
 
     def _check_batches(self, view: memoryview) -> int:
         """Check the complete batches, and return their size."""
@@ -64,7 +80,11 @@ class BatchCheck:
         return at
 
     def _check_header(self, view: memoryview, at: int) -> int:
-        """Validate the next batch's header and return the batch size. Runs again if the batch is still incomplete."""
+        """Validate the header of the batch at `at`, and return the batch's size.
+
+        If `view` has the whole batch, this also records the batch's offsets and epoch for the check of the next one.
+        Otherwise it changes nothing, and is called for the same batch again when more bytes have arrived.
+        """
         header = read_header(view, at)
         entry, where = self._entry, f"the batch at {self._position}"
         if header.magic != MAGIC or header.size < HEADER_SIZE or header.last_offset_delta < 0:
@@ -81,7 +101,8 @@ class BatchCheck:
         if not self._epoch <= header.leader_epoch <= entry.name.leader_epoch:
             raise FormatError(f"{where} has leader epoch {header.leader_epoch}, after {self._epoch}")
         if self._position == entry.start_position:
-            # Compaction may have removed the first batches of an object.
+            # A start at position 0 skips nothing, even if compaction has removed the records at the entry's first
+            # offsets. Any later batch must begin at or before the entry's first offset.
             self._start_seen = self._position == 0 or header.base_offset <= entry.start_offset
         self._next_offset, self._epoch = header.next_offset, header.leader_epoch
         if self._indexes is not None:
@@ -89,8 +110,8 @@ class BatchCheck:
         return header.size
 
     def end(self) -> None:
-        """See `LogCheck.end`."""
-        if self._rest:
+        """Make the checks that need the whole log. Call this after the last chunk. Raises FormatError, WrongIndex."""
+        if self._incomplete_batch:
             raise FormatError(f"its log ends within the batch at {self._position}")
         if not self._start_seen:
             entry = self._entry
@@ -102,7 +123,11 @@ class BatchCheck:
 
 
 class _IndexCheck:
-    """Matches the entries of both indexes with the batches, in order. A wrong entry stays unmatched until the end."""
+    """Checks that every entry of the offset index and the time index points to a real batch.
+
+    The indexes are sparse and in the order of the log, so each batch is compared only with the next unmatched entry of
+    each index. A wrong entry never matches. It is therefore still the next entry when `end` is called, which reports it.
+    """
 
     def __init__(self, offsets: Iterator[tuple[int, int]], times: Iterator[tuple[int, int]]) -> None:
         """`offsets` yields (last offset, position), and `times` yields (max timestamp, last offset)."""

@@ -58,7 +58,7 @@ def _forget_deliveries_of_dead_members() -> list[Patch]:
 
 
 def _give_up_on_letters() -> list[Patch]:
-    target = dead_letters.DeadLetterWriter._target
+    target = dead_letters.DeadLetterWriter._check_target
 
     def mutated(self: dead_letters.DeadLetterWriter) -> Any:
         try:
@@ -66,7 +66,7 @@ def _give_up_on_letters() -> list[Patch]:
         except dead_letters._BlockedError:
             return None
 
-    return [(dead_letters.DeadLetterWriter, "_target", mutated)]
+    return [(dead_letters.DeadLetterWriter, "_check_target", mutated)]
 
 
 def _deliver_aborted_batches() -> list[Patch]:

@@ -1,8 +1,17 @@
-"""The codecs of the five share state APIs (keys 83 to 87), for both the broker that sends and the broker that responds.
+"""Encodes and decodes the requests and responses with which brokers reach a share coordinator.
 
-All five have the same envelope: a group id in the request, and an array of topics with an array of partitions. They are
-hand-written because every acknowledgement causes a write, and because our additions are in tagged field 10000 of each
-partition, which kio's schemas lack (docs/formats.md).
+There are five such APIs (keys 83 to 87). They initialize, read, write, delete and summarize the stored state of share
+partitions. Each partition of a request is one `Operation`, and gets one `Result`:
+
+    the sender        `encode_request` ──▶ `decode_request`      the coordinator
+                     `decode_response` ◀── `encode_response`
+
+All five APIs have the same *envelope*: a group id in the request, and an array of topics, each with an array of
+partitions. Only the fields of a partition differ. Strandline needs some values that Kafka's schemas lack, and sends them
+in tagged field 10000 of the partition, the *extension* (docs/formats.md).
+
+The codecs are written by hand because every acknowledgement causes a write, so they must be fast, and because the schemas
+of the kio library do not have the extension.
 
 Source: Apache Kafka 4.2, `InitializeShareGroupStateRequest.json` and the other schemas of these APIs.
 """
@@ -48,23 +57,26 @@ T = TypeVar("T")
 VERSIONS: Final = {INITIALIZE: 0, READ: 0, WRITE: 1, DELETE: 0, SUMMARIZE: 1}
 """The versions that brokers send."""
 MAX_PARTITIONS: Final = 20_000
-"""Partitions in one message."""
+"""The most partitions in one request or response. A message with more is rejected as malformed."""
 
+# Kafka's fixed-size fields of one partition, first in requests and then in responses.
 _INITIALIZE = struct.Struct(">iiq")  # partition, state epoch, start offset
 _READ = struct.Struct(">ii")  # partition, leader epoch
 _WRITE = struct.Struct(">iiiq")  # partition, state epoch, leader epoch, start offset
 _RESULT = struct.Struct(">ih")  # partition, error code
 _STATE = struct.Struct(">iq")  # state epoch, start offset
 _SUMMARY = struct.Struct(">iiq")  # state epoch, leader epoch, start offset
-# The contents of the tagged field. The earlier epochs follow an update and the details.
-_ORDER = struct.Struct(">iqq")
-_RESET = struct.Struct(">iqqi")  # order, record epoch
-_UPDATE = struct.Struct(">iqq?")  # record epoch, its start offset, generation, replace
-_DETAILS = struct.Struct(">iqqi")  # record epoch, its start offset, generation, delivery complete count
+# The layouts of the extension. In a write request and in a response, the state's earlier epochs follow these fields.
+_DELETE_EXTENSION = struct.Struct(">iqq")  # the three fields of an `Order`
+_INITIALIZE_EXTENSION = struct.Struct(">iqqi")  # order, record epoch
+_WRITE_EXTENSION = struct.Struct(">iqq?")  # record epoch, its start offset, generation, replace
+# record epoch, its start offset, generation, delivery complete count
+_RESULT_EXTENSION = struct.Struct(">iqqi")
 
 _UUID_BYTES: Final = 16
 _NO_TAGS: Final = b"\x00"
 _ONE_TAG: Final = b"\x01" + p.encode_uvarint(EXTENSION_TAG)
+"""The start of a list of tagged fields that has only the extension: the count 1, and the tag."""
 _UNINITIALIZED: Final = Stored(NO_STATE._replace(state_epoch=0), leader_epoch=0)
 """The values with which Kafka describes a missing state."""
 _ERRORS: Final = {int(code): code for code in ErrorCode}
@@ -131,6 +143,10 @@ def _encode_topics(rows: Iterable[tuple[UUID, bytes]]) -> bytes:
 def _read_topics(
     data: p.Buffer, position: int, read_partition: Callable[[UUID, p.Buffer, int], tuple[T, int]]
 ) -> list[T]:
+    """Read the array of topics, and return one item for each partition, in the order of the message.
+
+    `read_partition` gets the topic id, the data and a position. It returns the item and the position after it.
+    """
     rows: list[T] = []
     topic_count, position = p.read_compact_length(data, position)
     for _ in range(topic_count):
@@ -153,6 +169,7 @@ def _uuid(data: bytes) -> UUID:
 
 
 def _encode_extension(layout: struct.Struct, *values: int, epochs: Sequence[EpochStart] = ()) -> bytes:
+    """Encode a partition's list of tagged fields, with `values` and `epochs` as the extension."""
     content = layout.pack(*values) + encode_epochs(epochs)
     return _ONE_TAG + p.encode_uvarint(len(content)) + content
 
@@ -160,7 +177,10 @@ def _encode_extension(layout: struct.Struct, *values: int, epochs: Sequence[Epoc
 def _read_extension(
     layout: struct.Struct, data: p.Buffer, position: int
 ) -> tuple[tuple[Any, ...] | None, tuple[EpochStart, ...], int]:
-    """Read a partition's tagged fields. Return the values of ours if it is present, and the epochs that follow them."""
+    """Read a partition's tagged fields, and return the extension's values, its epochs, and the position after the fields.
+
+    The values are None if the extension is absent, as in a message that follows only Kafka's schema.
+    """
     tags, position = p.read_tagged_fields(data, position)
     content = tags.get(EXTENSION_TAG)
     if content is None:
@@ -180,7 +200,7 @@ def _encode_operation(operation: Operation) -> bytes:
             + p.INT32.pack(UNSET)  # the coordinator counts the completed deliveries
             + encode_batches(state.batches)
             + _encode_extension(
-                _UPDATE,
+                _WRITE_EXTENSION,
                 state.record_epoch,
                 state.record_epoch_start,
                 state.generation,
@@ -190,15 +210,16 @@ def _encode_operation(operation: Operation) -> bytes:
         )
     if api is INITIALIZE:
         fields = _INITIALIZE.pack(partition, state.state_epoch, state.start_offset)
-        return fields + _encode_extension(_RESET, *order, state.record_epoch)
+        return fields + _encode_extension(_INITIALIZE_EXTENSION, *order, state.record_epoch)
     if api is DELETE:
-        return p.INT32.pack(partition) + _encode_extension(_ORDER, *order)
+        return p.INT32.pack(partition) + _encode_extension(_DELETE_EXTENSION, *order)
     return _READ.pack(partition, leader_epoch) + _NO_TAGS
 
 
 def _read_operation(
     api: ApiKey, version: int, group_id: str, topic_id: UUID, data: p.Buffer, position: int
 ) -> tuple[Operation, int]:
+    """Read one partition of a request, and return it with the position after it."""
     key = SharePartitionKey(group_id, topic_id, p.INT32.unpack_from(data, position)[0])
     if api is WRITE:
         _, state_epoch, leader_epoch, start_offset = _WRITE.unpack_from(data, position)
@@ -206,7 +227,7 @@ def _read_operation(
         if version:
             position += p.INT32.size  # the delivery complete count, which the coordinator computes itself
         batches, position = read_batches(data, position)
-        values, epochs, position = _read_extension(_UPDATE, data, position)
+        values, epochs, position = _read_extension(_WRITE_EXTENSION, data, position)
         record_epoch, epoch_start, generation, replace = values or (UNSET, UNSET, UNSET, False)
         update = ShareState(
             state_epoch, start_offset, record_epoch, UNSET, batches, generation, epoch_start, epochs
@@ -217,11 +238,11 @@ def _read_operation(
         return Operation(api, key, leader_epoch), p.skip_tagged_fields(data, position + _READ.size)
     if api is INITIALIZE:
         _, state_epoch, start_offset = _INITIALIZE.unpack_from(data, position)
-        values, _, position = _read_extension(_RESET, data, position + _INITIALIZE.size)
+        values, _, position = _read_extension(_INITIALIZE_EXTENSION, data, position + _INITIALIZE.size)
         *order, record_epoch = values or (*NO_ORDER, UNSET)
         state = ShareState(state_epoch, start_offset, record_epoch, UNSET, ())
         return Operation(api, key, state=state, order=Order(*order)), position
-    values, _, position = _read_extension(_ORDER, data, position + p.INT32.size)
+    values, _, position = _read_extension(_DELETE_EXTENSION, data, position + p.INT32.size)
     deletion_order = NO_ORDER if values is None else Order(*values)
     return Operation(api, key, order=deletion_order), position
 
@@ -230,6 +251,11 @@ def _read_operation(
 
 
 def _encode_result(operation: Operation, version: int, result: Result) -> bytes:
+    """Encode one partition of a response.
+
+    A response to a read or a summary always has the fields of a state. After an error, or if no state exists, they get
+    placeholder values and the extension is left out.
+    """
     code = ErrorCode.NONE
     message = None
     if isinstance(result, KafkaError):
@@ -249,7 +275,7 @@ def _encode_result(operation: Operation, version: int, result: Result) -> bytes:
     if stored is _UNINITIALIZED:
         return row + _NO_TAGS
     return row + _encode_extension(
-        _DETAILS,
+        _RESULT_EXTENSION,
         state.record_epoch,
         state.record_epoch_start,
         state.generation,
@@ -269,11 +295,12 @@ def _read_result(api: ApiKey, topic_id: UUID, data: p.Buffer, position: int) -> 
     elif api is SUMMARIZE:
         state_epoch, leader_epoch, start_offset = _SUMMARY.unpack_from(data, position)
         position += _SUMMARY.size + p.INT32.size  # our tagged field repeats the delivery complete count
-    values, epochs, position = _read_extension(_DETAILS, data, position)
+    values, epochs, position = _read_extension(_RESULT_EXTENSION, data, position)
     result: Result = None
     if code:
         result = KafkaError(_ERRORS.get(code, ErrorCode.UNKNOWN_SERVER_ERROR), message or "")
     elif values is not None:
+        # Only a real state comes with the extension. Without it, the fields above are placeholders.
         record_epoch, epoch_start, generation, complete_count = values
         state = ShareState(
             state_epoch, start_offset, record_epoch, complete_count, batches, generation, epoch_start, epochs

@@ -1,13 +1,17 @@
-"""The operations on a share partition's stored state, as pure functions from one state to the next.
+"""The rules by which a share coordinator changes the stored state of one share partition.
 
-A write is either a *merge* into the state or a *replace* of it. A *generation* is the life of a state from one
-initialization that discards its progress to the next (`ShareState.generation`).
+The main functions take what is stored and a request, and return what must be stored next, or raise KafkaError. They do no
+I/O. `ShareShard` calls them and writes the results to the log.
 
-A request may arrive twice, or long after its sender has given up. Each kind of request has a rule that makes this harmless:
+The group coordinator *initializes* and *deletes* a state. The partition's leader *reads* it and then *writes* to it. A
+write is normally a *merge*, which adds progress. It is a *replace* if the leader's log has lost records, so that the
+progress must move back. An initialization that discards the progress begins a new *generation* (`ShareState.generation`).
+
+The difficulty is that a request may arrive twice, or long after its sender has given up. These rules make that harmless:
 
     merge                 takes the maximum of every value, so the order of merges does not matter
     merge, replace        need the current generation, and a leader epoch that is not below the stored one
-    replace               is accepted only as the first write of its leader epoch
+    replace               is accepted only as the first write of its leader epoch, so it cannot undo later merges
     initialize, delete    take effect in the order in which the group coordinator issued them (`Order`)
 
 Source: Apache Kafka 4.2, `ShareCoordinatorShard`, `PersisterStateBatchCombiner`.
@@ -43,7 +47,7 @@ DELETE: Final = ApiKey.DELETE_SHARE_GROUP_STATE
 SUMMARIZE: Final = ApiKey.READ_SHARE_GROUP_STATE_SUMMARY
 
 MAX_BATCHES: Final = 30_000
-"""State batches of one share partition. Its record must fit into a record batch."""
+"""The most state batches of one share partition. The whole state is stored as one record, which must fit into a batch."""
 _MAX_INT32: Final = (1 << 31) - 1
 _MAX_DELIVERY_COUNT: Final = (1 << 15) - 1
 _MAX_GROUP_ID_BYTES: Final = (1 << 15) - 1
@@ -52,9 +56,11 @@ _STORED_STATES: Final = frozenset(DeliveryState) - {DeliveryState.ACQUIRED}
 
 
 class Order(NamedTuple):
-    """The position of a request among those of a group's coordinators. It keeps rising when the group is recreated.
+    """Says when the group coordinator issued a request, so that a late request can be recognized. Later is greater.
 
-    It consists of the leader epoch and the log end offset of the group's partition of `__consumer_offsets`, and a counter.
+    The first two fields are the leader epoch and the log end offset of the group's partition of `__consumer_offsets`.
+    They keep rising when the group moves to another coordinator or is recreated. `sequence` is a counter that orders the
+    requests for which both are equal.
     """
 
     leader_epoch: int
@@ -63,31 +69,34 @@ class Order(NamedTuple):
 
 
 NO_ORDER: Final = Order(UNSET, UNSET, UNSET)
+"""Stands for a request that carries no order. It sorts before every real order."""
 NO_STATE: Final = ShareState(UNSET, UNSET, UNSET, UNSET, ())
 
 
 class Operation(NamedTuple):
-    """One partition of a request. `state` is the update of a write, or the epochs and the start offset to initialize."""
+    """What a request asks for one share partition. Fields that its API does not use keep their defaults."""
 
     api: ApiKey
     key: SharePartitionKey
     leader_epoch: int = UNSET
     state: ShareState = NO_STATE
+    """The update of a write, or the epochs and the start offset of an initialization."""
     replace: bool = False
+    """Whether a write replaces the state instead of being merged into it."""
     order: Order = NO_ORDER
+    """When an initialization or a deletion was issued."""
 
 
 class Stored(NamedTuple):
-    """Everything that is stored for a share partition.
-
-    `leader_epoch` is the highest epoch that has read or written the state, and `writer_epoch` is the highest that has
-    written this generation. `order` belongs to the last initialization.
-    """
+    """Everything that is stored for a share partition: its state, and the values that expose late requests."""
 
     state: ShareState
     leader_epoch: int = UNSET
+    """The highest leader epoch that has read or written the state. Requests of earlier epochs are rejected."""
     writer_epoch: int = UNSET
+    """The highest leader epoch that has written this generation. A write of a higher epoch is that leader's first."""
     order: Order = NO_ORDER
+    """When the last initialization was issued."""
 
 
 def result_of(operation: Operation, stored: Stored | None) -> ShareState | ShareSummary | None:
@@ -129,7 +138,11 @@ def check_key(key: SharePartitionKey) -> None:
 
 
 def initialize(stored: Stored | None, operation: Operation, rng: random.Random) -> Stored:
-    """Return the state after an initialization. Raises KafkaError."""
+    """Return the state after an initialization. Raises KafkaError.
+
+    With a start offset, the initialization discards all progress and begins a new generation there. With an UNSET start
+    offset, an existing state keeps its progress and only gets the new state epoch.
+    """
     state_epoch, start_offset = operation.state.state_epoch, operation.state.start_offset
     order = operation.order
     if start_offset < UNSET:
@@ -165,7 +178,7 @@ def read(stored: Stored | None, leader_epoch: int) -> Stored:
 
 
 def write(stored: Stored | None, operation: Operation) -> Stored:
-    """Return the state after a write. Raises KafkaError."""
+    """Return the state after a leader's merge or replace. Raises KafkaError if the write is late, invalid or too large."""
     leader_epoch = operation.leader_epoch
     update = operation.state
     stored = _check_leader(stored, leader_epoch)
@@ -178,7 +191,9 @@ def write(stored: Stored | None, operation: Operation) -> Stored:
     is_first_write = leader_epoch > stored.writer_epoch
     if not operation.replace:
         start_offset = max(old.start_offset, update.start_offset)
-        # A leader's first write cannot be late. It replaces the upper limit that an initialization has stored.
+        # A late merge must not bring back older record epochs, so a lower epoch is normally ignored. A leader's first
+        # write is the exception, because it cannot be late. Its exact epochs replace the upper limit that an
+        # initialization has stored, even if they are lower.
         has_outdated_epochs = not is_first_write and old.record_epoch > update.record_epoch
         epoch_source = old if has_outdated_epochs else update
         batches = merge(old.batches, update.batches, start_offset)
@@ -214,6 +229,7 @@ def write(stored: Stored | None, operation: Operation) -> Stored:
 
 
 def _check_leader(stored: Stored | None, leader_epoch: int) -> Stored:
+    """Return `stored`, or raise KafkaError if there is no state or a later leader has already used it."""
     if stored is None:
         raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, "the share partition is not initialized")
     if leader_epoch != UNSET and leader_epoch < stored.leader_epoch:
@@ -270,7 +286,11 @@ def merge(
 
 
 def _combine(batches: Iterable[StateBatch]) -> list[StateBatch]:
-    """Return sorted, disjoint batches for batches that may overlap. The heap holds what remains to be placed."""
+    """Return sorted, disjoint batches for batches that may overlap. A common part gets the higher state and count.
+
+    The batches are placed from the lowest offset up. When a batch overlaps the previous one, whatever extends beyond
+    their common part returns to the heap, because it may overlap further batches.
+    """
     heap = sorted(batches)
     combined: list[StateBatch] = []
     while heap:

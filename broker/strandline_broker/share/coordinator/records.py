@@ -1,7 +1,11 @@
-"""Encodes and decodes `__share_group_state` records in Kafka's format, so that Kafka's formatters can read them.
+"""Converts the stored state of a share partition to and from a record of the topic `__share_group_state`.
 
-Every record is a ShareSnapshot with the whole state, or its tombstone. The topic can therefore be compacted, which Kafka's
-ShareUpdate records rule out. Tagged field 10000 holds what Kafka does not store (docs/formats.md).
+The record's key names the share partition. Its value is a ShareSnapshot with the whole state, or null (a tombstone) once
+the state is deleted. Kafka also writes ShareUpdate records, which hold only changes. Strandline does not, so the latest
+record of each key is all that matters, and the topic can be compacted.
+
+The format is Kafka's, so that Kafka's formatters can read the topic. Values that Kafka does not store are in tagged field
+10000, the *extension*, which other readers skip (docs/formats.md).
 
 Source: Apache Kafka 4.2, `ShareSnapshotKey.json`, `ShareSnapshotValue.json`.
 """
@@ -28,6 +32,7 @@ from strandline_broker.wire import primitives as p
 
 EXTENSION_TAG: Final = 10_000
 _SNAPSHOT: Final = p.INT16.pack(0)
+"""The first two bytes of a key give the record's type. This is the type of a ShareSnapshot."""
 # topic id, partition
 _KEY_TAIL = struct.Struct(">16si")
 # version, snapshot epoch, state epoch, leader epoch, start offset, create timestamp, write timestamp
@@ -41,13 +46,21 @@ _NO_EXTENSION: Final = _EXTENSION.pack(UNSET, UNSET, UNSET, UNSET, *NO_ORDER)
 # leader epoch, its start offset
 _EPOCH = struct.Struct(">iq")
 _COMPLETE_COUNT_TAG: Final = 0
+"""Kafka's tagged field for the delivery complete count."""
 _COUNT_HEAD: Final = b"\x02\x00\x04"  # two tagged fields, of which field 0 has four bytes
 _EXTENSION_HEAD: Final = p.encode_uvarint(EXTENSION_TAG)
 _STATES: Final = {int(state): state for state in DeliveryState}
 _ARCHIVING_TAGS: Final = b"\x01" + _EXTENSION_HEAD + b"\x00"
-"""ARCHIVING is encoded as AVAILABLE with this empty field. Brokers before format 7 could not replay a log with state 3."""
+"""The tagged fields of a state batch that is ARCHIVING: one field, the extension, with a length of 0.
+
+Brokers before format version 7 cannot replay a log that has the state ARCHIVING. Such a batch is therefore stored as
+AVAILABLE with this mark, which those brokers skip.
+"""
 BARRIER: Final = (_SNAPSHOT + p.encode_string("") + _KEY_TAIL.pack(p.NO_UUID, 0), None)
-"""A record without any effect: the tombstone of an invalid key."""
+"""A record without any effect: the tombstone of a key that no share partition can have.
+
+The coordinator appends it when requests have changed nothing, because their responses must still wait for a commit.
+"""
 
 
 def encode_key(key: SharePartitionKey) -> bytes:
@@ -152,6 +165,7 @@ def read_batches(data: p.Buffer, position: int) -> tuple[tuple[StateBatch, ...],
         if state not in _STATES:
             raise DecodeError(f"unknown delivery state {state}")
         position += _BATCH.size
+        # The last byte of `_BATCH` is the number of tagged fields. It is 0 except for the mark of ARCHIVING.
         tag_count = data[position - 1]
         if tag_count:
             tags, position = p.read_tagged_fields(data, position - 1)

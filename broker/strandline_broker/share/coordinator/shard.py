@@ -1,10 +1,17 @@
-"""The state machine of one `__share_group_state` partition, with every share partition that hashes to it.
+"""The share coordinator's state machine for one partition of `__share_group_state`.
 
-The operations that arrive together become one record batch. **Every response waits for the commit of such a batch**, even
-that of a read or a rejection. A response therefore never reflects uncommitted state, and a deposed coordinator cannot send
-one. If the operations changed nothing, the batch has a record without any effect.
+Every share partition hashes to one partition of that topic. The leader of that partition keeps the states of all those
+share partitions in a *shard*. The shard does no I/O. It returns `Effects`, which tell its caller what to append and which
+responses to send:
 
-Uncommitted changes are kept apart from the committed state, so a failed append is undone by dropping its changes.
+1. `ShareShard.execute` applies the waiting operations, and returns their changes as one record batch, an *append*.
+2. The caller writes the batch to the log. Meanwhile, later operations already build on the uncommitted changes.
+3. `ShareShard.append_committed` moves the changes into the committed state, and the responses are sent. After
+   `ShareShard.append_failed`, the changes are simply dropped, because they were kept apart from the committed state.
+
+**Every response waits for the commit of an append**, even the response to a read or a rejection. A response therefore
+never reflects uncommitted state. A coordinator that was replaced without knowing it cannot commit, so it cannot respond
+with outdated state either. If the operations changed nothing, the append has one record without any effect.
 
 Source: Apache Kafka 4.2, `ShareCoordinatorShard`.
 """
@@ -40,10 +47,13 @@ Call: TypeAlias = tuple[Operation, Ticket]
 MAX_STATE_BYTES: Final = 256 << 20
 """Estimated memory of all shards of a broker. New share partitions get only half, so that existing ones can still grow."""
 _PARTITION_BYTES: Final = 700
+"""The estimated memory of a share partition, without its group id and its state batches."""
 _BATCH_BYTES: Final = 140
+"""The estimated memory of one state batch or one stored epoch."""
 _APPEND_BYTES: Final = 1 << 20
 """An append ends when its states reach this estimated memory. Their records are several times smaller."""
 _REMEMBERED_DELETIONS: Final = 1_000
+"""How many deletions a shard remembers in order to reject initializations that were issued before them."""
 
 
 @dataclass(slots=True)
@@ -52,6 +62,7 @@ class Environment:
 
     rng: random.Random
     purged_ids: Collection[UUID] = ()
+    """The ids of the topics that were permanently deleted. Their share partitions cannot be initialized."""
     used_bytes: int = 0
 
 
@@ -69,15 +80,18 @@ class ShareShard:
     def __init__(self, environment: Environment) -> None:
         self._environment = environment
         self._committed: dict[SharePartitionKey, Stored] = {}
+        # The uncommitted appends, oldest first.
         self._appends: deque[_Append] = deque()
-        # The last append that writes each key.
+        # For each key with an uncommitted change, the newest append that writes it. That append has the key's latest
+        # state.
         self._pending: dict[SharePartitionKey, _Append] = {}
         # The orders of recent deletions, oldest first. They keep a late initialization from recreating the state.
         self._deletions: dict[SharePartitionKey, Order] = {}
         self.size_bytes = 0
         """The estimated memory of the committed state."""
         self.offset_changes = 0
-        """Rises whenever a committed start offset, its record epoch or its batches change."""
+        """Rises whenever a group's committed progress changes. `tiering.offset_snapshots` saves the state only if it has.
+        """
 
     @property
     def committed(self) -> Mapping[SharePartitionKey, Stored]:
@@ -91,7 +105,11 @@ class ShareShard:
     # -- requests ------------------------------------------------------------------------------------------------------
 
     def execute(self, calls: deque[Call], now_ms: int) -> Effects:
-        """Take as many calls from the queue as fit into one record batch, and execute them."""
+        """Execute as many calls from the queue as fit into one record batch, and return that batch.
+
+        The responses are in the result's `committed` list, so they are sent only after the commit. Calls that did not fit
+        stay in the queue.
+        """
         append = _Append()
         size = 0
         while calls and size < _APPEND_BYTES:
@@ -123,6 +141,7 @@ class ShareShard:
         return self._committed.get(key) if append is None else append.changes[key]
 
     def _apply(self, operation: Operation, old: Stored | None) -> Stored | None:
+        """Return a key's state after an operation, or None if it then has none. Raises KafkaError for a rejection."""
         api = operation.api
         if api is WRITE:
             new = operations.write(old, operation)
@@ -134,7 +153,7 @@ class ShareShard:
         if api is INITIALIZE:
             return self._initialize(operation, old)
         if api is DELETE:
-            self._note_deletion(operation, old)
+            self._check_and_remember_deletion(operation, old)
             return None
         return old
 
@@ -146,7 +165,8 @@ class ShareShard:
             self._check_memory(MAX_STATE_BYTES // 2)
         return operations.initialize(old, operation, self._environment.rng)
 
-    def _note_deletion(self, operation: Operation, old: Stored | None) -> None:
+    def _check_and_remember_deletion(self, operation: Operation, old: Stored | None) -> None:
+        """Reject a deletion that was issued before the last initialization. Otherwise remember when it was issued."""
         if old is not None:
             operations.check_order(operation.order, old.order)
         if operation.order > self._deletions.get(operation.key, NO_ORDER):
@@ -192,6 +212,7 @@ class ShareShard:
         return Effects(replies=[(ticket, failure) for ticket, _ in token.responses])
 
     def _store(self, key: SharePartitionKey, stored: Stored | None) -> None:
+        """Set or, with None, delete a key's committed state, and update the memory estimates and `offset_changes`."""
         old = self._committed.get(key)
         if stored is None:
             self._committed.pop(key, None)
@@ -219,7 +240,11 @@ class ShareShard:
     def missing_records(
         self, saved: Iterable[tuple[SharePartitionKey, ShareState]], now_ms: int
     ) -> Iterator[tuple[bytes, bytes]]:
-        """Yield a record for each state from the bucket whose key has no state."""
+        """Yield the records that bring back share partitions from a snapshot in the bucket.
+
+        This follows a restore, or an election that may have lost records. A share partition that still has a state keeps
+        it, and gets no record.
+        """
         for key, state in saved:
             if key not in self._committed:
                 stored = operations.recover(state, self._environment.rng)
