@@ -1,7 +1,20 @@
-"""Decides which credential and which ACLs each User should have in the cluster store. Pure.
+"""Decides which credential and which ACLs each User should have. It makes no requests; `user_writes` stores the result.
 
-The store holds a User's last valid state: an entry in the credentials Secret and an AccessRules object.
-Both carry the User's UID, so a User that is deleted and created again inherits nothing.
+A User is a Kubernetes object that declares a Kafka user. Brokers do not read Users. They read two things that the
+operator derives from each User and writes to the cluster store:
+
+- The *credential* is an entry in the Cluster's credentials Secret, with which brokers check the User's password.
+- The *AccessRules* object holds the User's ACL rules, its quota, and the configs of the groups that it declares.
+
+Together they are the User's *last valid state*. Both carry the User's UID, so a User that is deleted and created again
+inherits nothing.
+
+A User has three names here. Its *owner* name is the object's name, preceded by `<namespace>/` outside the Cluster's
+namespace. Its *key* is the owner name in a form that a Secret accepts as a key (`key_of`), and indexes most mappings in
+this module. Its *username* is the name with which a Kafka client authenticates.
+
+The guiding rule is that no error may grant access that the last valid state denied (design section 3.6). `plan_users`
+therefore compares the Users (`Declared`) with the store (`Stored`), and returns a `Plan` for each User:
 
     the User is           its credential           its ACLs, quota and group configs
     valid                 follows the spec         follow the spec
@@ -9,14 +22,17 @@ Both carry the User's UID, so a User that is deleted and created again inherits 
     deleted               is removed               are removed
     unknown               stays                    stay              (its namespace or its object cannot be read)
 
-If the AccessRules of an invalid User disappear, it loses its credential, and its Deny rules and quota are written back
-(`last_valid`). It also has no credential while it declares Deny rules and has no AccessRules.
-For a tenant's User, `_confine` also revokes the retained state that the tenant may no longer have.
+There are two exceptions:
 
-Users are stored one by one, and any write can fail. `next_rules` therefore removes an Allow rule at once, but delays a
-change that would grant access in combination with a write that is still missing (design section 3.6).
+- An invalid User must not be able to authenticate without its Deny rules. If its AccessRules disappear, it loses its
+  credential, and its Deny rules and quota are written back from a copy (`last_valid`). It also has no credential while
+  it declares Deny rules and has no AccessRules.
+- A *tenant* is a namespace whose Users are confined to names with a certain prefix. If a tenant loses a permission,
+  `_confine` removes that permission from the last valid state too.
 
-A *key* identifies a User throughout: it is the key of the User's entry in the credentials Secret (`key_of`).
+A plan is only the goal. Users are stored one by one, and any write can fail, so every state on the way must be safe as
+well. `next_rules` and `may_issue_credential` decide how much of a plan may be written now. For example, an Allow rule is
+removed at once, but a first password waits until the User's Deny rules are stored.
 """
 
 from __future__ import annotations
@@ -51,41 +67,47 @@ from strandline_operator.controller.status.conditions import Problem, rejection
 from strandline_operator.controller.users import group_declarations
 from strandline_operator.controller.users.last_valid import LastValid
 
+# The AccessRules of a User have this prefix and the owner name in `managed_by`. Other AccessRules belong to no User.
 MANAGED_BY: Final = f"{USER}/"
+# These two annotations of an AccessRules object record the User and the username that it was written for.
 ANNOTATION_USER_UID: Final = f"{GROUP}/user-uid"
 ANNOTATION_USERNAME: Final = f"{GROUP}/username"
 ANNOTATION_RESTRICTIONS_ONLY: Final = f"{GROUP}/restrictions-only"
 """Is `true` on the AccessRules that replace the deleted ones of an invalid User."""
+# Kubernetes' limits for a key of a Secret and for the name of a namespace.
 _MAX_KEY_LENGTH: Final = 253
 _MAX_NAMESPACE_LENGTH: Final = 63
+# The number of hexadecimal digits that `_digest` keeps.
 _DIGEST_LENGTH: Final = 12
 
 
 class Declared(NamedTuple):
     """A snapshot of a Cluster's Users, which also records how complete it was when it was taken.
 
-    A list that arrives later must not make the snapshot look complete, because the Users that it lacks would be revoked.
-    The empty string stands for the Cluster's own namespace.
+    A User that is missing from the snapshot counts as deleted and is revoked. But each namespace is listed separately,
+    so a User may also be missing because the list of its namespace had not arrived. The snapshot therefore names the
+    namespaces that it covers. The empty string stands for the Cluster's own namespace.
     """
 
     # By owner: the User's name, or `<namespace>/<name>` outside the Cluster's namespace.
     users: Mapping[str, User]
     # The UIDs, by key, of Users that cannot be parsed.
     malformed: Mapping[str, str]
-    # The watched namespaces whose first list is in the snapshot, and those that still waited for it.
+    # The watched namespaces whose Users are in the snapshot.
     listed: frozenset[str]
+    # The watched namespaces whose first list had not arrived yet.
     unlisted: frozenset[str]
     # Whether the Users of all other namespaces are known not to belong to the Cluster.
     has_all_namespaces: bool
-    # By the namespace of each tenant.
+    # The restrictions on each tenant's Users, by the tenant's namespace.
     confinements: Mapping[str, Confinement] = {}
     # Why the brokers cannot be given new group configs now.
     group_obstacle: Problem | None = None
-    # None if the Cluster enforces no ACLs.
+    # The Cluster's authorization settings, or None if the Cluster enforces no ACLs.
     authorization: Authorization | None = None
 
     def knows(self, namespace: str) -> bool:
-        """Return whether a User of this namespace that the snapshot lacks is known not to belong to the Cluster."""
+        """Return whether the snapshot has all of the Cluster's Users in a namespace, so that a missing User is deleted."""
         if namespace in self.listed:
             return True
         return self.has_all_namespaces and namespace not in self.unlisted
@@ -100,6 +122,7 @@ class StoredRules(NamedTuple):
     """The AccessRules object of a User, as stored and as brokers enforce it."""
 
     obj: Object
+    # The parsed form of `obj`, which is the object as the API server returned it.
     enforced: AccessRules
 
     @property
@@ -109,7 +132,10 @@ class StoredRules(NamedTuple):
 
     @property
     def username(self) -> str | None:
-        """The username that the object was written for. Older operators did not annotate it."""
+        """The username that the object was written for, or None if the object does not tell.
+
+        Older operators wrote no annotation, so the name is then taken from the first rule or from a quota.
+        """
         names = [rule.principal.removeprefix("User:") for rule in self.enforced.rules[:1]]
         names += [quota.entity.user or "" for quota in self.enforced.quotas]
         return self.annotations.get(ANNOTATION_USERNAME) or next(iter(names), None)
@@ -141,10 +167,14 @@ class Stored:
     seen_rules: Mapping[str, LastValid | None] = field(default_factory=dict)
     """The AccessRules that this process has seen and has not removed, by User UID. None for a User that needs none."""
     confinements: Mapping[str, Confinement] = field(default_factory=dict)
-    """By namespace. They limit what the status of a tenant's User can claim."""
+    """The restrictions on each tenant, by namespace. `lost_rules_of` applies them to the copy in a User's status."""
 
     def credential_of(self, key: str, uid: str) -> UserEntry | None:
-        """Return the credential that was written for this User. Older operators did not record a UID."""
+        """Return the credential of the User with this UID, or None if there is none or the Secret could not be read.
+
+        An entry under the same key may be left from a deleted User of the same name, and is ignored. Older operators did
+        not record a UID, so an entry without one is accepted.
+        """
         entry = (self.credentials or {}).get(key)
         if entry is None:
             return None
@@ -157,7 +187,10 @@ class Stored:
         return rules if rules is not None and rules.belongs_to(uid) else None
 
     def lost_rules_of(self, key: str, user: User) -> LastValid | None:
-        """Return what a User's AccessRules held, if another writer has deleted them."""
+        """Return what a User's AccessRules held if another writer has deleted them, or None if no loss is known.
+
+        The content comes from this process's memory if possible, and otherwise from the copy in the User's status.
+        """
         if self.rules is None or self.rules_of(key, user.uid) is not None:
             return None
         if user.uid in self.seen_rules:
@@ -166,56 +199,68 @@ class Stored:
         confinement = self.confinements.get(owner_namespace(key))
         if copy is None or confinement is None:
             return copy
-        # The administrator of a tenant's namespace may be able to write the status.
+        # The administrator of a tenant's namespace may be able to write the status, so only the part of the copy that
+        # stays within the tenant's restrictions is trusted.
         return copy.within(confinement)
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """The desired state of one User."""
+    """The desired state of one User.
+
+    The defaults describe a deleted User: `Plan(owner)` removes the credential and the AccessRules.
+    """
 
     owner: str
     """The User's name, or `<namespace>/<name>` outside the Cluster's namespace."""
     user: User | None = None
     """None for a User that is deleted or cannot be read."""
     login: str | None = None
-    """The username that may have a credential."""
+    """The username that may have a credential. With None, the User's credential is revoked."""
     rules: tuple[AclRule, ...] | None = ()
-    """None if the stored ACLs and quota must stay."""
+    """The ACL rules to store. An empty tuple removes all rules, whereas None leaves the AccessRules as they are."""
     quotas: tuple[Quota, ...] = ()
     """Stored together with `rules`."""
     problem: Problem | None = None
     """Why the spec is not applied."""
     narrows: StoredRules | None = None
-    """Set if the spec cannot be applied or read. `rules` are then the part of these stored rules that may stay."""
+    """The former AccessRules, if the plan keeps only a part of them because the spec cannot be applied or read.
+
+    `rules` is then that part. It is written without delay, and with the annotations of the former object.
+    """
     groups: tuple[GroupDeclaration, ...] = ()
     """Stored together with `rules`."""
     group_problem: Problem | None = None
     """A problem with `groups`, which does not keep the rest of the spec from being applied."""
     last_valid: LastValid | None = None
-    """The copy that the status of an invalid User keeps."""
+    """A copy of an invalid User's stored rules for its status, from which its restrictions can be written back."""
 
 
 class Pending(NamedTuple):
-    """Writes that are still missing.
+    """The writes that are planned but have not succeeded yet. `next_rules` delays the changes that depend on them."""
 
-    `logins` holds the usernames whose revoked credentials are still stored. It is None while the operator cannot tell which
-    credentials brokers accept. `rules` holds the rules that are not stored yet, by key.
-    """
-
+    # The usernames whose revoked credentials are still stored. None means that the operator cannot tell which
+    # credentials brokers accept, so any username may have a revoked password.
     logins: frozenset[str] | None
+    # The planned rules that are not stored yet, by key.
     rules: Mapping[str, tuple[AclRule, ...]]
 
     def has_revoked_login(self, principal: str) -> bool:
         """Return whether a broker may still accept a revoked password for a principal."""
         name = principal.removeprefix("User:")
         if self.logins is None:
+            # A reserved name denotes another kind of principal, and no User gets a password for it.
             return not is_reserved(name)
         return name in self.logins
 
 
 def key_of(owner: str) -> str:
-    """Return the key of a User. Kubernetes names have no underscore, and the keys of a Secret have a length limit."""
+    """Return the key of a User's entry in the credentials Secret, given its owner name.
+
+    A key of a Secret cannot contain a slash, so an underscore separates the namespace from the name. That is
+    unambiguous, because Kubernetes names have no underscore. A key that would be too long is cut, and ends in a digest
+    that keeps it unique.
+    """
     key = f"{USER_KEY_PREFIX}{owner.replace('/', '_')}"
     if len(key) <= _MAX_KEY_LENGTH:
         return key
@@ -225,6 +270,7 @@ def key_of(owner: str) -> str:
 def owner_namespace(key: str) -> str:
     """Return the namespace in a key, or the empty string for the Cluster's namespace."""
     namespace, separator, _ = key.removeprefix(USER_KEY_PREFIX).partition("_")
+    # A cut key also has an underscore before its digest, but the text before that one is too long for a namespace.
     return namespace if separator and len(namespace) <= _MAX_NAMESPACE_LENGTH else ""
 
 
@@ -243,7 +289,11 @@ def _digest(text: str) -> str:
 
 
 def store_problem(what: str, error: StoreError) -> Problem:
-    """Return the condition for a failed request. The condition is stalled if a retry alone cannot help."""
+    """Return the problem to report in a User's status after a request for `what` has failed.
+
+    If the store rejected the request as invalid or denied it, a retry alone cannot help, and the problem asks for
+    action. Any other failure is reported as temporary.
+    """
     if isinstance(error, Invalid) or (isinstance(error, Unavailable) and error.denied):
         return rejection(what, str(error))
     return Problem(
@@ -257,7 +307,10 @@ def store_problem(what: str, error: StoreError) -> Problem:
 
 
 def access_rules(user: User) -> tuple[AclRule, ...]:
-    """Return the rules of a User, whose `acls` have the shape of Strimzi's KafkaUser. Raises ValueError."""
+    """Expand a User's `acls` to one rule for each operation, without duplicates. Raises ValueError.
+
+    The entries of `acls` have the shape that they have in Strimzi's KafkaUser.
+    """
     rules = []
     for entry in user.acls:
         resource = entry["resource"]
@@ -287,6 +340,10 @@ def quotas(user: User) -> tuple[Quota, ...]:
 
 
 def _plan_from_spec(owner: str, user: User, confinement: Confinement | None) -> Plan:
+    """Validate a User's spec and turn it into a plan, without regard to the store.
+
+    For an invalid spec, only the plan's `problem` is meaningful. `confinement` is None unless the User is a tenant's.
+    """
     try:
         if user.has_password:
             check_new_name(user.username)
@@ -298,7 +355,9 @@ def _plan_from_spec(owner: str, user: User, confinement: Confinement | None) -> 
             if problem is not None:
                 return Plan(owner, user, problem=problem)
             if user.access:
-                # Rules for shared topics are dropped at the limit, so that no other tenant can make this User invalid.
+                # `access: Tenant` adds rules for the tenant's prefix, followed by one for each topic that other tenants
+                # share with it. The latter are dropped at the limit, or another tenant could make this User invalid by
+                # sharing many topics.
                 added = tenancy.tenant_rules(confinement, user.username)
                 room = max(MAX_RULES - len(rules), tenancy.PREFIX_RULES)
                 rules = tuple(dict.fromkeys([*rules, *itertools.islice(added, room)]))
@@ -315,6 +374,7 @@ def _plan_from_spec(owner: str, user: User, confinement: Confinement | None) -> 
 def _tenant_problem(
     confinement: Confinement, username: str, rules: Iterable[AclRule], groups: Iterable[GroupDeclaration]
 ) -> Problem | None:
+    """Return the first reason why a tenant may not have this username, these rules or these groups, or None."""
     if confinement.obstacle:
         return Problem(Reason.TENANCY_SUSPENDED, confinement.obstacle)
     rejections = itertools.chain(
@@ -326,7 +386,11 @@ def _tenant_problem(
 
 
 def plan_user(owner: str, user: User, stored: Stored, confinement: Confinement | None = None) -> Plan:
-    """Return the plan of one User, without regard to other Users of the same username."""
+    """Return the plan of one User, without regard to other Users of the same username.
+
+    The plan follows the spec unless the spec is invalid, or a new password would take over an identity that a Kafka
+    client has set up. In those cases the User keeps its last valid state.
+    """
     plan = _plan_from_spec(owner, user, confinement)
     if plan.problem is not None:
         return _keep_last_valid(owner, user, stored, plan.problem)
@@ -357,15 +421,24 @@ def _keep_last_valid(owner: str, user: User, stored: Stored, problem: Problem | 
     credential, rules = stored.credential_of(key, user.uid), stored.rules_of(key, user.uid)
     login = credential.name if credential is not None else None
     if rules is not None and rules.username not in (None, login):
-        login = None  # a rename reached the ACLs, so the old name's credential is already revoked
+        login = (
+            None  # The ACLs already have a new username, so the credential of the old one counts as revoked.
+        )
     if problem is None:
+        # AccessRules under this key that are not this User's own are left from a deleted User, so they are removed.
         return Plan(owner, user, login, rules=None if rules is not None else ())
+    # The next three cases withhold the credential, because the User's AccessRules are not what they should be: they were
+    # just deleted, they were deleted earlier and replaced by their restrictions, or Deny rules were never stored.
     lost = stored.lost_rules_of(key, user)
     if lost is not None:
-        return _restrict(owner, user, lost, problem)
+        return _plan_after_lost_rules(owner, user, lost, problem)
     if rules is not None and rules.has_only_restrictions:
         return Plan(
-            owner, user, rules=None, problem=_restricted(user, problem), last_valid=rules.last_valid()
+            owner,
+            user,
+            rules=None,
+            problem=_with_lost_rules_note(user, problem),
+            last_valid=rules.last_valid(),
         )
     lacks_acls = bool(user.acls) and rules is None and stored.rules is not None
     if lacks_acls and (login or user.has_password) and _declares_deny_rules(user):
@@ -380,13 +453,17 @@ def _keep_last_valid(owner: str, user: User, stored: Stored, problem: Problem | 
         problem = replace(problem, message=f"{problem.message}; {effect}")
     if rules is not None:
         return Plan(owner, user, login, rules=None, problem=problem, last_valid=rules.last_valid())
-    # If the list of AccessRules has failed, the status must keep its copy.
+    # If the AccessRules could not be listed, they may be lost, so the status must keep its copy of them.
     last_valid = LastValid.from_status(user) if stored.rules is None else None
     return Plan(owner, user, login, problem=problem, last_valid=last_valid)
 
 
-def _restrict(owner: str, user: User, lost: LastValid, problem: Problem) -> Plan:
-    """Return the plan of an invalid User whose AccessRules were deleted: no password, and only their restrictions."""
+def _plan_after_lost_rules(owner: str, user: User, lost: LastValid, problem: Problem) -> Plan:
+    """Return the plan of an invalid User whose AccessRules were deleted by another writer.
+
+    The User loses its password. It may still authenticate with a certificate or a token, which the operator cannot
+    revoke, so the Deny rules and the quota of `lost` are written back. The Allow rules are not.
+    """
     kept = lost.restrictions()
     annotations = {
         ANNOTATION_USER_UID: user.uid,
@@ -399,13 +476,14 @@ def _restrict(owner: str, user: User, lost: LastValid, problem: Problem) -> Plan
         user,
         rules=kept.rules,
         quotas=kept.quotas,
-        problem=_restricted(user, problem),
+        problem=_with_lost_rules_note(user, problem),
         narrows=StoredRules({"metadata": {"annotations": annotations}}, deleted),
         last_valid=kept,
     )
 
 
-def _restricted(user: User, problem: Problem) -> Problem:
+def _with_lost_rules_note(user: User, problem: Problem) -> Problem:
+    """Return `problem` with a note on what the deletion of its AccessRules means for the User."""
     effect = "cannot log in" if user.has_password else "has only its Deny rules and its quota"
     message = f"{problem.message}; the User {effect}, because its AccessRules were deleted"
     return replace(problem, message=message)
@@ -422,7 +500,14 @@ def _declares_deny_rules(user: User) -> bool:
 def plan_users(declared: Declared, stored: Stored, *, revoke_only: bool = False) -> dict[str, Plan]:
     """Return a plan, by key, for each User that exists and for each deleted User that left something in the store.
 
-    With `revoke_only`, existing Users keep what they have.
+    1. Each User is planned by itself.
+    2. The checks that involve several Users reject some of those plans: group configs, the tenants' limits, and
+       conflicts over a username.
+    3. Each deleted User gets a plan that removes its state.
+    4. The state that a tenant's Users keep is reduced to what the tenant may have now.
+
+    With `revoke_only`, no spec is applied and step 2 is skipped, so existing Users keep what they have. A User that
+    cannot be read gets a plan only if step 4 takes something from it.
     """
     stored = replace(stored, confinements=declared.confinements)
     plans = {}
@@ -437,7 +522,7 @@ def plan_users(declared: Declared, stored: Stored, *, revoke_only: bool = False)
     # The keys whose Users cannot be read. Their stored state stays, and their usernames are reserved.
     unknown = {key for key in usernames if key not in plans and _may_exist(key, declared, stored)}
     if not revoke_only:
-        _check_groups(plans, stored, declared)
+        _reject_unstorable_groups(plans, stored, declared)
         _limit_users(plans, stored, declared.confinements)
         _resolve_conflicts(plans, stored, {usernames[key] for key in unknown})
 
@@ -462,12 +547,13 @@ def _usernames_by_key(stored: Stored) -> dict[str, str]:
     return usernames | {key: rules.username or "" for key, rules in (stored.rules or {}).items()}
 
 
-def _check_groups(plans: dict[str, Plan], stored: Stored, declared: Declared) -> None:
+def _reject_unstorable_groups(plans: dict[str, Plan], stored: Stored, declared: Declared) -> None:
     """Keep the last valid state of each User whose group configs cannot be stored.
 
     The ACLs wait too, because a worker must not be allowed to join a group that lacks its configs.
     """
     tenants = {namespace: confinement.tenant for namespace, confinement in declared.confinements.items()}
+    # Whether a group may use a dead-letter topic depends on the tenants' prefixes, so that check waits for them.
     awaits_tenants = declared.group_obstacle == group_declarations.AWAITS_TENANTS
     for key, plan in plans.items():
         if plan.user is None or not plan.groups:
@@ -476,6 +562,7 @@ def _check_groups(plans: dict[str, Plan], stored: Stored, declared: Declared) ->
         is_stored = old is not None and all(group in old.enforced.groups for group in plan.groups)
         problem = None if awaits_tenants else group_declarations.target_problem(tenants, plan.groups)
         if problem is None and is_stored:
+            # The configs are stored already, so an obstacle to new configs is only reported and holds nothing back.
             plans[key] = replace(plan, group_problem=declared.group_obstacle)
         elif problem is not None:
             plans[key] = _keep_last_valid(plan.owner, plan.user, stored, problem)
@@ -484,7 +571,11 @@ def _check_groups(plans: dict[str, Plan], stored: Stored, declared: Declared) ->
 
 
 def _limit_users(plans: dict[str, Plan], stored: Stored, confinements: Mapping[str, Confinement]) -> None:
-    """Reject the Users above each tenant's limit. Users that are in effect come first, and then the oldest."""
+    """Replace the plans of the new Users that exceed their tenant's limit of Users.
+
+    A User that is already in effect counts towards the limit but is never rejected, even if the limit was lowered. The
+    remaining places go to the oldest new Users. A new User that is invalid and stores nothing takes no place.
+    """
     users = {
         key: plan.user for key, plan in plans.items() if plan.user and owner_namespace(key) in confinements
     }
@@ -517,26 +608,38 @@ def _was_in_effect(key: str, user: User, stored: Stored) -> bool:
 
 
 def _confine(key: str, plan: Plan | None, stored: Stored, confinement: Confinement) -> Plan | None:
-    """Return the plan that revokes the stored state which a tenant may no longer have, or None if there is none.
+    """Return a replacement for `plan` that revokes what a tenant may no longer have, or None if `plan` can stay.
 
-    The last valid state of an invalid or unreadable User must not outlive a share, a prefix or a former trust. `plan` is
-    None for an unreadable User.
+    An invalid or unreadable User keeps its last valid state, but that state was checked against the tenant's permissions
+    at the time. If another tenant has since stopped sharing a topic, for example, the User's Allow rule for that topic
+    must go. `plan` is None for an unreadable User.
     """
     credential, old = (stored.credentials or {}).get(key), (stored.rules or {}).get(key)
     if plan is not None and plan.narrows is not None:  # The plan writes restrictions back.
         is_allowed = not tenancy.identity_rejection(confinement, plan.narrows.username or "")
         return None if is_allowed else Plan(plan.owner, plan.user, problem=plan.problem)
     if plan is not None and plan.rules is not None:
+        # The plan replaces the stored rules anyway, so only the username that it keeps needs a check.
         is_allowed = plan.login is None or not tenancy.identity_rejection(confinement, plan.login)
         return None if is_allowed else replace(plan, login=None)
+    # In the remaining cases the stored AccessRules would stay, so they must meet the tenant's present restrictions.
     if plan is None:
         owner = old.enforced.managed_by.removeprefix(MANAGED_BY) if old is not None else key
         plan = Plan(owner, login=credential.name if credential is not None else None, rules=None)
     names = (plan.login, old.username if old is not None else None)
     if any(name and tenancy.identity_rejection(confinement, name) for name in names):
+        # The tenant may no longer use this username, so the User loses everything.
         return replace(plan, login=None, rules=(), last_valid=None)
     if old is None:
         return None
+    return _without_forbidden_rules(plan, old, confinement)
+
+
+def _without_forbidden_rules(plan: Plan, old: StoredRules, confinement: Confinement) -> Plan | None:
+    """Return a plan that stores `old` without the Allow rules and group configs that the tenant may no longer have.
+
+    The result is None if `old` has nothing of that kind.
+    """
     # Deny rules stay. They concern only the tenant's own principal, and dropping one could grant access.
     rules = tuple(
         rule
@@ -569,6 +672,9 @@ def _resolve_conflicts(plans: dict[str, Plan], stored: Stored, reserved: set[str
 
     A User that loses keeps its last valid state, including its previous username. Another User may have requested that
     username, so the assignment repeats until no further User loses.
+
+    The plans of the losers are replaced in `plans`. `reserved` holds the usernames of Users that cannot be read, which
+    no other User may acquire.
     """
     users = {key: plan.user for key, plan in plans.items() if plan.user is not None}
     held = {key: _stored_usernames(key, user, stored) for key, user in users.items()}
@@ -635,7 +741,11 @@ def _conflict(user: User, holder: User | None) -> Problem:
 
 
 def revoked_credentials(plans: Mapping[str, Plan], stored: Stored) -> dict[str, UserEntry]:
-    """Return the stored credentials that must be removed, by key."""
+    """Return the stored credentials that must be removed, by key.
+
+    A credential is revoked if its User is deleted, may no longer use that username, or has been created again with
+    another UID. A credential that a Kafka client stored under the same username as a User's is revoked too.
+    """
     credentials = stored.credentials or {}
     revoked = {}
     for key, entry in credentials.items():
@@ -648,7 +758,8 @@ def revoked_credentials(plans: Mapping[str, Plan], stored: Stored) -> dict[str, 
             revoked[key] = entry
         shadowed = client_key(entry.name)
         if shadowed in credentials:
-            revoked[shadowed] = credentials[shadowed]  # it would become valid when the User is deleted
+            # The User's entry hides the client's, whose password would become valid when the User is deleted.
+            revoked[shadowed] = credentials[shadowed]
     return revoked
 
 
@@ -668,9 +779,16 @@ def missing_rules(
 def next_rules(plan: Plan, key: str, stored: StoredRules | None, pending: Pending) -> tuple[AclRule, ...]:
     """Return the rules to store now for a User. They equal `plan.rules` unless another write must happen first.
 
-    - A principal gains nothing while a revoked password may be valid for it: Deny rules stay, and new Allow rules wait.
-    - A Deny rule stays until the User that takes over the username has its own rules.
-    - A placeholder keeps a resource closed until another User's rule for that resource is stored.
+    There are three reasons to deviate from the plan:
+
+    - A revoked password may still be valid for the principal. Whoever knows that password must gain nothing, so the
+      principal's Deny rules stay and its new Allow rules wait.
+    - Another User takes over the username. The old Deny rules stay until that User's own rules are stored.
+    - A removed rule names a resource for which another User's rule is not stored yet. With `allowEveryoneIfNoAclFound`,
+      a resource that no rule names is open to all clients, so a *placeholder* takes the rule's place. A placeholder
+      names the same resources, but allows and denies nothing.
+
+    An Allow rule that waits is represented by a placeholder too. `stored` is what the store has under `key`.
     """
     assert plan.rules is not None, "the stored rules are to change"
     if plan.narrows is not None:
@@ -689,28 +807,32 @@ def next_rules(plan: Plan, key: str, stored: StoredRules | None, pending: Pendin
     if not removed:
         return tuple(wanted)
     # The rules of other Users that are not stored yet.
-    awaited = [rule for other, rules in pending.rules.items() if other != key for rule in rules]
-    principals = {rule.principal for rule in awaited}
-    held = []
+    unstored_rules = [rule for other, rules in pending.rules.items() if other != key for rule in rules]
+    incomplete_principals = {rule.principal for rule in unstored_rules}
+    safeguards = []
     for rule in removed:
         if rule.permission is Permission.DENY and (
-            rule.principal in principals or pending.has_revoked_login(rule.principal)
+            rule.principal in incomplete_principals or pending.has_revoked_login(rule.principal)
         ):
-            held.append(rule)
-        elif any(_overlap(rule, other) for other in awaited):
-            held.append(acl.placeholder(rule))
-    return _within_limit(wanted, held, granted)
+            safeguards.append(rule)
+        elif any(_overlap(rule, other) for other in unstored_rules):
+            safeguards.append(acl.placeholder(rule))
+    return _within_limit(wanted, safeguards, granted)
 
 
 def _within_limit(
-    wanted: Iterable[AclRule], held: list[AclRule], granted: set[AclRule]
+    wanted: Iterable[AclRule], safeguards: list[AclRule], granted: set[AclRule]
 ) -> tuple[AclRule, ...]:
-    rules = tuple(dict.fromkeys([*wanted, *held]))
+    """Combine the wanted rules with the safeguards that must stay for now, and cut the result to `MAX_RULES`.
+
+    Safeguards have priority, followed by the rules that the User already has (`granted`), and then by new Deny rules.
+    """
+    rules = tuple(dict.fromkeys([*wanted, *safeguards]))
     if len(rules) <= MAX_RULES:
         return rules
     # New Allow rules are the first to wait for room.
     by_priority = sorted(wanted, key=lambda rule: (rule not in granted, rule.permission is Permission.ALLOW))
-    return tuple(dict.fromkeys([*held, *by_priority]))[:MAX_RULES]
+    return tuple(dict.fromkeys([*safeguards, *by_priority]))[:MAX_RULES]
 
 
 def _overlap(rule: AclRule, other: AclRule) -> bool:
@@ -719,6 +841,7 @@ def _overlap(rule: AclRule, other: AclRule) -> bool:
 
 
 def _covers(wide: AclRule, narrow: AclRule) -> bool:
+    """Return whether the pattern of `wide` matches the resource name of `narrow`."""
     if wide.pattern_type is PatternType.PREFIXED:
         return narrow.resource_name.startswith(wide.resource_name)
     return wide.resource_name in (acl.WILDCARD, narrow.resource_name)

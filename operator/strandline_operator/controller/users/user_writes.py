@@ -1,9 +1,20 @@
-"""Writes the plans of `user_plans` to the cluster store, revocations first.
+"""Writes the credentials and ACLs of a Cluster's Users to the store, in an order that is safe if any write fails.
 
-    1. remove revoked credentials, in a write that adds nothing, and announce the change to the brokers
-    2. write each User's AccessRules, as far as `next_rules` allows; a second round writes the rules that had to wait
-    3. remove the restored group configs that Users have replaced
-    4. add credentials (`store_credentials`), after the caller has read the passwords
+`user_plans` decides what each User should have, and defines the terms *key*, *credential* and *AccessRules*. The users
+controller creates one `Enforcement` for each attempt to store those plans. An attempt has these steps:
+
+1. Read the credentials, the AccessRules and the ClusterState, and make the plans.
+2. Remove revoked credentials, and announce the change to the brokers. This write adds nothing, so a problem with another
+   User's new credential cannot delay a revocation.
+3. Write each User's AccessRules, as far as `next_rules` allows. Some rules must wait for those of another User, so this
+   step runs twice.
+4. Remove the group configs that a restore from the bucket has created, once Users have replaced them.
+5. Add credentials. The caller reads the passwords after `run`, which does steps 1 to 4, and passes the new credentials
+   to `store_credentials`.
+
+A *recovery* interrupts this. It begins when Kubernetes' etcd turns out to have been restored from a backup. While the
+brokers write their newer state back, the recovery is *frozen*, and no User is changed. Afterwards it is *held*: the
+store is current, but the User objects may still be old, so a `UserHold` restricts the plans.
 
 No function here raises because of the store. A failed request becomes a problem of the Users that it concerns.
 """
@@ -74,9 +85,12 @@ from strandline_operator.controller.users.user_plans import (
 
 logger = logging.getLogger(__name__)
 
+# The number of Users for which `for_each` has requests in flight at once.
 _CONCURRENT_USERS: Final = 8
-# After this time, a new change cancels writes of ACLs that are still in flight.
+# An attempt gets this long to write its ACLs undisturbed. After that, a change of any User cancels the remaining writes,
+# so that a slow request cannot delay the next revocation.
 _WRITE_GRACE_S: Final = 0.5
+# How log lines and conditions name the credentials Secret.
 _CREDENTIALS: Final = "the credentials of users"
 _WAITING: Final = Problem(
     Reason.APPLYING,
@@ -132,7 +146,10 @@ async def is_done_before(task: asyncio.Task[Any], event: asyncio.Event) -> bool:
 
 
 class Enforcement:
-    """One attempt to bring the store in line with the declared Users. `plans` and `problems` are by key."""
+    """One attempt to bring the store in line with the declared Users.
+
+    Call `run`, and then `store_credentials` and `report_losses` as needed. The results are in the public attributes.
+    """
 
     def __init__(
         self,
@@ -142,13 +159,14 @@ class Enforcement:
         recovery: Recovery | None = None,
         memory: AccessMemory | None = None,
     ) -> None:
-        """Prepare an attempt. The caller sets `changed` when a User changes during the attempt.
+        """Prepare an attempt for the Cluster named `cluster`.
 
-        `recovery` is the last known one. It applies if the ClusterState cannot be read, so that revocations continue.
-        `memory` has what earlier attempts found.
+        The caller sets `changed` when a User changes during the attempt, which lets `run` end early. `recovery` is the
+        last known state of the recovery. It applies if the ClusterState cannot be read, so that revocations continue.
+        `memory` lasts across attempts and records the AccessRules that they found, so that a loss can be noticed.
         """
         self.recovery = recovery
-        # During a hold, what its end would change. None if the Users were not compared.
+        # While a recovery is held, the changes that its release would make. None if the Users were not compared.
         self.differences: tuple[str, ...] | None = None
         self._changed = changed or asyncio.Event()
         self._store = store
@@ -161,19 +179,25 @@ class Enforcement:
         # These two are by key, and None until they have been read.
         self._credentials: dict[str, UserEntry] | None = None
         self._rules: dict[str, StoredRules] | None = None
-        # The value for `Pending.logins`.
+        # The usernames whose revoked credentials could not be removed. None until the brokers have been told about the
+        # Secret's current version, because they may accept any old password until then.
         self._revoked_logins: frozenset[str] | None = None
         # Whether the operator lacks the permission to read the credentials Secret.
         self._credentials_denied = False
-        # The value for `Stored.privileged`.
+        # The principals that have Allow rules from Kafka clients. A tenant's User must not take over such a name.
         self._privileged: set[str] = set()
         # The AccessRules that belong to no User: those of Kafka clients, and restored group configs.
         self._other_rules: list[StoredRules] = []
-        # The keys of the Users whose groups the API server has dropped from a write of this attempt.
+        # The keys of the Users whose group configs the API server has dropped from a write of this attempt. It silently
+        # drops the field if the installed CRD is too old to have it.
         self._groups_dropped: set[str] = set()
+        # The Events for the caller to post.
         self.notices: list[Notice] = []
+        # The plan of each User, by key. It stays empty if a recovery forbids all changes.
         self.plans: dict[str, Plan] = {}
+        # Why a User's plan is not completely stored, by key.
         self.problems: dict[str, Problem] = {}
+        # Whether the caller should make another attempt even if no User changes.
         self.needs_retry = False
 
     @property
@@ -184,9 +208,14 @@ class Enforcement:
     async def run(
         self, declared: Declared, *, revoke_only: bool = False, hold: UserHold | None = None
     ) -> None:
-        """Remove revoked credentials and write ACLs. With `revoke_only`, change nothing of Users that exist."""
+        """Plan all Users, remove revoked credentials, and write the ACLs.
+
+        With `revoke_only`, the Users that exist keep what they have. While a recovery is held, nothing is written unless
+        `hold` was created for that recovery.
+        """
         read_problem, list_problem = await asyncio.gather(self._read_credentials(), self._list_rules())
-        # This read follows the list, so rules that a broker has written back are never planned without their hold.
+        # The order of the reads matters. If the list has rules that a broker wrote back during a recovery, this later
+        # read is sure to show that recovery, so an old User cannot overwrite those rules.
         await self._read_recovery()
         # If the recovery is unknown, a User may be missing only because a backup was restored.
         if self.recovery is None or self.recovery.is_frozen:
@@ -213,14 +242,18 @@ class Enforcement:
         if list_problem is not None:
             self.problems |= dict.fromkeys(self.plans, list_problem)
             return
+        await self._write_rules_until_changed(declared)
+        self._report_waiting_users()
+
+    async def _write_rules_until_changed(self, declared: Declared) -> None:
+        """Write the AccessRules, but give up and request a retry if a User changes and `_WRITE_GRACE_S` has passed."""
         async with in_background(self._write_all_rules(declared)) as writing:
             await asyncio.wait((writing,), timeout=_WRITE_GRACE_S)
             is_finished = await is_done_before(writing, self._changed)
             if is_finished:
                 self.problems |= writing.result()
             else:
-                self.needs_retry = True
-        self._report_waiting_users()
+                self.needs_retry = True  # A User has changed. Leaving the block cancels the remaining writes.
 
     def _report_waiting_users(self) -> None:
         """Give a problem to each User whose credential or rules still wait for another write."""
@@ -234,7 +267,12 @@ class Enforcement:
                 self.problems.setdefault(key, _WAITING)
 
     async def report_losses(self, cluster: Cluster) -> None:
-        """After `run`, report lost ACLs and users of Kafka clients, and record the AccessRules that Users have now."""
+        """Add a notice for ACLs and users that have disappeared from the store. Call this after `run`.
+
+        Kafka clients can create ACLs and users that no User declares, so the operator cannot write those again and can
+        only warn. To notice a later loss, this method also records the present state, in `memory` and in an annotation
+        of the ClusterState.
+        """
         self._memory.note_plans(self.plans, self.stored)
         if self._state is None:
             return
@@ -264,6 +302,7 @@ class Enforcement:
             )
 
     async def _read_recovery(self) -> None:
+        """Read the ClusterState and update `recovery`. If the read fails, the last known recovery stays."""
         try:
             state = await self._store.get(CLUSTER_STATE, cluster_state_name(self._cluster))
         except NotFound:
@@ -284,6 +323,7 @@ class Enforcement:
     # -- credentials --
 
     async def _read_credentials(self) -> Problem | None:
+        """Load the credentials Secret into this attempt. Return the problem if the read fails."""
         try:
             self._secret = await read_credentials(self._store, self._cluster)
             self._credentials = entries_of(self._secret)
@@ -299,7 +339,7 @@ class Enforcement:
         """Remove revoked credentials. Return a problem if the operator cannot tell which credentials brokers accept."""
         revoked = revoked_credentials(self.plans, self.stored)
         if revoked:
-            self.problems |= await self._remove(revoked)
+            self.problems |= await self._remove_credentials(revoked)
         try:
             await announce_credentials(self._store, self._cluster)
         except StoreError as error:
@@ -309,7 +349,8 @@ class Enforcement:
         )
         return None
 
-    async def _remove(self, revoked: Mapping[str, UserEntry]) -> dict[str, Problem]:
+    async def _remove_credentials(self, revoked: Mapping[str, UserEntry]) -> dict[str, Problem]:
+        """Remove credentials in one write, and return the problems by key. An entry that has changed since is kept."""
         assert self._credentials is not None, "they were read"
         try:
             await change_credentials(
@@ -324,25 +365,33 @@ class Enforcement:
         return {}
 
     async def store_credentials(self, wanted: Mapping[str, UserEntry | None]) -> None:
-        """Remove (None), replace and add the credentials of Users for which `may_issue_credential` holds."""
+        """Write the credentials in `wanted`, by key, and announce the change to the brokers. None removes a credential.
+
+        The caller must pass only Users for which `may_issue_credential` is true. Failures are added to `problems`.
+        """
         current = self._credentials or {}
         revoked = {key: current[key] for key, entry in wanted.items() if entry is None and key in current}
         changed = {
             key: entry for key, entry in wanted.items() if entry is not None and entry != current.get(key)
         }
         if revoked:
-            self.problems |= await self._remove(revoked)
-        # A new password revokes the old one, so replacements do not share a write with new Users.
-        await self._put({key: entry for key, entry in changed.items() if key in current})
-        await self._put({key: entry for key, entry in changed.items() if key not in current})
+            self.problems |= await self._remove_credentials(revoked)
+        # A new password revokes the old one. Replacements therefore get their own write, which cannot fail because of a
+        # new User, for example one that exceeds the limit of users.
+        await self._write_credentials({key: entry for key, entry in changed.items() if key in current})
+        await self._write_credentials({key: entry for key, entry in changed.items() if key not in current})
         if revoked or changed:
             try:
                 await announce_credentials(self._store, self._cluster)
             except StoreError as error:
                 self._failed("the ClusterState", error)
 
-    async def _put(self, batch: Mapping[str, UserEntry]) -> None:
-        """Write credentials in one request. If the store rejects it, split the batch to isolate the cause."""
+    async def _write_credentials(self, batch: Mapping[str, UserEntry]) -> None:
+        """Write credentials in one request, and add the failures to `problems`.
+
+        If the store rejects the request in a way that a retry cannot cure, a single entry may be the cause. Each half of
+        the batch is then written separately, until only the Users at fault are left without their credentials.
+        """
         if not batch:
             return
         # `decide` runs again after a conflict, so each call overwrites these two.
@@ -353,7 +402,9 @@ class Enforcement:
             # A Kafka client may have created a user of the same name since the plan was made.
             holders = {entry.name: key for key, entry in entries.items()}
             taken[:] = (key for key, entry in batch.items() if holders.get(entry.name, key) != key)
-            fitting = _fit({key: entry for key, entry in batch.items() if key not in taken}, entries)
+            fitting = _fit_into_secret(
+                {key: entry for key, entry in batch.items() if key not in taken}, entries
+            )
             reduced[:] = (key for key, entry in fitting.items() if entry != batch[key])
             return fitting
 
@@ -372,12 +423,13 @@ class Enforcement:
             return
         items = list(batch.items())
         middle = len(items) // 2
-        await self._put(dict(items[:middle]))
-        await self._put(dict(items[middle:]))
+        await self._write_credentials(dict(items[:middle]))
+        await self._write_credentials(dict(items[middle:]))
 
     # -- ACLs and quotas --
 
     async def _list_rules(self) -> Problem | None:
+        """Load the Cluster's AccessRules, and separate those of Users from the others. Return the problem if that fails."""
         try:
             objects, _ = await self._store.list(ACCESS_RULES)
         except StoreError as error:
@@ -398,14 +450,19 @@ class Enforcement:
         return None
 
     async def _write_all_rules(self, declared: Declared) -> dict[str, Problem]:
+        """Do steps 3 and 4 of the module's docstring, and return the problems by key."""
         failed = await self._write_rules(skip=())
-        # The second round writes the rules that had to wait for a write of the first.
+        # The first call has delayed the rules that depend on another User's rules, which may be stored by now.
         failed |= await self._write_rules(skip=failed)
         await self._release_restored_groups(declared)
         return dict.fromkeys(self._groups_dropped, _GROUPS_DROPPED) | failed
 
     async def _release_restored_groups(self, declared: Declared) -> None:
-        """Remove the restored group configs that Users have replaced, and those that a tenant may no longer have."""
+        """Remove the restored group configs that Users have replaced, and those that a tenant may no longer have.
+
+        A restore from the bucket brings back the group configs that Users had declared, but not the Users. It stores
+        those configs in AccessRules of their own, which are needed only until the Users have been applied again.
+        """
         restored = [other for other in self._other_rules if other.enforced.is_restored]
         if not restored or self.recovery is None or self.recovery.is_held:
             return
@@ -446,20 +503,26 @@ class Enforcement:
         results = await for_each(order, lambda key: self._write(key, changes[key]))
         return {key: problem for key, problem in results.items() if problem is not None}
 
-    def _groups(self, key: str) -> tuple[GroupDeclaration, ...]:
+    def _groups_to_store(self, key: str) -> tuple[GroupDeclaration, ...]:
         """Return the group configs to store now for a User."""
         if key in self._groups_dropped:
             return ()  # The next attempt finds out whether the CRD has been upgraded.
         return group_plans.next_groups(key, self.plans, self._rules or {})
 
     def _needs_object(self, key: str, rules: tuple[AclRule, ...]) -> bool:
+        """Return whether a User with these rules has anything to store. Otherwise it gets no AccessRules object."""
         plan = self.plans[key]
-        return bool(rules or plan.quotas or plan.groups or self._groups(key))
+        return bool(rules or plan.quotas or plan.groups or self._groups_to_store(key))
 
-    def _object(self, key: str, rules: tuple[AclRule, ...]) -> Object:
+    def _build_access_rules(self, key: str, rules: tuple[AclRule, ...]) -> Object:
+        """Build the AccessRules object that stores `rules` together with a User's quota and group configs."""
         plan = self.plans[key]
         obj = AccessRules(
-            self._cluster, f"{MANAGED_BY}{plan.owner}", rules, quotas=plan.quotas, groups=self._groups(key)
+            self._cluster,
+            f"{MANAGED_BY}{plan.owner}",
+            rules,
+            quotas=plan.quotas,
+            groups=self._groups_to_store(key),
         ).to_object()
         if plan.narrows is not None:
             obj["metadata"]["annotations"] = dict(plan.narrows.annotations)
@@ -472,14 +535,17 @@ class Enforcement:
         }
         old = (self._rules or {}).get(key)
         if old is not None and old.has_only_restrictions:
+            # `_replace` merges annotations and removes none, so the mark must be overwritten.
             obj["metadata"]["annotations"][ANNOTATION_RESTRICTIONS_ONLY] = "false"
         return obj
 
     def _is_stored(self, key: str, rules: tuple[AclRule, ...]) -> bool:
+        """Return whether the store already has what `_write` would write for a User with these rules."""
         old = (self._rules or {}).get(key)
         if not self._needs_object(key, rules):
+            # An emptied object that only waits for a finalizer is as good as gone.
             return old is None or (_is_empty(old) and "deletionTimestamp" in old.obj["metadata"])
-        new = self._object(key, rules)
+        new = self._build_access_rules(key, rules)
         return (
             old is not None
             and old.obj["spec"] == new["spec"]
@@ -487,8 +553,9 @@ class Enforcement:
         )
 
     async def _write(self, key: str, rules: tuple[AclRule, ...]) -> Problem | None:
+        """Create, replace or delete a User's AccessRules so that they hold `rules`. Return the problem if that fails."""
         assert self._rules is not None, "they were listed"
-        old, new = self._rules.get(key), self._object(key, rules)
+        old, new = self._rules.get(key), self._build_access_rules(key, rules)
         is_empty = not self._needs_object(key, rules)
         try:
             if old is None:
@@ -498,7 +565,9 @@ class Enforcement:
                 del self._rules[key]
                 self._note_ended_groups(old)
                 return None
-            else:  # also before a deletion that a finalizer would delay, because brokers enforce the object until then
+            else:
+                # This branch also empties an object that should be deleted but has a finalizer. The finalizer would
+                # delay the deletion, and brokers would enforce the old rules until then.
                 written = await self._replace(old, new)
         except StoreError as error:
             return self._failed(f"AccessRules {new['metadata']['name']}", error)
@@ -510,7 +579,7 @@ class Enforcement:
         return None
 
     def _note_ended_groups(self, old: StoredRules) -> None:
-        """Add a notice if a write has ended declarations of the object `old`, and no other User has those groups."""
+        """Add a warning if the AccessRules `old` had configs for groups that no User's AccessRules have any more."""
         if not old.enforced.groups:
             return
         declared = {group.name for rules in (self._rules or {}).values() for group in rules.enforced.groups}
@@ -523,6 +592,7 @@ class Enforcement:
             self.notices.append(Notice(CLUSTER, self._cluster, "GroupConfigsRemoved", message, warning=True))
 
     async def _delete(self, old: StoredRules) -> None:
+        """Delete an AccessRules object, provided that it has not changed since it was read. Raises StoreError."""
         tests = [("/metadata/resourceVersion", old.enforced.resource_version)]
         with contextlib.suppress(NotFound):
             await self._store.delete_if(
@@ -546,10 +616,12 @@ class Enforcement:
         )
 
 
-def _fit(batch: Mapping[str, UserEntry], stored: Mapping[str, UserEntry]) -> dict[str, UserEntry]:
-    """Return the batch without the first SCRAM-SHA-256 keys of Users for which the Secret has no room.
+def _fit_into_secret(batch: Mapping[str, UserEntry], stored: Mapping[str, UserEntry]) -> dict[str, UserEntry]:
+    """Return the batch, without the optional SCRAM-SHA-256 keys for which the credentials Secret has no room.
 
-    Those keys must neither block a new password nor use the reserve for password changes.
+    The Secret has a size limit, and part of it is reserved for password changes. Keys for SCRAM-SHA-256 must neither use
+    that reserve nor keep a new password from being stored. They are therefore left out, for one User after another,
+    until the batch fits. A User that already has such keys keeps them.
     """
     holders = {key for key, entry in stored.items() if SCRAM_SHA_256 in entry.credentials}
     gaining = sorted(key for key in batch.keys() - holders if SCRAM_SHA_256 in batch[key].credentials)
